@@ -69,6 +69,7 @@ mutants! {
     MajorityUnchecked, "majority-unchecked", "membership", "a change may lose the quorum";
     LaggingCounted, "lagging-counted", "membership", "lagging voters count towards a quorum";
     RestoredServesAlone, "restored-serves-alone", "membership", "a restored store awaits no voters";
+    ServerVotesTwice, "server-votes-twice", "identity", "a server votes under two ids";
     // The state machine.
     EntryAppliedTwice, "entry-applied-twice", "run-loop", "the post-snapshot entry is reapplied";
     OwnClock, "own-clock", "sessions", "deadlines use each member's local clock";

@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release --features sim --example swarm -- --seeds 2000`
 //!
-//! Each seed runs the swarm, and a simulation of whole instances. `--instances` runs only the
-//! latter, and `--instances SEED` only one seed of it.
+//! Each seed runs the swarm, a simulation of whole instances, and one of numbered servers.
+//! `--instances` and `--numbered` run only one of the latter, or with a value only that seed of it.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -20,6 +20,7 @@ mod coverage;
 mod instances;
 #[cfg(quorate_mutants)]
 mod mutants;
+mod numbered;
 mod options;
 mod reproduce;
 mod totals;
@@ -45,9 +46,8 @@ use totals::Totals;
 
 fn main() -> ExitCode {
     let mut arguments: Vec<String> = env::args().skip(1).collect();
-    let has_no_value = |at: &usize| arguments.get(at + 1).is_none_or(|it| it.starts_with("--"));
-    let flag = arguments.iter().position(|it| it == "--instances").filter(has_no_value);
-    let only_instances = flag.map(|at| arguments.remove(at)).is_some();
+    let only_instances = take_flag(&mut arguments, "--instances");
+    let only_numbered = take_flag(&mut arguments, "--numbered");
     #[cfg(quorate_mutants)]
     if arguments.first().is_some_and(|it| it == "--mutants") {
         return mutants::table(&arguments[1..]);
@@ -66,6 +66,9 @@ fn main() -> ExitCode {
     };
     if let Some(seed) = options.get("--instances") {
         return instances::table(seed..seed + 1, 1);
+    }
+    if let Some(seed) = options.get("--numbered") {
+        return numbered::table(seed..seed + 1, 1);
     }
     let mut swarm = Swarm::default();
     swarm.nodes = options.get("--nodes");
@@ -94,6 +97,9 @@ fn main() -> ExitCode {
     if only_instances {
         return instances::table(seeds, threads);
     }
+    if only_numbered {
+        return numbered::table(seeds, threads);
+    }
     let (totals, failure) = run(&swarm, seeds.clone(), threads);
     totals.table();
     if let Some(why) = failure {
@@ -107,11 +113,22 @@ fn main() -> ExitCode {
         println!("{why}");
         return ExitCode::FAILURE;
     }
-    match calm {
-        true => ExitCode::SUCCESS,
-        false if instances::table(seeds, threads) == ExitCode::FAILURE => ExitCode::FAILURE,
-        false => unsurvivable::table(count / SEEDS_PER_UNSURVIVABLE_RUN + 1),
+    if calm {
+        return ExitCode::SUCCESS;
     }
+    if instances::table(seeds.clone(), threads) == ExitCode::FAILURE
+        || numbered::table(seeds, threads) == ExitCode::FAILURE
+    {
+        return ExitCode::FAILURE;
+    }
+    unsurvivable::table(count / SEEDS_PER_UNSURVIVABLE_RUN + 1)
+}
+
+/// Removes the option `name` if it is given without a value, and returns whether it was.
+fn take_flag(arguments: &mut Vec<String>, name: &str) -> bool {
+    let has_no_value = |at: &usize| arguments.get(at + 1).is_none_or(|next| next.starts_with("--"));
+    let flag = arguments.iter().position(|argument| argument == name).filter(has_no_value);
+    flag.map(|at| arguments.remove(at)).is_some()
 }
 
 fn dense_faults(mix: u64) -> Option<Faults> {
@@ -154,7 +171,7 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Totals, Option<Failur
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 12] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -166,4 +183,5 @@ const OPTIONS: [&str; 11] = [
     "--outside",
     "--small-messages",
     "--instances",
+    "--numbered",
 ];

@@ -20,7 +20,7 @@ use std::{
 
 use quorate::{
     mutant::Mutant,
-    sim::{FaultKind, Faults, Plan, run_instances, swarm::Swarm},
+    sim::{FaultKind, Faults, Plan, run_instances, run_numbered, swarm::Swarm},
 };
 
 use crate::{
@@ -157,6 +157,9 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
 
 /// Runs one seed. The error contains the name of the failed check and its message.
 fn run(swarm: &Swarm, mutant: Mutant, seed: u64) -> Result<(), (String, String)> {
+    if mutant == Mutant::ServerVotesTwice {
+        return run_numbered(seed).map(drop).map_err(|why| ("numbered".into(), why));
+    }
     if mutant.source() == "membership" || NEED_RECIPE_CHECK.contains(&mutant.name()) {
         let done = panic::catch_unwind(|| run_instances(seed));
         let panicked = |_| ("panic".to_owned(), "in a run of instances".to_owned());

@@ -58,7 +58,7 @@ use crate::{
     node::{Image, Status},
     op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
-    request::{Caller, Consistency, Read, ReadOp, Request, Watch},
+    request::{Caller, Consistency, MembershipError, Read, ReadOp, Request, RequestError, Watch},
     task::HostSignal,
 };
 
@@ -281,7 +281,32 @@ impl Client {
         self.change(Request::AddLearner(id))
     }
 
-    /// Promotes a learner that has caught up to voter.
+    /// Promotes a learner to voter as soon as it has caught up, which must be within `timeout`.
+    ///
+    /// It also waits for an election or another change of the membership. Dropping the result stops
+    /// the waiting, but not a promotion that has been submitted. After the timeout, it fails with
+    /// the last refusal of [`promote`](Self::promote).
+    pub fn promote_when_ready(&self, id: NodeId, timeout: Duration) -> Completion<()> {
+        let client = self.clone();
+        self.await_write(async move {
+            let deadline = client.now().saturating_add(timeout);
+            loop {
+                match client.promote(id).await {
+                    Err(Error::Request(
+                        RequestError::NoLeader
+                        | RequestError::NoMajorityLeft { .. }
+                        | RequestError::Membership(
+                            MembershipError::NotCaughtUp { .. } | MembershipError::UnderWay,
+                        ),
+                    )) if client.now() < deadline => client.sleep(PROMOTION_INTERVAL).await,
+                    result => return result,
+                }
+            }
+        })
+    }
+
+    /// Promotes a learner that has caught up to voter. To wait for that, use
+    /// [`promote_when_ready`](Self::promote_when_ready).
     #[doc(alias = "member_promote")]
     pub fn promote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Promote(id))
@@ -432,3 +457,6 @@ impl fmt::Debug for Client {
         f.debug_struct("Client").finish_non_exhaustive()
     }
 }
+
+/// The interval between attempts to promote a learner that is behind.
+const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);

@@ -65,7 +65,6 @@ impl Shared {
     }
 
     /// Creates the state of a remote client, which stops when its last handle is dropped.
-    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn remote(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
         Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
     }

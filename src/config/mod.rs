@@ -109,14 +109,23 @@ impl Config {
         ConfigBuilder { twice, ..ConfigBuilder::new(cluster, id, Some(founders)) }
     }
 
-    /// Starts configuring a founder of a new cluster that is restored from a backup.
+    /// Starts configuring the member on which a new cluster is restored from a backup.
+    ///
+    /// **Restore on one member only**, because each restore starts a separate cluster. All members
+    /// start with empty storage, and the others join this one:
+    ///
+    /// - With [`self_healing`](crate::driver::HostBuilder::self_healing), `members` lists all
+    ///   founders. The others use [`founding`](Self::founding), and become voters by themselves.
+    /// - Without it, `members` is `[id]`. Set
+    ///   [`configured_voters`](ConfigBuilder::configured_voters), and add and promote the others,
+    ///   which use [`joining`](Self::joining). Any further founder in `members` would need the same
+    ///   backup.
     ///
     /// `backup` is the [`chunks`](crate::node::Image::chunks) of an image taken from a member of
-    /// any cluster. In addition to the requirements of [`founding`](Self::founding), all founders
-    /// must have the same backup, the intervals stored in the backup, and an empty data directory.
-    /// The limits stored in the backup apply to the new cluster. Once restored, a data directory
-    /// can be reopened with the same backup, or without one (using `founding`). The new cluster
-    /// starts under the rules of release 0.3, so members of earlier releases cannot be part of it.
+    /// any cluster. The intervals must be those stored in the backup, and the limits stored in it
+    /// apply to the new cluster. Once restored, the storage can be reopened with the same backup,
+    /// or without one (using `founding`). The new cluster starts under the rules of release 0.3, so
+    /// members of earlier releases cannot be part of it.
     ///
     /// The new cluster ignores members of the old one. Even so, give it a different cluster id, and
     /// stop all remaining members of the old cluster first, or clients may write to both.
@@ -140,7 +149,7 @@ impl Config {
     /// for chunk in old.image().wait()?.chunks() {
     ///     file.extend_from_slice(&chunk);
     /// }
-    /// // Much later, on each of the three founders:
+    /// // Much later, on one of three self-healing servers:
     /// let cluster = ClusterId::named("orders, restored");
     /// let config = Config::restoring(cluster, ids[0], ids, [file.into()]).build()?;
     /// # drop(config);

@@ -99,5 +99,5 @@ impl TaskQueue {
 
 /// The time to wait for threads that may be blocked on the disk.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The capacity of a [`TaskQueue`].
-const TASKS_MAX: usize = 64;
+/// The number of outstanding tasks above which the host runs them itself.
+pub(super) const TASKS_MAX: usize = 64;

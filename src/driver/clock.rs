@@ -128,7 +128,8 @@ impl TurnClock {
             self.logger,
             "the time passed to `Host::turn` has fallen behind this machine's clock by {:?}, as \
              after a suspend; the host follows the machine's clock, and the lost time counts \
-             against earlier leases: pass `Host::now`, or use `Host::simulated` for virtual time",
+             against earlier leases: pass `Host::now`, or use `HostBuilder::simulated` for virtual \
+             time",
             lag
         );
     }
@@ -145,6 +146,11 @@ impl TurnClock {
         let paused = move |at| for_pauses.lock().map_or(Duration::ZERO, |it| it.paused_since(at));
         Clock::new(read).with_pauses(paused).with_wall(wall)
     }
+}
+
+/// Reads a clock that the application has supplied.
+pub(super) fn simulated_now(clock: &Clock) -> Now {
+    Now { mono: clock.now(), wall_ms: u64::try_from(clock.wall().as_millis()).unwrap_or(u64::MAX) }
 }
 
 /// A smaller lag of the caller's clock may just be the age of its reading.

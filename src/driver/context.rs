@@ -4,11 +4,10 @@ use std::{fmt, sync::Arc};
 
 #[cfg(feature = "sim")]
 use crate::task::Clock;
-#[cfg(any(feature = "sim", feature = "tcp"))]
-use crate::{client::Client, op::Identities};
 use crate::{
-    client::Shared,
+    client::{Client, Shared},
     driver::{Inbox, SystemClock},
+    op::Identities,
 };
 
 /// The state that the successive hosts of a member share, so that handles work across them.
@@ -52,7 +51,6 @@ impl HostContext {
         Self { inbox, shared, clock: SystemClock::start() }
     }
 
-    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn client(&self) -> Client {
         Client::new(Arc::clone(&self.shared), Identities::none())
     }

@@ -13,7 +13,9 @@ use crate::client::{
 use crate::{
     client::mailbox::{Calls, Mailbox},
     config::MEMBERS_MAX,
+    driver::server::ClientPacket,
     id::NodeId,
+    op::Identities,
     task::{HostSignal, Work},
 };
 
@@ -42,6 +44,7 @@ pub struct Inbox {
 struct FrameQueue {
     arrivals: Arrivals,
     bytes: usize,
+    client_bytes: usize,
     frames_max: usize,
     bytes_max: usize,
 }
@@ -50,6 +53,8 @@ struct FrameQueue {
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     pub(super) frames: VecDeque<(NodeId, Bytes)>,
+    /// The messages of remote clients. They have limits of their own, and cannot displace frames.
+    pub(super) packets: Vec<ClientPacket>,
     /// The peers whose connections have closed after their last frame.
     pub(super) disconnected: Vec<NodeId>,
     /// The peers from which a part of a slow frame has arrived.
@@ -68,6 +73,7 @@ impl Inbox {
         let queue = FrameQueue {
             arrivals: Arrivals::default(),
             bytes: 0,
+            client_bytes: 0,
             frames_max,
             bytes_max: frame_bytes_max,
         };
@@ -89,10 +95,8 @@ impl Inbox {
         let Some(mut queue) = self.lock_if_open() else { return 0 };
         let mut taken = 0;
         for bytes in frames {
-            // An empty queue accepts a frame of any size, or it could never be delivered.
             let waiting = queue.arrivals.frames.len();
-            let is_too_large = queue.bytes.saturating_add(bytes.len()) > queue.bytes_max;
-            if waiting >= queue.frames_max || (waiting > 0 && is_too_large) {
+            if !queue.has_room(waiting, queue.bytes.saturating_add(bytes.len())) {
                 break;
             }
             queue.bytes += bytes.len();
@@ -104,6 +108,23 @@ impl Inbox {
             self.raise(Work::Frames, queue);
         }
         taken
+    }
+
+    /// Delivers a message from a [`ClientHost`](crate::driver::ClientHost), like
+    /// [`Host::step_client`](crate::driver::Host::step_client).
+    ///
+    /// Returns `false` and drops the message if the host is gone, or if as many messages of clients
+    /// are waiting as the inbox takes frames. This is safe, because the client retransmits.
+    pub fn deliver_from_client(&self, from: NodeId, identities: Identities, bytes: Bytes) -> bool {
+        let Some(mut queue) = self.lock_if_open() else { return false };
+        let waiting = queue.arrivals.packets.len();
+        if !queue.has_room(waiting, queue.client_bytes.saturating_add(bytes.len())) {
+            return false;
+        }
+        queue.client_bytes += bytes.len();
+        queue.arrivals.packets.push(ClientPacket { from, identities, bytes });
+        self.raise(Work::Frames, queue);
+        true
     }
 
     /// Reports that the connection on which `peer` sends to this member has closed. Call this after
@@ -156,6 +177,7 @@ impl Inbox {
     pub(super) fn take(&self, empty: &mut Arrivals) {
         let mut queue = self.queue.lock();
         queue.bytes = 0;
+        queue.client_bytes = 0;
         mem::swap(&mut queue.arrivals, empty);
         self.signal().clear(Work::Frames);
         self.signal().clear(Work::Disconnects);
@@ -183,6 +205,14 @@ impl Inbox {
         if must_wake {
             self.signal().wake();
         }
+    }
+}
+
+impl FrameQueue {
+    /// Returns whether a message fits behind `waiting` others, with `bytes` as their total size.
+    fn has_room(&self, waiting: usize, bytes: usize) -> bool {
+        // An empty queue accepts a frame of any size, or it could never be delivered.
+        waiting < self.frames_max && (waiting == 0 || bytes <= self.bytes_max)
     }
 }
 

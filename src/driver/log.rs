@@ -8,6 +8,7 @@ use std::{
 };
 
 use crate::{
+    config::Config,
     driver::HostError,
     id::{ClusterId, NodeId},
     node::{DiskError, DiskUse, Restored, Write},
@@ -31,16 +32,24 @@ enum Source {
 }
 
 impl Storage {
-    pub(super) fn open(self, cluster: ClusterId, id: NodeId) -> Result<(Log, Restored), HostError> {
+    /// Opens the storage. Its id and boot nonce come from `entropy` instead of the system, if
+    /// given.
+    pub(super) fn open(
+        self,
+        config: &Config,
+        entropy: Option<[u8; 32]>,
+    ) -> Result<(Log, Restored), HostError> {
+        let cluster = config.cluster();
+        let id = config.id();
         Ok(match self.0 {
             Source::Directory(dir) => {
-                let options = WalOptions { stream_entries: true, ..WalOptions::default() };
+                let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
                 let (wal, restored) = Wal::open_with(Arc::new(OsFs), &dir, cluster, id, options)?;
                 (Log::Wal(Box::new(wal)), restored)
             }
             Source::Opened(opened) => (Log::Wal(Box::new(opened.0)), opened.1),
             Source::Store(store) => {
-                let (log, restored) = StoreLog::open(store, cluster, id)?;
+                let (log, restored) = StoreLog::open_seeded(store, cluster, id, entropy)?;
                 (Log::Store(Box::new(log)), restored)
             }
         })

@@ -1,10 +1,12 @@
 //! The run loop that connects a node to its log and transport, and the threads that run it.
 //!
 //! [`Host::turn`] runs one iteration of the loop. [`Driver`] calls it on one thread, and writes the
-//! log on another. With [`Host::manual`], the application calls it from its own loop; see the
+//! log on another. With [`Host::manual`] or [`Host::builder`], the application calls it from its
+//! own loop, and [`ClientHost`] is a remote client for such a loop; see the
 //! [manual](crate::manual::embedding).
 
 mod background;
+mod client_host;
 mod clock;
 mod context;
 mod disk;
@@ -16,9 +18,12 @@ mod memory_network;
 mod meter;
 #[cfg(not(feature = "metrics"))]
 mod no_meter;
+#[doc(hidden)]
+pub mod numbered;
 #[cfg(feature = "tcp")]
 mod placeholder;
-#[cfg(any(feature = "sim", feature = "tcp"))]
+pub(crate) mod probes;
+mod random;
 mod remote_host;
 mod run_loop;
 mod server;
@@ -28,11 +33,12 @@ mod thread;
 mod transport;
 
 pub use background::{BackgroundTask, BackgroundTaskDone};
+pub use client_host::ClientHost;
 pub use clock::SystemClock;
 pub(crate) use context::HostContext;
 #[cfg(feature = "sim")]
 pub(crate) use disk::Writer;
-pub use host::{Host, HostError, Turn, Woken};
+pub use host::{Host, HostBuilder, HostError, Turn, Woken};
 pub use inbox::Inbox;
 pub use log::{Log, Storage};
 pub use memory_network::{MemoryNetwork, MemoryTransport};
@@ -46,7 +52,7 @@ use no_meter::{DiskTimer, Meter};
 use no_meter::{Gauges, PlaceholderMeter};
 #[cfg(feature = "tcp")]
 pub(crate) use placeholder::PlaceholderEndpoint;
-#[cfg(any(feature = "sim", feature = "tcp"))]
+pub use probes::{Health, Probes, Unhealthy};
 pub(crate) use remote_host::RemoteHost;
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;

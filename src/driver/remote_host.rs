@@ -115,6 +115,7 @@ impl RemoteHost {
     }
 
     /// Returns whether any handle or pending request exists.
+    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn is_wanted(&self) -> bool {
         let signal = &self.shared.signal;
         self.shared.has_handles() || signal.has_work(false) || self.link.is_waited_for()

@@ -1,6 +1,6 @@
 //! The handle of the threads that run a host.
 
-use std::io;
+use std::{io, sync::atomic::Ordering};
 
 #[cfg(feature = "tcp")]
 use crate::driver::{HostContext, HostSequence, PlaceholderEndpoint};
@@ -8,6 +8,7 @@ use crate::{
     client::Client,
     driver::{
         Host,
+        disk::ClosedFlag,
         run_loop::{RunLoop, Threads},
     },
     node::Ended,
@@ -36,6 +37,8 @@ use crate::{
 pub struct Driver {
     client: Client,
     threads: Option<Threads>,
+    /// `None` for a sequence of hosts, whose data directory has a lock.
+    is_closed: Option<ClosedFlag>,
 }
 
 impl Driver {
@@ -53,10 +56,11 @@ impl Driver {
         let client = host.client();
         let name = host.id().to_string();
         let clock = host.take_clock();
+        let is_closed = host.closed_flag();
         let (mut run_loop, threads) = RunLoop::new(&name, client.signal(), clock)?;
         run_loop.attach_host(host)?;
         run_loop.spawn()?;
-        Ok(Self { client, threads: Some(threads) })
+        Ok(Self { client, threads: Some(threads), is_closed })
     }
 
     /// Starts the threads of a member that runs a sequence of hosts, initially without a host.
@@ -70,7 +74,7 @@ impl Driver {
         let (mut run_loop, threads) = RunLoop::new(name, client.signal(), host_context.clock)?;
         let hosts = run_loop.attach_host_sequence(placeholder, host_context.clone());
         run_loop.spawn()?;
-        Ok((Self { client, threads: Some(threads) }, hosts))
+        Ok((Self { client, threads: Some(threads), is_closed: None }, hosts))
     }
 
     /// Returns a client of the node.
@@ -88,7 +92,9 @@ impl Driver {
     /// closed. Returns the cause if the node had already ended.
     ///
     /// If the disk hangs, this stops waiting after 5 s with the files still open. The data
-    /// directory then cannot be reopened until the disk recovers or the process exits.
+    /// directory then cannot be reopened until the disk recovers or the process exits. A
+    /// [`Store`](crate::store::Store) starts no further commit, and is dropped when its current
+    /// one returns. Do not reopen it before that.
     #[doc(alias = "shutdown")]
     pub fn stop(mut self) -> Option<Ended> {
         self.join()
@@ -99,7 +105,14 @@ impl Driver {
             self.client.close_services();
         }
         self.client.signal().stop();
-        self.threads.take()?.join()
+        let threads = self.threads.take()?;
+        // On the loop's own thread, the host is still running.
+        let is_closed = self.is_closed.as_ref().filter(|_| threads.may_wait());
+        let ended = threads.join();
+        if let Some(is_closed) = is_closed {
+            is_closed.store(true, Ordering::Release);
+        }
+        ended
     }
 }
 

@@ -16,11 +16,11 @@ use bytes::{Bytes, BytesMut};
 use super::{
     MemberError,
     data_dir::{DataDir, RESCUED, Store},
-    reserved::ReservedZnodes,
 };
 use crate::{
     client::{Client, Completion, Written},
     config::Config,
+    driver::probes::reserved::ReservedZnodes,
     driver::{Host, Inbox, Log, MemoryNetwork},
     id::{Lineage, NodeId},
     op::{CreateMode, reserved},

@@ -4,20 +4,22 @@
 //! - `link` is the client's state machine. Like a node, it implements `Endpoint`. It retries
 //!   requests, and resumes sessions and watches across connections.
 //! - `dialer` is the policy that finds a member for the link.
+//! - `channel` makes connections from the messages of an unreliable transport.
+//! - `backlog` is a member's queue of responses to one client.
 //!
 //! `driver::RemoteHost` connects handles to a link, and `tcp::client` has its sockets. The member
 //! side is in `driver::server`. docs/design/remote.md has the rules that comments refer to by
 //! number.
 
-#[cfg(any(feature = "sim", feature = "tcp"))]
+mod backlog;
+mod channel;
 mod dialer;
-#[cfg(any(test, fuzzing, feature = "sim", feature = "tcp"))]
 mod link;
 pub(crate) mod protocol;
 
-#[cfg(any(feature = "sim", feature = "tcp"))]
+pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
+pub(crate) use channel::{Channel, ClientChannels, Packet};
 pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
-#[cfg(any(test, fuzzing, feature = "sim", feature = "tcp"))]
 pub(crate) use link::{Link, LinkEvent, LinkOptions, NO_VIEW};
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,

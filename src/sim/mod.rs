@@ -137,6 +137,7 @@ mod load;
 mod manual_faults;
 mod member;
 mod network;
+mod numbered;
 mod program;
 mod remote_client;
 mod rng;
@@ -157,6 +158,8 @@ pub use faults::{FaultEvent, FaultId, FaultIdError, FaultKind, Faults};
 #[doc(hidden)]
 pub use instances::{InstancesReport, run_instances};
 pub use manual_faults::{Deed, DeedKind};
+#[doc(hidden)]
+pub use numbered::run_numbered;
 pub use program::{Program, sleep};
 pub use rng::Rng;
 pub use search::{Plan, PlanError, Violation, search, shrink};

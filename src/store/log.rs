@@ -8,7 +8,10 @@ use std::{
     collections::BTreeMap,
     fmt, mem,
     ops::Range,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -66,6 +69,8 @@ pub struct StoreLog {
     failure: Option<String>,
     /// Whether a write has failed, so that the fields above may differ from the store.
     is_poisoned: bool,
+    /// Set when the host is dropped. No commit starts afterwards.
+    pub(crate) is_closed: Arc<AtomicBool>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,15 +99,28 @@ impl StoreLog {
     /// Fails if the store fails, is corrupt, belongs to another cluster or member, or accepts less
     /// than 64 KiB in a record. Unless the commit has failed, the store is unchanged.
     pub fn open(
-        mut store: impl Store,
+        store: impl Store,
         cluster: ClusterId,
         node: NodeId,
     ) -> Result<(Self, Restored), StoreError> {
+        Self::open_seeded(store, cluster, node, None)
+    }
+
+    /// Opens a store. Its id and the boot nonce come from `seed` instead of the system, if given.
+    pub(crate) fn open_seeded(
+        mut store: impl Store,
+        cluster: ClusterId,
+        node: NodeId,
+        seed: Option<[u8; 32]>,
+    ) -> Result<(Self, Restored), StoreError> {
+        let seed = seed.map_or_else(random, Ok)?;
+        let new_id = StoreId::from_bytes(*seed.first_chunk().expect("it has 32 bytes"));
+        let nonce = u64::from_le_bytes(*seed[16..].first_chunk().expect("it has 32 bytes"));
         let commits = Commits::new(&store)?;
         let mut records = store.load().map_err(StoreError::Load)?;
-        let mut header = read_header(&mut records, cluster, node)?;
+        let mut header = read_header(&mut records, cluster, node, new_id)?;
         header.boots += 1;
-        let boot = Boot { counter: header.boots, nonce: u64::from_le_bytes(random()?) };
+        let boot = Boot { counter: header.boots, nonce };
         let mut log = Self {
             store: Mutex::new(Box::new(store)),
             header: Header { digest: 0, ..header },
@@ -114,6 +132,7 @@ impl StoreLog {
             recent_writes: 0,
             failure: None,
             is_poisoned: false,
+            is_closed: Arc::default(),
         };
         let restored = log.replay(records, boot)?;
         if log.header.digest != header.digest {
@@ -384,6 +403,9 @@ impl StoreLog {
         self.complete_commit();
         let store = self.store.get_mut().unwrap_or_else(PoisonError::into_inner);
         self.commits.take().try_for_each(|changes| {
+            if self.is_closed.load(Ordering::Acquire) {
+                return Err(StoreError::misuse("the host was dropped"));
+            }
             let batch = Batch { interrupt_after, ..Batch::new(changes) };
             store.commit(batch).map_err(StoreError::Commit)
         })
@@ -396,14 +418,15 @@ impl fmt::Debug for StoreLog {
     }
 }
 
-/// Removes the header from `records` and checks its owner. Creates one for an empty store.
+/// Removes the header from `records` and checks its owner. Creates one for an empty store,
+/// with the id `store`.
 fn read_header(
     records: &mut BTreeMap<u64, Bytes>,
     cluster: ClusterId,
     node: NodeId,
+    store: StoreId,
 ) -> Result<Header, StoreError> {
     if records.is_empty() {
-        let store = StoreId::from_bytes(random()?);
         let (hard_state, snapshot) = (None, None);
         return Ok(Header { cluster, node, store, boots: 0, hard_state, snapshot, digest: 0 });
     }

@@ -4,7 +4,7 @@
 //! connection holds no large buffer. A connection that stays silent is closed.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap},
     io::{self, Read as _, Write as _},
     mem,
     net::SocketAddr,
@@ -26,8 +26,7 @@ use crate::{
     id::NodeId,
     net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
-    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},
-    request::Request,
+    remote::{Backlog, CLIENT_SILENCE_MAX, ClientMessage, ClientPayload, ServerMessage},
 };
 
 #[derive(Debug, Default)]
@@ -55,13 +54,10 @@ struct RemoteConnection {
     who: Vec<Identity>,
     /// The received part of an incomplete frame.
     rest: BytesMut,
-    outgoing: VecDeque<ServerMessage>,
-    /// The size of the events in `outgoing`.
-    event_bytes: usize,
+    backlog: Backlog,
     /// The bytes being written, of which `written` have been sent.
     out: Vec<u8>,
     written: usize,
-    in_flight: usize,
     last_received: Duration,
     touched: bool,
 }
@@ -122,11 +118,9 @@ impl RemoteConnections {
             address,
             who: who.clone(),
             rest: BytesMut::new(),
-            outgoing: VecDeque::new(),
-            event_bytes: 0,
+            backlog: Backlog::default(),
             out: welcome,
             written: 0,
-            in_flight: 0,
             last_received: now,
             touched: false,
         };
@@ -157,7 +151,7 @@ impl RemoteConnections {
                 .and_then(|()| connection.read(number, buffer, connection_events, local, now));
             let served = served.and_then(|()| connection.check_events());
             match served {
-                Ok(()) if connection.stream.is_readable() && connection.takes_more() => {
+                Ok(()) if connection.stream.is_readable() && connection.backlog.takes_more() => {
                     connection.touch(number, &mut self.touched);
                 }
                 Ok(()) => {}
@@ -180,19 +174,7 @@ impl RemoteConnections {
         for (number, message) in self.responses.drain(..) {
             let Some(number) = usize::try_from(number).ok() else { continue };
             let Some(connection) = self.connections.get_mut(&number) else { continue };
-            match &message.what {
-                ServerPayload::Reply { .. }
-                | ServerPayload::Found { .. }
-                | ServerPayload::Attached(_)
-                | ServerPayload::Refused(_)
-                | ServerPayload::Chunk { last: true, .. }
-                | ServerPayload::Armed { .. } => {
-                    connection.in_flight = connection.in_flight.saturating_sub(1)
-                }
-                _ => {}
-            }
-            connection.event_bytes += message.event_bytes();
-            connection.outgoing.push_back(message);
+            connection.backlog.push(message);
             connection.touch(number, &mut self.touched);
         }
         if remote_queue.outgoing.is_over() {
@@ -212,14 +194,14 @@ impl RemoteConnections {
     /// Closes the connections that are silent or do not read their responses.
     fn check_timeouts(&mut self, local: &LocalContext, now: Duration) {
         let idle = |it: &RemoteConnection| {
-            let is_silent = now.saturating_sub(it.last_received) >= SILENCE_MAX;
+            let is_silent = now.saturating_sub(it.last_received) >= CLIENT_SILENCE_MAX;
             let why = if is_silent {
                 "idle timeout"
             } else {
                 "the client is not reading its \
                 responses"
             };
-            (is_silent || it.outgoing.len() > OUTGOING_MAX).then_some(why)
+            (is_silent || it.backlog.is_overlong()).then_some(why)
         };
         let idle: Vec<_> =
             self.connections.iter().filter_map(|(&number, it)| Some((number, idle(it)?))).collect();
@@ -265,20 +247,12 @@ impl RemoteConnection {
         }
     }
 
-    /// Returns whether more requests may be read, which is the backpressure on the client.
-    fn takes_more(&self) -> bool {
-        self.in_flight < IN_FLIGHT_MAX && self.outgoing.len() < IN_FLIGHT_MAX
-    }
-
     /// Fails if too much event data is queued. The client resumes its watches on a new connection.
     fn check_events(&self) -> io::Result<()> {
-        let fits = self.event_bytes <= EVENT_BYTES_MAX;
-        fits.then_some(()).ok_or_else(|| {
-            io::Error::other(
-                "the client is not reading its watch \
-            events",
-            )
-        })
+        if self.backlog.has_too_many_events() {
+            return Err(io::Error::other("the client is not reading its watch events"));
+        }
+        Ok(())
     }
 
     /// Reads one block, and decodes the complete frames.
@@ -290,7 +264,7 @@ impl RemoteConnection {
         local: &LocalContext,
         now: Duration,
     ) -> io::Result<()> {
-        if !self.stream.is_readable() || !self.takes_more() {
+        if !self.stream.is_readable() || !self.backlog.takes_more() {
             return Ok(());
         }
         match self.stream.read(buffer) {
@@ -318,7 +292,7 @@ impl RemoteConnection {
                     ));
                     continue;
                 }
-                self.in_flight += usize::from(is_answered(&message.what));
+                self.backlog.received(&message.what);
                 connection_events
                     .push((number as u64, ConnectionEvent::Message(Box::new(message))));
             }
@@ -366,15 +340,11 @@ impl RemoteConnection {
             self.out = Vec::new();
         }
         self.out.clear();
-        if self.outgoing.is_empty() {
+        if self.backlog.is_empty() {
             return;
         }
         self.out.extend_from_slice(&[0; PREFIX_BYTES]);
-        while self.out.len() < OUT_BYTES {
-            let Some(message) = self.outgoing.pop_front() else { break };
-            self.event_bytes -= message.event_bytes();
-            message.put(&mut self.out);
-        }
+        self.backlog.fill(&mut self.out, OUT_BYTES);
         let prefix = prefix_of(self.out.len() - PREFIX_BYTES);
         self.out[..PREFIX_BYTES].copy_from_slice(&prefix);
     }
@@ -404,28 +374,9 @@ fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
     Identities::new(who).unwrap_or_default()
 }
 
-fn is_answered(what: &ClientPayload) -> bool {
-    match what {
-        ClientPayload::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => false,
-        ClientPayload::Request(_)
-        | ClientPayload::Read(_)
-        | ClientPayload::Watch { .. }
-        | ClientPayload::Admin(_) => true,
-        _ => false,
-    }
-}
-
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
 /// The size of one write, and the buffer capacity that an idle connection keeps.
 const OUT_BYTES: usize = 64 << 10;
 const OUT_BYTES_KEPT: usize = 1 << 10;
-/// The number of a client's unanswered requests at which reading pauses.
-const IN_FLIGHT_MAX: usize = 1_024;
-/// The number of queued responses and events above which a client is disconnected.
-const OUTGOING_MAX: usize = 65_536;
-/// The limit of event data queued for one client. Events keep old values in memory.
-const EVENT_BYTES_MAX: usize = 32 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A live client sends a message every few seconds.
-const SILENCE_MAX: Duration = Duration::from_secs(20);

@@ -2,6 +2,8 @@
 //!
 //! The semver check does not see these paths, so this file must keep compiling.
 
+#![expect(elided_lifetimes_in_paths, reason = "the macro takes bare names")]
+
 use std::any::TypeId;
 
 /// Asserts that each name in the module `$hidden` is the type of that name in `$shown`.

@@ -1,24 +1,40 @@
-//! The persistence of a host's writes, either within its turn or on a separate thread.
+//! The persistence of a host's writes, within its turn, on a driver's disk thread, or in jobs.
 //!
 //! A write that lacks disk space or file descriptors waits and is retried. The host keeps running
 //! meanwhile, as it does while a disk hangs. On the disk thread, all writes that arrive during one
 //! fsync share the next one (group commit).
 //!
-//! Invariant: jobs run, and their results are reported, in the order of submission.
+//! Invariants: jobs run, and their results are reported, in the order of submission. No job or
+//! commit starts once the [`ClosedFlag`] is set.
 
 mod queue;
+mod spawned;
 
-use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use crossbeam_channel::Sender;
 
-pub(super) use self::queue::Queue;
 #[cfg(feature = "sim")]
 pub(crate) use self::queue::Writer;
+use self::spawned::Spawned;
+pub(super) use self::{
+    queue::Queue,
+    spawned::{Executor, JOB_LOST, Spawn},
+};
 use crate::{
-    driver::{DiskTimer, Log, log::WriteError},
+    client::Completion,
+    driver::{BackgroundTask, BackgroundTaskDone, DiskTimer, Log, log::WriteError},
     id::NodeId,
     node::{DiskError, DiskUse, Token, Write},
+    task::HostSignal,
     wal::{Chore, ChoreDone},
 };
 
@@ -27,14 +43,18 @@ use crate::{
 pub(super) enum Disk {
     Inline(Box<Inline>),
     Offloaded(Offloaded),
+    Spawned(Spawned),
 }
+
+/// A flag that is set when the owner of a log has stopped waiting for its disk.
+pub(super) type ClosedFlag = Arc<AtomicBool>;
 
 /// A log whose jobs run on the thread that turns the host.
 #[derive(Debug)]
 pub(super) struct Inline {
     worker: Worker,
     ends: VecDeque<JobResult>,
-    /// The jobs that wait for [`Disk::run_deferred`], or `None` if jobs run on submission.
+    /// The jobs that wait for [`Disk::resume`], or `None` if jobs run on submission.
     deferred: Option<Vec<Job>>,
 }
 
@@ -44,8 +64,6 @@ pub(super) struct Offloaded {
     queue: Arc<Queue>,
     /// The number of frames and requests since the last job.
     inputs: usize,
-    /// Whether the loop's thread performs lone writes.
-    writes_lone: bool,
 }
 
 /// An operation on the log.
@@ -72,12 +90,14 @@ pub(super) enum JobResult {
 #[derive(Debug)]
 pub(super) struct Worker {
     log: Log,
+    member: NodeId,
     timer: DiskTimer,
     disk_use: DiskUse,
     /// A write that failed transiently and the writes behind it, each with its tokens.
     waiting: VecDeque<(Write, Vec<Token>)>,
     /// The number of scrub jobs so far.
     scrubs: u64,
+    is_closed: ClosedFlag,
     /// Declared after `log`, so that dropping it signals that the log is closed.
     open: Option<Sender<()>>,
 }
@@ -88,7 +108,7 @@ impl Disk {
         Self::Inline(Box::new(Inline { worker, ends: VecDeque::new(), deferred: None }))
     }
 
-    /// Makes jobs wait for [`run_deferred`](Self::run_deferred).
+    /// Makes jobs wait for [`resume`](Self::resume).
     pub(super) fn defer(&mut self) {
         if let Self::Inline(inline) = self {
             inline.deferred.get_or_insert_default();
@@ -99,34 +119,74 @@ impl Disk {
         matches!(self, Self::Inline(it) if it.deferred.as_ref().is_some_and(|it| !it.is_empty()))
     }
 
-    pub(super) fn run_deferred(&mut self) {
-        if let Self::Inline(inline) = self {
-            if let Some(jobs) = inline.deferred.as_mut().filter(|jobs| !jobs.is_empty()) {
-                inline.worker.run(mem::take(jobs), &mut inline.ends);
-            }
+    /// Runs the deferred jobs, or spawns those that are due.
+    pub(super) fn resume(&mut self, now: Duration) {
+        match self {
+            Self::Inline(inline) => inline.run_deferred(),
+            Self::Offloaded(_) => {}
+            Self::Spawned(spawned) => spawned.resume(now),
         }
     }
 
-    /// Moves the jobs to the thread that calls [`Queue::work`]. If `writes_lone` is set, the loop's
-    /// thread must call [`Queue::write_lone`].
-    pub(super) fn offload(
-        &mut self,
-        tick_interval: Duration,
-        writes_lone: bool,
-    ) -> Option<Arc<Queue>> {
-        self.run_deferred();
+    /// Moves the jobs to the thread that calls [`Queue::work`]. The loop's thread must call
+    /// [`Queue::write_lone`].
+    pub(super) fn offload(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
+        let (worker, ends) = self.take_worker()?;
         let queue = Arc::new(Queue::new(tick_interval));
-        let offloaded = Offloaded { queue: Arc::clone(&queue), inputs: 0, writes_lone };
-        match mem::replace(self, Self::Offloaded(offloaded)) {
-            Self::Inline(inline) if !matches!(inline.worker.log, Log::Memory) => {
-                queue.set_worker(inline.worker, inline.ends);
-                Some(queue)
-            }
-            before => {
-                *self = before;
-                None
-            }
+        queue.set_worker(worker, ends);
+        *self = Self::Offloaded(Offloaded { queue: Arc::clone(&queue), inputs: 0 });
+        Some(queue)
+    }
+
+    /// Moves the jobs to `executor`, unless they already run elsewhere.
+    pub(super) fn spawn_on(&mut self, executor: Executor, signal: &Arc<HostSignal>) {
+        if let Some((worker, ends)) = self.take_worker() {
+            *self = Self::Spawned(Spawned::new(worker, ends, executor, Arc::clone(signal)));
         }
+    }
+
+    /// Takes an inline log that does I/O, with its unreported results.
+    fn take_worker(&mut self) -> Option<(Worker, VecDeque<JobResult>)> {
+        let Self::Inline(inline) = self else { return None };
+        if matches!(inline.worker.log, Log::Memory) {
+            return None;
+        }
+        inline.run_deferred();
+        let unused = Worker::new(Log::Memory, inline.worker.member);
+        Some((mem::replace(&mut inline.worker, unused), mem::take(&mut inline.ends)))
+    }
+
+    /// Runs a background task, here or as a job. Returns its result if it ran here.
+    pub(super) fn run_task(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
+        match self {
+            Self::Inline(_) | Self::Offloaded(_) => task.run(),
+            Self::Spawned(spawned) => spawned.run_task(task),
+        }
+    }
+
+    /// Returns the results of the background tasks that have run as jobs.
+    pub(super) fn take_tasks_done(&self) -> Vec<BackgroundTaskDone> {
+        match self {
+            Self::Inline(_) | Self::Offloaded(_) => Vec::new(),
+            Self::Spawned(spawned) => spawned.take_tasks_done(),
+        }
+    }
+
+    /// Returns whether a job is outstanding that dropping the host would cancel.
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self, Self::Spawned(spawned) if spawned.is_busy())
+    }
+
+    /// Returns the completion for the closing of the storage, if that happens in a job.
+    pub(super) fn take_closed(&mut self) -> Option<Completion<()>> {
+        let Self::Spawned(spawned) = self else { return None };
+        spawned.take_closed()
+    }
+
+    /// Returns the flag of a log that has not been moved yet.
+    pub(super) fn closed_flag(&self) -> Option<ClosedFlag> {
+        let Self::Inline(inline) = self else { return None };
+        Some(Arc::clone(&inline.worker.is_closed))
     }
 
     /// Records that the host has taken `count` frames or requests.
@@ -143,10 +203,11 @@ impl Disk {
                 Some(jobs) => jobs.push(job),
                 None => inline.worker.run([job], &mut inline.ends),
             },
-            Self::Offloaded(Offloaded { queue, inputs, writes_lone }) => {
+            Self::Offloaded(Offloaded { queue, inputs }) => {
                 let is_lone = mem::take(inputs) <= LONE_INPUTS_MAX && job.is_small();
-                queue.give(job, is_lone && *writes_lone);
+                queue.give(job, is_lone);
             }
+            Self::Spawned(spawned) => spawned.give(job),
         }
     }
 
@@ -160,6 +221,7 @@ impl Disk {
                 mem::take(&mut inline.ends)
             }
             Self::Offloaded(away) => away.queue.ended(),
+            Self::Spawned(spawned) => spawned.ended(),
         }
     }
 
@@ -167,18 +229,27 @@ impl Disk {
         match self {
             Self::Inline(inline) => inline.worker.disk_use,
             Self::Offloaded(away) => away.queue.disk_use(),
+            Self::Spawned(spawned) => spawned.disk_use(),
         }
     }
 
     pub(super) fn is_offloaded(&self) -> bool {
-        matches!(self, Self::Offloaded(_))
+        !matches!(self, Self::Inline(_))
     }
 
     #[cfg(test)]
     pub(super) fn log(&self) -> Option<&Log> {
         match self {
             Self::Inline(inline) => Some(&inline.worker.log),
-            Self::Offloaded(_) => None,
+            Self::Offloaded(_) | Self::Spawned(_) => None,
+        }
+    }
+}
+
+impl Inline {
+    fn run_deferred(&mut self) {
+        if let Some(jobs) = self.deferred.as_mut().filter(|jobs| !jobs.is_empty()) {
+            self.worker.run(mem::take(jobs), &mut self.ends);
         }
     }
 }
@@ -200,8 +271,25 @@ impl Job {
 
 impl Worker {
     fn new(log: Log, member: NodeId) -> Self {
-        let (disk_use, timer) = (log.disk_use(), DiskTimer::new(member));
-        Self { log, timer, disk_use, waiting: VecDeque::new(), scrubs: 0, open: None }
+        // One write can take several commits, so a store checks the flag before each.
+        let is_closed = match &log {
+            Log::Store(store) => Arc::clone(&store.is_closed),
+            Log::Wal(_) | Log::Memory => ClosedFlag::default(),
+        };
+        Self {
+            disk_use: log.disk_use(),
+            log,
+            member,
+            timer: DiskTimer::new(member),
+            waiting: VecDeque::new(),
+            scrubs: 0,
+            is_closed,
+            open: None,
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Returns whether a write is waiting to be retried.
@@ -214,7 +302,7 @@ impl Worker {
     fn run(&mut self, jobs: impl IntoIterator<Item = Job>, ends: &mut VecDeque<JobResult>) {
         self.persist(ends);
         let mut jobs = jobs.into_iter().peekable();
-        while let Some(job) = jobs.next() {
+        while let Some(job) = jobs.next_if(|_| !self.is_closed()) {
             match job {
                 Job::Write(mut write, token) => {
                     let mut tokens = vec![token];
@@ -253,7 +341,7 @@ impl Worker {
 
     /// Persists the waiting writes, up to the first that fails transiently.
     fn persist(&mut self, ends: &mut VecDeque<JobResult>) {
-        while let Some((write, _)) = self.waiting.front() {
+        while let Some((write, _)) = self.waiting.front().filter(|_| !self.is_closed()) {
             let persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
             let mut result = persist(&mut self.log);
             if matches!(result, Err(WriteError::Transient)) && self.log.skip_snapshot() {
@@ -275,6 +363,8 @@ impl Worker {
     }
 }
 
+/// The interval between retries of a write that failed transiently.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of scrubs that read data after the store is opened. After that, only one in
 /// [`SCRUBS_PER_READ`] does: bit rot is slow, and constant reading would dominate an idle member's
 /// cost.

@@ -15,7 +15,7 @@ use std::{
 use crossbeam_channel::Receiver;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{Job, JobResult, Worker};
+use super::{Job, JobResult, RETRY_INTERVAL, Worker};
 use crate::{driver::run_loop::RunLoop, node::DiskUse, task::HostSignal};
 
 /// The jobs for a log, and their results.
@@ -232,8 +232,6 @@ impl Writer {
     }
 }
 
-/// The interval between retries of a write that failed transiently.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A stalled write blocks the loop for at most two check intervals.
 const CHECKS_PER_TICK: u32 = 10;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(5);

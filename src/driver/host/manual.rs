@@ -9,23 +9,22 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    thread::Builder,
     time::Duration,
 };
 
 use bytes::Bytes;
-use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 
 use super::{Host, HostError, Turn};
 use crate::{
+    client::Completion,
     config::Config,
     driver::{
-        BackgroundTask, Inbox, Storage, Transport,
-        background::{DISK_TIMEOUT, TaskQueue},
+        Inbox, Storage, Transport, background::DISK_TIMEOUT, clock::simulated_now, disk::Executor,
     },
     id::NodeId,
-    node::Message,
+    node::{Ended, Message},
+    op::Identities,
     task::HostSignal,
     time::Now,
 };
@@ -34,19 +33,13 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Manual {
     outbox: Outbox,
-    /// The queue of the thread for background tasks, if the disk work runs on threads.
-    tasks: Option<TaskQueue>,
-    /// Declared after `tasks`, whose thread it waits for.
-    _threads: Option<DiskThreads>,
+    /// The time of the turn in which the node ended.
+    ended_at: Option<Duration>,
 }
 
 /// A transport that collects the messages of a turn.
 #[derive(Clone, Debug, Default)]
-struct Outbox(Arc<Mutex<Vec<Message>>>);
-
-/// A guard that waits for the disk threads when it is dropped, so that the store can be reopened.
-#[derive(Debug)]
-struct DiskThreads(Receiver<()>);
+pub(super) struct Outbox(Arc<Mutex<Vec<Message>>>);
 
 /// The future that [`Host::woken`] returns.
 #[derive(Debug)]
@@ -62,7 +55,8 @@ impl Host {
     /// socket.
     ///
     /// `storage` is a directory or a [`Store`](crate::store::Store). The host takes snapshots and
-    /// frees disk space by itself. See the [manual](crate::manual::embedding) for the contracts.
+    /// frees disk space by itself. See the [manual](crate::manual::embedding) for the contracts,
+    /// and [`builder`](Self::builder) for further options.
     ///
     /// ```
     /// use quorate::{ClusterId, Config, NodeId, Service, driver::Host, store::MemoryStore};
@@ -91,44 +85,46 @@ impl Host {
     /// Fails if the storage cannot be opened, or does not match the configuration.
     #[doc(alias("embed", "RawNode"))]
     pub fn manual(config: Config, storage: impl Into<Storage>) -> Result<Self, HostError> {
-        let outbox = Outbox::default();
-        let mut host = Self::with_storage(config, storage, outbox.clone(), Inbox::new())?;
-        host.disk.defer();
-        host.manual = Some(Manual { outbox, tasks: None, _threads: None });
-        Ok(host)
+        Self::builder(config).open(storage)
     }
 
     /// Moves all disk access to two threads, so that [`turn`](Self::turn) never blocks.
     ///
-    /// Use this on an async runtime. Concurrent writes then also share an fsync. Dropping the host
-    /// waits up to 5 s for the threads to close the storage. This has no effect on a host that was
-    /// not opened with [`manual`](Self::manual).
+    /// Concurrent writes then also share an fsync. Dropping the host waits up to 5 s for the
+    /// threads to close the storage, which [`close`](Self::close) does not. To use threads of the
+    /// application instead, see [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This has
+    /// no effect on a host that has that option or a transport.
     ///
     /// # Errors
     ///
     /// Fails if a thread cannot be started.
     pub fn with_disk_threads(mut self) -> io::Result<Self> {
-        let Some(manual) = &mut self.manual else { return Ok(self) };
-        let Some(queue) = self.disk.offload(self.tick_interval, false) else { return Ok(self) };
-        let (running, exited) = crossbeam_channel::bounded(0);
-        let (tasks, run_tasks) = TaskQueue::new();
-        let spawn = |role: &str, body: Box<dyn FnOnce(&HostSignal) + Send>| {
-            let (signal, running) = (Arc::clone(&self.shared.signal), running.clone());
-            Builder::new().name(format!("quorate-{}-{role}", self.id)).spawn(move || {
-                let _running = running;
-                body(&signal);
-            })
-        };
-        spawn("disk", Box::new(move |signal| drop(queue.work(signal))))?;
-        spawn("tasks", Box::new(run_tasks))?;
-        manual.tasks = Some(tasks);
-        manual._threads = Some(DiskThreads(exited));
+        if self.is_manual() && !self.disk.is_offloaded() {
+            self.disk.spawn_on(Executor::threads(self.id)?, &self.shared.signal);
+        }
         Ok(self)
     }
 
-    /// Reads the system's clocks, for [`turn`](Self::turn).
+    /// Stops the member as dropping it does, and returns a completion for the moment at which its
+    /// storage is closed and can be opened again.
+    ///
+    /// Pending calls fail, and no further commit starts. A commit that is already running cannot be
+    /// interrupted, so the completion has no timeout. It never fails. This does not hand over locks
+    /// or the leadership; see [`prepare_to_stop`](Self::prepare_to_stop).
+    pub fn close(mut self) -> Completion<()> {
+        let closed = self.disk.take_closed();
+        drop(self);
+        closed.unwrap_or_else(|| Completion::ready(Ok(())))
+    }
+
+    /// Reads the system's clocks, or the [simulated](super::HostBuilder::simulated) one, for
+    /// [`turn`](Self::turn).
     pub fn now(&self) -> Now {
-        self.clock.now()
+        if self.shared.signal.is_simulated() {
+            simulated_now(&self.shared.clock)
+        } else {
+            self.clock.now()
+        }
     }
 
     /// Queues a message from member `from` for the next turn.
@@ -137,6 +133,20 @@ impl Host {
     /// the [status](crate::node::Status::refused_frames) if it is invalid. Both are safe.
     pub fn step(&self, from: NodeId, message: Bytes) {
         self.inbox.deliver(from, message);
+    }
+
+    /// Queues a message from a [`ClientHost`](crate::driver::ClientHost) for the next turn. It is
+    /// safe to pass any bytes.
+    ///
+    /// `from` is the transport's name for that client: any id that no member or other client has.
+    /// The responses are in [`Turn::messages`], addressed to it. It need not survive a restart.
+    ///
+    /// ACLs are checked against the `identities` that were passed when the client connected. The
+    /// transport must authenticate them and `from`. A client needs
+    /// [`Identities::superuser`] to change the membership or to take an image. Never pass the
+    /// messages of a client to [`step`](Self::step), which trusts them like those of a member.
+    pub fn step_client(&self, from: NodeId, identities: Identities, message: Bytes) {
+        self.inbox.deliver_from_client(from, identities, message);
     }
 
     /// Returns a handle through which other tasks and threads can deliver messages. A delivery
@@ -151,14 +161,13 @@ impl Host {
     /// cancel safe, and works on any runtime. It always yields once, so that a busy host does not
     /// starve other tasks.
     pub fn woken(&self) -> Woken {
-        let signal = Arc::clone(&self.shared.signal);
-        Woken { signal, is_blocked: self.node.is_blocked(), has_yielded: false }
+        Woken::new(&self.shared.signal, self.is_paused())
     }
 
     /// Blocks until the host has work, at most for `timeout`. This is the blocking form of
     /// [`woken`](Self::woken).
     pub fn wait(&self, timeout: Duration) {
-        self.shared.signal.wait_for_work(self.node.is_blocked(), timeout);
+        self.shared.signal.wait_for_work(self.is_paused(), timeout);
     }
 
     pub(in crate::driver) fn is_manual(&self) -> bool {
@@ -167,22 +176,19 @@ impl Host {
 
     /// Runs a turn, together with the work that a driver would do around it.
     pub(super) fn manual_turn(&mut self, now: Now) -> Turn {
-        let tasks = self.manual.as_ref().and_then(|it| it.tasks.as_ref());
-        for done in tasks.map(TaskQueue::take_done).unwrap_or_default() {
+        for done in self.disk.take_tasks_done() {
             self.background_task_done(done);
         }
-        self.disk.run_deferred();
+        self.disk.resume(now.mono);
         let mut turn = self.run_turn(now);
         for task in mem::take(&mut turn.housework) {
-            let done = match self.manual.as_ref().and_then(|it| it.tasks.as_ref()) {
-                Some(tasks) => tasks.submit(task),
-                None => BackgroundTask::run(task),
-            };
-            done.into_iter().for_each(|done| self.background_task_done(done));
+            if let Some(done) = self.disk.run_task(task) {
+                self.background_task_done(done);
+            }
         }
         if self.over {
             // The last write may record the reason for which the node has stopped.
-            self.disk.run_deferred();
+            self.disk.resume(now.mono);
         }
         turn.more |= self.disk.has_deferred();
         turn.timeout = if turn.more {
@@ -194,10 +200,27 @@ impl Host {
         } else {
             self.sleep_for(turn.next_tick, now.mono)
         };
-        if let Some(manual) = &self.manual {
-            turn.messages = mem::take(&mut manual.outbox.0.lock());
+        let manual = self.manual.as_mut().expect("only a manual host has such turns");
+        turn.messages = mem::take(&mut manual.outbox.0.lock());
+        if self.over {
+            // The application drops a host that has ended, which would cancel that last write.
+            let waited = now.mono.saturating_sub(*manual.ended_at.get_or_insert(now.mono));
+            let is_writing = self.disk.is_busy() && waited < DISK_TIMEOUT;
+            turn.ended.take_if(|ended| is_writing && !matches!(ended, Ended::DiskFailed { .. }));
         }
         turn
+    }
+}
+
+impl Manual {
+    pub(super) fn new(outbox: Outbox) -> Self {
+        Self { outbox, ended_at: None }
+    }
+}
+
+impl Woken {
+    pub(in crate::driver) fn new(signal: &Arc<HostSignal>, is_blocked: bool) -> Self {
+        Self { signal: Arc::clone(signal), is_blocked, has_yielded: false }
     }
 }
 
@@ -216,11 +239,5 @@ impl Future for Woken {
 impl Transport for Outbox {
     fn send(&mut self, message: Message) {
         self.0.lock().push(message);
-    }
-}
-
-impl Drop for DiskThreads {
-    fn drop(&mut self) {
-        let _ = self.0.recv_timeout(DISK_TIMEOUT);
     }
 }

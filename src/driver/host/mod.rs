@@ -3,49 +3,52 @@
 //! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
 //! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
 
+mod builder;
 mod drain;
+mod healing;
 mod manual;
+mod open;
 mod ticks;
 
-use std::{collections::BTreeSet, fmt, io, path::Path, sync::Arc, thread, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt, io,
+    sync::{Arc, OnceLock},
+    thread,
+    time::Duration,
+};
 
-use thiserror::Error;
-
-use self::manual::Manual;
-pub use self::manual::Woken;
+pub use self::{builder::HostBuilder, manual::Woken, open::HostError};
+use self::{healing::Healing, manual::Manual};
 use crate::{
     client::{
         Client, Error, NodeGone, Shared,
         call::Call,
         mailbox::{Answerable, Calls, pick},
     },
-    config::{Config, ConfigError},
-    dispatch::{Dispatcher, Entropy},
+    dispatch::Dispatcher,
     driver::{
-        BackgroundTask, BackgroundTaskDone, Differs, HostContext, Inbox, Log, Meter, Storage,
-        SystemClock, Transport,
+        BackgroundTask, BackgroundTaskDone, Inbox, Meter, Probes, SystemClock, Transport,
         clock::TurnClock,
-        disk::{Disk, Job, Queue},
+        disk::{ClosedFlag, Disk, Job, Queue},
         inbox::Arrivals,
+        probes::ReportMessage,
+        random::RandomSource,
         server::Server,
         transport::Sockets,
     },
     id::NodeId,
     net::LoopHandle,
-    node::{Ended, Message, Node, OpenError, Restored},
+    node::{Ended, Message, Node},
     op::Identities,
-    random,
-    store::StoreError,
-    task::Clock,
     time::{Now, with_margin},
-    wal::WalError,
 };
 
 /// A node together with its log, its transport and the requests of its client handles.
 ///
 /// [`Driver::spawn`](crate::driver::Driver::spawn) runs it on a thread, and
-/// [`Host::manual`] opens one for the application's own loop. Any host can also be turned by hand,
-/// whenever input has arrived or the next tick is due:
+/// [`Host::manual`] or [`Host::builder`] opens one for the application's own loop. Any host can
+/// also be turned by hand, whenever input has arrived or the next tick is due:
 ///
 /// ```
 /// use std::time::Duration;
@@ -106,32 +109,12 @@ pub struct Host {
     /// Whether this turn has notified any handle.
     told: bool,
     over: bool,
-    /// Declared after `disk`, whose thread it waits for when it is dropped.
+    /// Whether the first turn drains the node, so that it can take its first tick at once.
+    drains_before_first_tick: bool,
+    random: RandomSource,
+    healing: Option<Healing>,
+    probes: OnceLock<Probes>,
     manual: Option<Manual>,
-}
-
-/// An error from opening a host.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum HostError {
-    /// The data directory cannot be opened.
-    #[error(transparent)]
-    Wal(#[from] WalError),
-    /// The stored state does not match the configuration.
-    #[error(transparent)]
-    Node(#[from] OpenError),
-    /// The inbox was already used by a host. Each host needs a new inbox, even when it is reopened.
-    #[error("the inbox was already used by another host: create a new one for each host")]
-    InboxTaken,
-    /// The transport was created for another host.
-    #[error(transparent)]
-    Transport(#[from] Differs),
-    /// The application's store cannot be opened.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The transport's size limit is too small.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
 }
 
 /// The result of [`Host::turn`].
@@ -158,162 +141,16 @@ pub struct Turn {
 }
 
 impl Host {
-    /// Opens a host for the member that `config` describes, creating the data directory `dir` if it
-    /// does not exist. `inbox` must be the inbox to which `transport` delivers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
-    pub fn open(
-        config: Config,
-        dir: &Path,
-        transport: impl Transport + 'static,
-        inbox: Inbox,
-    ) -> Result<Self, HostError> {
-        Self::with_storage(config, dir, transport, inbox)
-    }
-
-    /// Opens a host like [`open`](Self::open), on any [`Storage`], such as a
-    /// [`Store`](crate::store::Store) of the application.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
-    pub fn with_storage(
-        config: Config,
-        storage: impl Into<Storage>,
-        transport: impl Transport + 'static,
-        inbox: Inbox,
-    ) -> Result<Self, HostError> {
-        let (log, restored) = storage.into().open(config.cluster(), config.id())?;
-        Self::new(config, log, restored, transport, inbox)
-    }
-
-    /// Creates a host for the member that `config` describes, from the state restored from `log`.
-    /// `inbox` must be the inbox to which `transport` delivers.
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`HostError`] if the restored state or the transport does not match the
-    /// configuration, or if the inbox was already used by a host.
-    pub fn new(
-        config: Config,
-        log: Log,
-        restored: Restored,
-        transport: impl Transport + 'static,
-        inbox: Inbox,
-    ) -> Result<Self, HostError> {
-        let turn_clock = TurnClock::new(config.logger.clone());
-        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
-        let host_context = HostContext { inbox, shared, clock: SystemClock::start() };
-        let mut host = Self::with_context(config, log, restored, transport, &host_context)?;
-        host.has_successor = false;
-        host.turn_clock = Some(turn_clock);
-        Ok(host)
-    }
-
-    /// Creates one of the successive hosts that share `host_context`.
-    pub(crate) fn with_context(
-        mut config: Config,
-        log: Log,
-        restored: Restored,
-        transport: impl Transport + 'static,
-        host_context: &HostContext,
-    ) -> Result<Self, HostError> {
-        let HostContext { inbox, shared, clock } = host_context;
-        let (shared, clock) = (Arc::clone(shared), *clock);
-        let made_for = transport.made_for();
-        made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
-        if let Some(bytes) = transport.frame_bytes_max() {
-            config.limit_frames(bytes)?;
-        }
-        if !inbox.mailbox.occupy() {
-            return Err(HostError::InboxTaken);
-        }
-        #[cfg(feature = "zookeeper")]
-        inbox.mailbox.set_logger(Some(config.logger.clone()));
-        let tick_interval = config.tick_interval();
-        let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
-        *shared.request_timeout.lock() = request_timeout;
-        let id = config.id();
-        let mut node = Node::open(config, restored)?;
-        node.set_hosted();
-        let meter = Meter::new(id, &transport);
-        let dispatcher = Dispatcher::new(Arc::clone(&shared), Entropy::new(random::bytes));
-        Ok(Self {
-            node,
-            disk: Disk::new(log, id),
-            transport: Box::new(transport),
-            shared,
-            dispatcher,
-            server: Server::default(),
-            clock,
-            turn_clock: None,
-            tick_interval,
-            next_tick: Duration::ZERO,
-            deferred_ticks: 0,
-            request_timeout,
-            id,
-            inbox: inbox.clone(),
-            arrivals: Arrivals::default(),
-            calls: Calls::new(),
-            has_successor: true,
-            sockets: made_for.sockets,
-            background: Vec::new(),
-            publish_until: None,
-            log_tasks_out: 0,
-            next_scrub: Duration::ZERO,
-            next_peers: Duration::ZERO,
-            meter,
-            told: false,
-            over: false,
-            manual: None,
-        })
-    }
-
-    /// Replaces the handles' clock and the source of session secrets and recipe ids, for
-    /// simulation. The clock must be the one that supplies the time of each turn. Call this before
-    /// [`client`](Self::client).
-    ///
-    /// The handles must be used on the thread that turns the host. Blocking on a pending result
-    /// there would deadlock, so it panics instead.
-    #[must_use]
-    pub fn simulated(
-        mut self,
-        clock: Clock,
-        mut entropy: impl FnMut() -> [u8; 16] + Send + 'static,
-    ) -> Self {
-        let mailbox = Arc::clone(&self.shared.mailbox);
-        mailbox.signal().simulate();
-        self.shared = Arc::new(Shared::new(mailbox, clock));
-        *self.shared.request_timeout.lock() = self.request_timeout;
-        self.turn_clock = None;
-        self.dispatcher =
-            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(entropy())));
-        self
-    }
-
-    /// Replaces the source of session secrets and recipe ids.
-    #[cfg(all(feature = "sim", feature = "tcp"))]
-    pub(crate) fn drawing(
-        mut self,
-        mut generate: impl FnMut() -> [u8; 16] + Send + 'static,
-    ) -> Self {
-        self.dispatcher =
-            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(generate())));
-        self
-    }
-
     /// Runs one iteration of the loop: takes input, ticks if due, drains the node, and responds.
     ///
     /// This blocks only on the log, and not at all under a [`Driver`](crate::driver::Driver) or
-    /// with [disk threads](Self::with_disk_threads).
+    /// with [disk jobs](HostBuilder::disk_jobs) or [disk threads](Self::with_disk_threads).
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
     /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, as `Instant` does
     /// during a suspend, the host logs a warning and follows the machine's clock. The lost time
     /// counts against the leases that were obtained before it, and [`Client::now`] stays ahead by
-    /// that much. For virtual time, use [`simulated`](Self::simulated).
+    /// that much. For virtual time, use [`HostBuilder::simulated`].
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
         let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
@@ -330,7 +167,8 @@ impl Host {
             self.node.set_disk(self.disk.disk_use());
             // Only a drained node takes a tick. Until its first one it dates requests at zero,
             // which is not the origin of the application's clock.
-            let awaits_first_tick = self.turn_clock.is_some() && self.next_tick.is_zero();
+            let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
+                && self.next_tick.is_zero();
             if self.settle_disk() || awaits_first_tick {
                 self.drain();
             }
@@ -341,6 +179,9 @@ impl Host {
             self.publish(now.mono);
             self.scrub(now.mono);
             let more = self.run_timers_and_tasks() || more;
+            let more = self.server.transmit(&mut *self.transport, now.mono) || more;
+            self.update_membership(now.mono);
+            let more = self.rejoin() || more;
             self.end_with_node();
             self.measure(now.mono);
             return self.done(more, now.mono);
@@ -371,7 +212,23 @@ impl Host {
         &self.node
     }
 
-    /// Returns the member's id.
+    /// Returns the liveness, readiness and pre-stop probes. They stay valid if the host is moved
+    /// into a task or a [`Driver`](crate::driver::Driver).
+    #[doc(alias("health", "may_stop"))]
+    pub fn probes(&self) -> Probes {
+        let probes = self.probes.get_or_init(|| {
+            let is_simulated = self.shared.signal.is_simulated();
+            let clock = if is_simulated { self.shared.clock.clone() } else { self.clock.handle() };
+            Probes::new(self.client(), &self.node, self.healing.is_some(), clock, self.sleep_max())
+        });
+        if let Some(ended) = self.node.ended().filter(|_| self.over) {
+            probes.stop(&ended.to_string());
+        }
+        probes.clone()
+    }
+
+    /// Returns the member's id, or its server number if it is
+    /// [self-healing](HostBuilder::self_healing). The transport knows it by this name.
     pub fn id(&self) -> NodeId {
         self.id
     }
@@ -384,8 +241,8 @@ impl Host {
 
     #[cfg(test)]
     pub(super) fn without_entropy(mut self) -> Self {
-        self.dispatcher =
-            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(|| Err("none".into())));
+        let none = crate::dispatch::Entropy::new(|| Err("none".into()));
+        self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), none);
         self
     }
 
@@ -397,7 +254,7 @@ impl Host {
     #[cfg(test)]
     pub(super) fn log_status(&self) -> Option<crate::wal::WalStatus> {
         match self.disk.log()? {
-            Log::Wal(wal) => Some(wal.status()),
+            super::Log::Wal(wal) => Some(wal.status()),
             _ => None,
         }
     }
@@ -437,7 +294,16 @@ impl Host {
 
     /// Moves the log's writes to the thread that calls [`Queue::work`].
     pub(super) fn offload_disk(&mut self) -> Option<Arc<Queue>> {
-        self.disk.offload(self.tick_interval, true)
+        self.disk.offload(self.tick_interval)
+    }
+
+    pub(super) fn closed_flag(&self) -> Option<ClosedFlag> {
+        self.disk.closed_flag()
+    }
+
+    /// Returns whether the host takes no input until a write completes.
+    pub(super) fn is_paused(&self) -> bool {
+        self.node.is_blocked() || self.awaits_new_id()
     }
 
     /// Moves the log's writes to a simulated disk thread.
@@ -479,15 +345,10 @@ impl Host {
             self.inbox.take(&mut self.arrivals);
             self.shared.mailbox.take(&mut self.calls);
         }
-        self.arrivals.sending.drain(..).for_each(|peer| self.node.partial_frame(peer));
-        let frames = self.arrivals.frames.len().min(FRAMES_PER_TURN);
-        for (from, bytes) in self.arrivals.frames.drain(..frames) {
-            // The node counts and logs the frames that it rejects.
-            let _ = self.node.step(from, bytes);
-        }
-        if self.arrivals.frames.is_empty() {
-            self.arrivals.disconnected.drain(..).for_each(|peer| self.node.disconnected(peer));
-        }
+        let frames = self.take_frames();
+        let packets = self.arrivals.packets.drain(..);
+        self.disk.count_inputs(packets.len());
+        self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
         let calls = self.calls.len().min(CALLS_PER_TURN);
         self.told |= calls > 0;
         if calls > 0 {
@@ -507,6 +368,32 @@ impl Host {
             }
         }
         !(self.arrivals.frames.is_empty() && self.calls.is_empty())
+    }
+
+    /// Takes a bounded number of frames, and returns that number.
+    fn take_frames(&mut self) -> usize {
+        for address in self.arrivals.sending.drain(..) {
+            self.node.ids_at(address).into_iter().for_each(|id| self.node.partial_frame(id));
+        }
+        let count = self.arrivals.frames.len().min(FRAMES_PER_TURN);
+        for (from, bytes) in self.arrivals.frames.drain(..count) {
+            let Some(report) = ReportMessage::decode(&bytes) else {
+                // The node counts and logs the frames that it rejects.
+                let _ = self.node.step(from, bytes);
+                continue;
+            };
+            if let Some(response) = report.respond(&self.node) {
+                self.transport.send(Message::new(from, response));
+            } else if let Some(probes) = self.probes.get() {
+                probes.receive(report);
+            }
+        }
+        if self.arrivals.frames.is_empty() {
+            for address in self.arrivals.disconnected.drain(..) {
+                self.node.ids_at(address).into_iter().for_each(|id| self.node.disconnected(id));
+            }
+        }
+        count
     }
 
     /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
@@ -556,11 +443,14 @@ impl Host {
         if !self.over {
             let mailbox = &self.shared.mailbox;
             self.meter.publish(now, &self.node, &*self.transport, mailbox);
+            if let Some(probes) = self.probes.get() {
+                probes.observe(&self.node, &mut *self.transport);
+            }
         }
     }
 
     fn end_with_node(&mut self) {
-        if let Some(ended) = self.node.ended() {
+        if let Some(ended) = self.node.ended().filter(|_| !self.awaits_new_id()) {
             let why = ended.to_string();
             self.end(&why);
         }
@@ -569,6 +459,9 @@ impl Host {
     /// Fails all pending requests, and stops taking input.
     fn end(&mut self, why: &str) {
         self.over = true;
+        if let Some(probes) = self.probes.get() {
+            probes.stop(why);
+        }
         self.meter.end(&self.node, &*self.transport, &self.shared.mailbox);
         let is_last = !self.has_successor || self.shared.signal.is_stopped() || thread::panicking();
         let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
@@ -578,19 +471,20 @@ impl Host {
         self.arrivals = Arrivals::default();
         self.calls.drain(..).for_each(|(_, call)| call.refuse(gone.error(false)));
         self.dispatcher.end(&gone);
-        self.server.end(&gone);
+        self.server.end(&gone, &mut *self.transport);
         if is_last {
             self.shared.end(why);
         }
     }
 
     fn done(&mut self, more: bool, now: Duration) -> Turn {
-        let next_tick = match self.node.is_blocked() {
+        let next_tick = if self.is_paused() {
             // Nothing can happen until the disk completes, which causes a turn of its own.
-            true => self.next_tick.max(now.saturating_add(self.tick_interval)),
-            false => self.next_tick,
+            self.next_tick.max(now.saturating_add(self.tick_interval))
+        } else {
+            self.next_tick
         };
-        let next_tick = self.shared.timers.next_deadline(next_tick);
+        let next_tick = self.shared.timers.next_deadline(next_tick.min(self.server.deadline()));
         Turn {
             messages: Vec::new(),
             timeout: if more { Duration::ZERO } else { next_tick.saturating_sub(now) },
@@ -598,7 +492,7 @@ impl Host {
             next_tick,
             housework: std::mem::take(&mut self.background),
             told: std::mem::take(&mut self.told) || self.over,
-            ended: self.node.ended().cloned(),
+            ended: self.node.ended().filter(|_| self.over).cloned(),
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::{mem, time::Duration};
 
 use super::Host;
-use crate::{mutant::Mutant, task::HOST_SLEEP_MAX, time::Now};
+use crate::{id::NodeId, mutant::Mutant, node::Peer, task::HOST_SLEEP_MAX, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
@@ -17,13 +17,19 @@ impl Host {
         if self.deferred_ticks == 0 {
             return next_tick;
         }
-        let idle_until = self.shared.timers.next_deadline(self.tick_after(self.deferred_ticks));
+        let idle_until = self.tick_after(self.deferred_ticks).min(self.server.deadline());
+        let idle_until = self.shared.timers.next_deadline(idle_until);
         self.dispatcher.next_keep_alive().map_or(idle_until, |at| at.min(idle_until)).max(next_tick)
     }
 
     /// Returns the time from `now` to [`sleep_until`](Self::sleep_until).
     pub(in crate::driver) fn sleep_for(&mut self, next_tick: Duration, now: Duration) -> Duration {
         self.sleep_until(next_tick).saturating_sub(now).min(HOST_SLEEP_MAX)
+    }
+
+    /// Returns the longest time for which the host asks to sleep.
+    pub(super) fn sleep_max(&self) -> Duration {
+        self.tick_interval.saturating_mul(DEFERRED_MAX + 1).min(HOST_SLEEP_MAX)
     }
 
     /// Returns the most time that the node counts for one pause of this host.
@@ -66,7 +72,11 @@ impl Host {
         }
         if now.mono >= self.next_peers {
             self.next_peers = now.mono.saturating_add(PEERS_INTERVAL);
-            self.node.set_peers(self.transport.peers());
+            let of_members = |(address, peer): (NodeId, Peer)| {
+                self.node.ids_at(address).into_iter().map(move |id| (id, peer.clone()))
+            };
+            let peers = self.transport.peers().into_iter().flat_map(of_members).collect();
+            self.node.set_peers(peers);
         }
     }
 

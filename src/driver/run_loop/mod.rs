@@ -150,8 +150,7 @@ impl RunLoop {
             let running_host = self.running_host.as_ref()?;
             let (queue, is_writer) = (running_host.queue.clone(), running_host.writer == thread);
             let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
-            let (signal, takes_nothing) =
-                (&self.spawner.signal, running_host.host.node().is_blocked());
+            let (signal, takes_nothing) = (&self.spawner.signal, running_host.host.is_paused());
             let pause = if has_write { Duration::ZERO } else { pause };
             self.sockets.serve_until(pause, || signal.has_work(takes_nothing));
             let kept = match &queue {

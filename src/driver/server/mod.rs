@@ -4,12 +4,14 @@
 //! dispatcher's routing tables, because a session has one owner, whether a handle or a connection.
 //! The two protocols number writes differently: remote clients number their own.
 
+mod channels;
 mod gateways;
 mod remote;
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
-use self::{gateways::Gateways, remote::RemoteServer};
+pub(super) use self::channels::ClientPacket;
+use self::{channels::Channels, gateways::Gateways, remote::RemoteServer};
 use crate::{
     client::{NodeGone, call::Call},
     dispatch::{
@@ -17,17 +19,51 @@ use crate::{
         ids::{ConnectionId, Protocol},
         routes::{Routed, Routes},
     },
+    driver::Transport,
     node::Node,
     request::Output,
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Server {
     gateways: Gateways,
     remote: RemoteServer,
+    channels: Channels,
 }
 
 impl Server {
+    /// Creates the server for a boot with this `nonce`, on a transport with a limit of `bytes_max`.
+    pub(super) fn new(bytes_max: usize, nonce: u64) -> Self {
+        Self {
+            gateways: Gateways::default(),
+            remote: RemoteServer::default(),
+            channels: Channels::new(bytes_max, nonce),
+        }
+    }
+
+    /// Handles the messages of the clients that use the host's transport.
+    pub(super) fn receive(
+        &mut self,
+        packets: impl Iterator<Item = ClientPacket>,
+        node: &mut Node,
+        routes: &mut Routes,
+    ) {
+        packets.for_each(|packet| self.channels.receive(packet, routes.now));
+        if let Some((queue, events)) = self.channels.take_events(routes.now) {
+            self.remote.connection_events(queue, events, node, routes);
+        }
+    }
+
+    /// Sends the messages to those clients. Returns whether another turn has requests to read.
+    pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
+        self.channels.transmit(transport, now)
+    }
+
+    /// Returns the time of the next retransmission to one of those clients.
+    pub(super) fn deadline(&self) -> Duration {
+        self.channels.deadline()
+    }
+
     /// Handles a call from a gateway or a transport. Returns any other call.
     pub(super) fn call(
         &mut self,
@@ -90,9 +126,10 @@ impl Server {
     }
 
     /// Disconnects all clients, because the node has stopped.
-    pub(super) fn end(&mut self, gone: &NodeGone) {
-        self.gateways.end(gone);
-        self.remote.end();
+    pub(super) fn end(&mut self, gone: &NodeGone, transport: &mut dyn Transport) {
+        mem::take(&mut self.gateways).end(gone);
+        mem::take(&mut self.remote).end();
+        self.channels.end(transport);
     }
 
     fn is_connected(&self, id: ConnectionId) -> bool {

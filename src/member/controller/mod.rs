@@ -16,7 +16,7 @@ use std::{
 
 use self::leader::LeaderState;
 pub(crate) use self::links::{Links, TransportAction};
-pub(super) use self::quorum::Remainder;
+pub(crate) use self::quorum::stop_request;
 use super::{
     directory::{Directory, Location},
     discovery::{Decision, Discovery, find_cluster},

@@ -1,23 +1,46 @@
 //! The decision whether the cluster keeps its quorum without this instance.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
 
 use super::Controller;
 use crate::{
+    client::Client,
+    driver::probes::stopping::{Remainder, StopRequest, Voters, voters},
     id::NodeId,
     member::peers::Responder,
     node::{Role, Status},
 };
 
-/// The state of the voters that remain if this instance stops.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::member) enum Remainder {
-    /// Those that are up and have caught up are a quorum.
-    Quorum,
-    /// They may be a quorum in a moment. The text gives the reason why they do not count yet.
-    Undecided(String),
-    /// Too many are down. The text names them.
-    NoQuorum(String),
+/// Creates an instance's request to stop. `wake` makes its controller take a turn.
+pub(crate) fn stop_request<W: Fn()>(
+    client: &Client,
+    controller: Arc<Mutex<Controller>>,
+    wake: W,
+) -> StopRequest<impl Voters + use<W>> {
+    StopRequest::new(client, ProbedVoters { controller, wake })
+}
+
+/// The voters as the controller's discovery probes show them.
+struct ProbedVoters<W> {
+    controller: Arc<Mutex<Controller>>,
+    wake: W,
+}
+
+impl<W: Fn()> Voters for ProbedVoters<W> {
+    fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder {
+        self.controller.lock().remainder(reported_since, probed_since)
+    }
+
+    fn probe(&self) {
+        self.controller.lock().probe_voters();
+        (self.wake)();
+    }
+
+    fn name(&self, id: NodeId) -> String {
+        self.controller.lock().name(id)
+    }
 }
 
 impl Controller {
@@ -35,36 +58,13 @@ impl Controller {
         let Some((status, _)) = latest.filter(|(_, at)| *at >= reported_since) else {
             return Remainder::Undecided("the node has not reported its status: retry".to_owned());
         };
-        let synced = self.synced(status, reported_since);
-        let is_up = |id: &NodeId| {
-            self.links.connected.contains(id) && synced.as_ref().is_some_and(|ids| ids.contains(id))
-        };
-        let others: Vec<NodeId> = voters(status).filter(|id| *id != status.id).collect();
-        let voters = voters(status).count();
-        let missing: Vec<NodeId> = others.iter().copied().filter(|id| !is_up(id)).collect();
-        let down: Vec<NodeId> =
-            missing.iter().copied().filter(|id| self.is_down(*id, probed_since)).collect();
-        let is_quorum_without = |absent: &[NodeId]| (others.len() - absent.len()) * 2 > voters;
-        let shortage = |absent: &[NodeId]| {
-            let remaining = others.len() - absent.len();
-            format!("only {remaining} of {voters} voters would remain, which is not a majority")
-        };
-
-        if is_quorum_without(&missing) {
-            Remainder::Quorum
-        } else if !is_quorum_without(&[]) {
-            Remainder::NoQuorum(format!("{}: run at least three founders", shortage(&[])))
-        } else if !is_quorum_without(&down) {
-            let names = self.directory.name(&down);
-            Remainder::NoQuorum(format!("{}: start {names} first", shortage(&down)))
-        } else if synced.is_none() {
-            Remainder::Undecided(
-                "the leader has not reported which voters are up: retry".to_owned(),
-            )
-        } else {
-            let names = self.directory.name(&missing);
-            Remainder::Undecided(format!("{}: wait for {names} to catch up", shortage(&missing)))
-        }
+        Remainder::new(
+            status,
+            self.synced(status, reported_since).as_ref(),
+            |id| self.links.connected.contains(&id),
+            |id| self.is_down(id, probed_since),
+            |ids| self.directory.name(ids),
+        )
     }
 
     /// Makes the probes of the voters due.
@@ -99,8 +99,4 @@ impl Controller {
         });
         is_missed && !location.addresses().any(|address| self.peers.leads_to(address, id))
     }
-}
-
-fn voters(status: &Status) -> impl Iterator<Item = NodeId> {
-    status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id)
 }

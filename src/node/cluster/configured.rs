@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     id::{Lineage, NodeId},
-    node::{Node, SubmitError, reporting::waiting::Waiting},
+    node::{Node, SubmitError, cluster::numbered::Answers, reporting::waiting::Waiting},
     request::listed,
     wire::{Body, PeerProbe, Promise, Refusal},
 };
@@ -38,6 +38,7 @@ impl fmt::Display for Conflict {
 pub(in crate::node) struct ConfiguredPeers {
     /// The last probe from each of them. It does not expire: a peer that is down keeps its data.
     probes: BTreeMap<NodeId, PeerProbe>,
+    pub(super) answers: Answers,
     /// A conflict that the owner of the node has detected.
     reported: Option<Conflict>,
     /// Warnings of the owner of the node, which the status passes on.
@@ -96,7 +97,8 @@ impl Node {
         }
         let is_configured =
             self.config.configured_members.iter().any(|&id| self.is_same_server(id, from));
-        let is_probed = self.config.id_modulus.is_some() && self.peers.contains_key(&from);
+        let is_probed = self.note_answer(from)
+            || self.config.id_modulus.is_some() && self.peers.contains_key(&from);
         if !(is_configured || is_probed && probe.is_joining) {
             self.configured.forget(from);
             return;
@@ -171,7 +173,7 @@ impl Node {
         Some(Waiting::RestoredPeer(id))
     }
 
-    fn send_probe(&mut self, to: NodeId, is_response: bool) {
+    pub(super) fn send_probe(&mut self, to: NodeId, is_response: bool) {
         let probe = PeerProbe {
             lineage: self.namespace.lineage(),
             is_response,

@@ -8,6 +8,7 @@ pub(super) mod full_disks;
 pub(super) mod heard;
 pub(super) mod identity;
 pub(super) mod membership;
+pub(super) mod numbered;
 pub(super) mod peers;
 pub(super) mod releases;
 pub(super) mod restore;

@@ -113,8 +113,13 @@ impl Node {
             return Err(StepError::OtherCluster);
         }
         let (from, to) = (frame.from, frame.to);
-        if from != peer || to != here || from == here {
+        let address = self.address_of(here);
+        if self.address_of(from) != peer || self.address_of(to) != address || peer == address {
             return Err(StepError::Address { from, to, peer, here });
+        }
+        if to != here {
+            self.answer_for_other_id(from);
+            return Ok(());
         }
         if let Body::PeerProbe(probe) = frame.body {
             // The sender need not be a member, so its store is neither checked nor pinned.

@@ -184,7 +184,9 @@ impl Node {
         if self.ended.is_some() {
             return;
         }
-        slog::error!(self.config.logger, "this member has stopped"; "why" => %ended);
+        if !self.rejoins_after(&ended) {
+            slog::error!(self.config.logger, "this member has stopped"; "why" => %ended);
+        }
         let only_refused = matches!(ended, Ended::TokenDropped | Ended::DiskFailed { .. });
         if only_refused {
             self.drain.messages.clear();

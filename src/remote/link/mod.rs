@@ -59,6 +59,12 @@ pub(crate) struct LinkOptions {
     pub(crate) request_timeout: Duration,
 }
 
+impl LinkOptions {
+    /// The same as the members' defaults.
+    pub(crate) const DEFAULT: Self =
+        Self { max_drift_ppm: 10_000, request_timeout: Duration::from_secs(10) };
+}
+
 /// A client's requests, sessions and watches, independent of the member that serves them.
 pub(crate) struct Link {
     options: LinkOptions,

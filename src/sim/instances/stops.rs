@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::run::Run;
-use crate::member::stopping::{self, StopRequest};
+use crate::{driver::probes::stopping, member::stop_request};
 
 type Request = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
@@ -56,7 +56,7 @@ impl Run {
         let (controller, id) =
             machine.controller().zip(machine.id()).ok_or("the founder is down")?;
         // A simulated controller never sleeps for longer than a turn.
-        let request = StopRequest::new(&self.world.client(at)?, controller, || {});
+        let request = stop_request(&self.world.client(at)?, controller, || {});
         let mut request: Request = Box::pin(request.run(id));
         self.wait("the request to stop is decided", |_| {
             match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

@@ -151,9 +151,7 @@ impl Connect {
         }
         let failed = |source| TcpError::Thread { source };
         let host_context = HostContext::remote();
-        let options =
-            LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
-        let mut host = RemoteHost::new(options, &host_context, crate::random::bytes);
+        let mut host = RemoteHost::new(LinkOptions::DEFAULT, &host_context, crate::random::bytes);
         if let Some(cluster) = self.cluster {
             host.link.expect_cluster(cluster);
         }
@@ -231,7 +229,3 @@ fn random_part() -> f64 {
     let drawn = crate::random::bytes().map_or(1 << 31, u32::from_le_bytes);
     f64::from(drawn) / f64::from(u32::MAX)
 }
-
-/// The same as the members' default.
-const MAX_DRIFT_PPM: u32 = 10_000;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -20,14 +20,18 @@ use quorate::{
 };
 use testkit::wait;
 
-fn config(id: u64, members: u64) -> ConfigBuilder {
+pub(super) fn config(id: u64, members: u64) -> ConfigBuilder {
     let ids = (1..=members).filter_map(NodeId::new);
     let config = Config::founding(ClusterId::named("manual"), NodeId::new(id).unwrap(), ids);
     config.found_at_once(true)
 }
 
 /// Turns the hosts on this thread until `is_done`. Messages above `limit` are dropped.
-fn run_until(hosts: &mut [Host], limit: usize, mut is_done: impl FnMut(&mut [Host]) -> bool) {
+pub(super) fn run_until(
+    hosts: &mut [Host],
+    limit: usize,
+    mut is_done: impl FnMut(&mut [Host]) -> bool,
+) {
     let deadline = hosts[0].now().mono + Duration::from_secs(60);
     while !is_done(hosts) {
         assert!(hosts[0].now().mono < deadline, "timed out: {:?}", hosts[0].node().status());
@@ -47,7 +51,7 @@ fn run_until(hosts: &mut [Host], limit: usize, mut is_done: impl FnMut(&mut [Hos
     }
 }
 
-fn finish<T>(hosts: &mut [Host], limit: usize, completion: Completion<T>) -> T {
+pub(super) fn finish<T>(hosts: &mut [Host], limit: usize, completion: Completion<T>) -> T {
     run_until(hosts, limit, |_| completion.is_done());
     completion.wait().unwrap()
 }

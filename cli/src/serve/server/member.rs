@@ -1,6 +1,10 @@
 //! Starts the member of a server: as a founder, as one that joins, or from its existing store.
 
-use std::{io, sync::atomic::AtomicBool};
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    io,
+    sync::atomic::AtomicBool,
+};
 
 use quorate::{
     ClusterId, Config, NodeId,
@@ -117,7 +121,8 @@ fn open_store(
     refuse_to_hide_data()?;
     let role = match start {
         Start::Replacing(_) => {
-            let (old, new) = (store.id, ids::replacement(id));
+            let old = store.id;
+            let new = ids::replacement(id, RandomState::new().hash_one(id));
             console::log(format_args!(
                 "the cluster has known member {old} with other data: rejoining as member {new}"
             ));

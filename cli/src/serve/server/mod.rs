@@ -4,13 +4,11 @@
 //! but `console` and `input`.
 
 pub(crate) mod existing;
-pub(crate) mod ids;
 mod limits;
 pub(crate) mod listen;
 mod listener;
 mod log;
 mod member;
-mod membership;
 mod options;
 mod peers;
 pub(crate) mod process;
@@ -28,8 +26,10 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use quorate::driver::numbered as ids;
 use quorate::{
-    node::{Ended, Status, Waiting},
+    driver::numbered::Controller,
+    node::{Status, Waiting},
     zookeeper::Listener,
 };
 use slog::Logger;
@@ -38,7 +38,6 @@ use crate::console;
 use limits::LimitUpdater;
 use listen::{listen, look_up};
 use member::{Member, Start};
-use membership::MembershipController;
 pub(crate) use options::*;
 use waits::WaitReporter;
 
@@ -97,10 +96,7 @@ impl Server<'_> {
         listener.stop();
         match member.driver.stop() {
             None => Ok(next),
-            // A wiped member that joins may notice it first from the leader's commit index.
-            Some(why @ (Ended::Wiped { .. } | Ended::Removed { .. } | Ended::Consensus { .. }))
-                if options.has_other_servers() =>
-            {
+            Some(why) if ids::needs_new_id(&why) && options.has_other_servers() => {
                 Ok(Some(Start::Replacing(why)))
             }
             Some(why) => Err(waits::stopped(&why, options).into()),
@@ -115,7 +111,7 @@ impl Server<'_> {
     ) -> Option<Start> {
         let client = member.driver.client().clone();
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
-        let mut membership = MembershipController::new(client.clone(), self.options);
+        let mut membership = Controller::new(client.clone());
         let mut pending = None;
         while member.driver.is_running() && !self.stop.load(Ordering::Acquire) {
             thread::park_timeout(INTERVAL);
@@ -135,8 +131,11 @@ impl Server<'_> {
             }
             let recorded = listener.servers();
             listener.set_servers(self.options.published(&status, &recorded));
-            let connections = peers.update(&status, &recorded, client.now());
-            membership.update(&status, &connections, &recorded);
+            let mut known = peers.update(&status, &recorded, client.now());
+            known.observers = self.options.observers.iter().flatten().map(|(id, _)| *id).collect();
+            if let Some(change) = membership.update(&status, &known) {
+                console::log(change);
+            }
         }
         None
     }

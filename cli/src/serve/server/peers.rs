@@ -49,20 +49,27 @@ impl Peers {
         peers
     }
 
-    /// Connects to all members, and returns the state of the connections.
+    /// Connects to all members, and returns what the connections show about them.
     pub(super) fn update(
         &mut self,
         status: &Status,
         recorded: &BTreeMap<NodeId, ServerAddress>,
         now: Duration,
-    ) -> Vec<PeerStatus> {
+    ) -> ids::Peers {
         let connections = self.transport.status().peers;
         self.find_successors(status, &connections);
         let mut wanted: BTreeSet<NodeId> = status.members.keys().copied().collect();
         wanted.extend(recorded.keys().chain(self.successors.values().map(|it| &it.0)));
         self.connect(wanted, recorded, now);
         self.try_other_addresses(&connections, now);
-        connections
+        let connected = connections.iter().filter(|connection| connection.connected);
+        let answer = |connection: &PeerStatus| Some((connection.peer, connection.answered_by?));
+        ids::Peers {
+            connected: connected.map(|connection| connection.peer).collect(),
+            answered_by: connections.iter().filter_map(answer).collect(),
+            recorded: recorded.keys().copied().collect(),
+            observers: BTreeSet::new(),
+        }
     }
 
     fn find_successors(&mut self, status: &Status, connections: &[PeerStatus]) {

@@ -15,24 +15,32 @@ use bytes::Bytes;
 use self::{incoming::Incoming, outgoing::Outgoing};
 use crate::{
     id::NodeId,
-    node::Message,
+    node::{Message, cluster::numbered::Addressing},
     wire::{FRAME_BYTES_MAX, Fragment, FrameError},
 };
 
 #[derive(Debug)]
 pub(in crate::node) struct Fragments {
+    /// Pieces carry no member ids, so both sides know their peers by address.
+    pub(super) addressing: Addressing,
     outgoing: Outgoing,
     incoming: Incoming,
 }
 
 impl Fragments {
     pub(in crate::node) fn new(limit: Option<usize>, nonce: u64) -> Self {
-        Self { outgoing: Outgoing::new(limit, nonce), incoming: Incoming::default() }
+        Self {
+            addressing: Addressing::default(),
+            outgoing: Outgoing::new(limit, nonce),
+            incoming: Incoming::default(),
+        }
     }
 
     /// Queues a frame, in pieces if it exceeds the limit.
     pub(in crate::node) fn send(&mut self, message: Message, out: &mut Vec<Message>) {
-        self.outgoing.send(message, out);
+        if let Some(address) = self.addressing.route(message.to) {
+            self.outgoing.send(Message::new(address, message.bytes), out);
+        }
     }
 
     /// Processes a message from the transport. Returns the frame that it is or completes.

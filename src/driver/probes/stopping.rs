@@ -3,49 +3,65 @@
 //! No step has a time limit of its own, because its duration depends on the network and the disks.
 //! All steps share one deadline.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
-use parking_lot::Mutex;
-
-use super::{
-    controller::{Controller, Remainder},
-    reserved::ReservedZnodes,
-};
+use super::reserved::ReservedZnodes;
 use crate::{
     client::{Client, Completion, Error, Written},
     id::NodeId,
-    node::Consistency,
+    node::{Consistency, Status},
     op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
     path::Path,
     task::unless,
 };
 
 /// One request for the permission.
-pub(crate) struct StopRequest<W> {
+pub(crate) struct StopRequest<V> {
     client: Client,
     znodes: ReservedZnodes,
-    controller: Arc<Mutex<Controller>>,
-    /// Makes the controller take a turn.
-    wake: W,
+    voters: V,
     timeout: Duration,
     deadline: Duration,
 }
 
-impl<W: Fn()> StopRequest<W> {
+/// A member's knowledge of the other voters.
+pub(crate) trait Voters {
+    /// Judges them by the leader's reports since `reported_since`, and by the probes since
+    /// `probed_since`.
+    fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder;
+
+    /// Asks them for their state.
+    fn probe(&self);
+
+    fn name(&self, id: NodeId) -> String;
+}
+
+/// The state of the voters that remain if this member stops.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Remainder {
+    /// Those that are up and have caught up are a quorum.
+    Quorum,
+    /// They may be a quorum in a moment. The text gives the reason why they do not count yet.
+    Undecided(String),
+    /// Too many are down. The text names them.
+    NoQuorum(String),
+}
+
+impl<V: Voters> StopRequest<V> {
     /// Creates a request that is decided within the request timeout of `client`.
-    pub(crate) fn new(client: &Client, controller: Arc<Mutex<Controller>>, wake: W) -> Self {
+    pub(crate) fn new(client: &Client, voters: V) -> Self {
         let timeout = client.call_timeout();
         Self {
             client: client.clone(),
             znodes: ReservedZnodes::new(client),
-            controller,
-            wake,
+            voters,
             timeout,
             deadline: client.now().saturating_add(timeout),
         }
     }
 
-    pub(super) fn timeout(&self) -> Duration {
+    #[cfg(feature = "tcp")]
+    pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
@@ -90,8 +106,7 @@ impl<W: Fn()> StopRequest<W> {
             return Ok(());
         }
         let holder = String::from_utf8_lossy(&holder).parse().ok().and_then(NodeId::new);
-        let holder =
-            holder.map_or("another member".to_owned(), |id| self.controller.lock().name(id));
+        let holder = holder.map_or("another member".to_owned(), |id| self.voters.name(id));
         Err(format!("{holder} has permission to stop, and only one member may at a time: retry"))
     }
 
@@ -102,7 +117,7 @@ impl<W: Fn()> StopRequest<W> {
         let mut next_probes = start;
         loop {
             let now = self.client.now();
-            let remainder = self.controller.lock().remainder(reported_since, start);
+            let remainder = self.voters.remainder(reported_since, start);
             match remainder {
                 Remainder::Quorum => return Ok(()),
                 Remainder::Undecided(_) if now < self.deadline && !self.client.is_stopped() => {}
@@ -110,8 +125,7 @@ impl<W: Fn()> StopRequest<W> {
             }
             if now >= next_probes {
                 next_probes = now + PROBE_INTERVAL;
-                self.controller.lock().probe_voters();
-                (self.wake)();
+                self.voters.probe();
             }
             self.client.sleep(POLL_INTERVAL).await;
         }
@@ -123,6 +137,48 @@ impl<W: Fn()> StopRequest<W> {
     }
 }
 
+impl Remainder {
+    /// Judges the voters other than the member of `status`.
+    ///
+    /// A voter is up if the leader has reported it as `synced`, and it is connected. One that is
+    /// neither up nor known to be down may just have started.
+    pub(crate) fn new(
+        status: &Status,
+        synced: Option<&BTreeSet<NodeId>>,
+        is_connected: impl Fn(NodeId) -> bool,
+        is_down: impl Fn(NodeId) -> bool,
+        name: impl Fn(&[NodeId]) -> String,
+    ) -> Self {
+        let is_up = |id: &NodeId| is_connected(*id) && synced.is_some_and(|ids| ids.contains(id));
+        let others: Vec<NodeId> = voters(status).filter(|id| *id != status.id).collect();
+        let voters = voters(status).count();
+        let missing: Vec<NodeId> = others.iter().copied().filter(|id| !is_up(id)).collect();
+        let down: Vec<NodeId> = missing.iter().copied().filter(|id| is_down(*id)).collect();
+        let is_quorum_without = |absent: &[NodeId]| (others.len() - absent.len()) * 2 > voters;
+        let shortage = |absent: &[NodeId]| {
+            let remaining = others.len() - absent.len();
+            format!("only {remaining} of {voters} voters would remain, which is not a majority")
+        };
+
+        if is_quorum_without(&missing) {
+            Self::Quorum
+        } else if !is_quorum_without(&[]) {
+            Self::NoQuorum(format!("{}: run at least three founders", shortage(&[])))
+        } else if !is_quorum_without(&down) {
+            Self::NoQuorum(format!("{}: start {} first", shortage(&down), name(&down)))
+        } else if synced.is_none() {
+            Self::Undecided("the leader has not reported which voters are up: retry".to_owned())
+        } else {
+            let names = name(&missing);
+            Self::Undecided(format!("{}: wait for {names} to catch up", shortage(&missing)))
+        }
+    }
+}
+
+pub(crate) fn voters(status: &Status) -> impl Iterator<Item = NodeId> {
+    status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id)
+}
+
 /// Releases the permission if the member `id` has it. If that fails, the permission expires.
 pub(crate) fn release(client: &Client, id: NodeId) -> Completion<Written> {
     let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
@@ -130,7 +186,7 @@ pub(crate) fn release(client: &Client, id: NodeId) -> Completion<Written> {
     ReservedZnodes::new(client).txn(delete.guard(Guard { path: stopping(), check }))
 }
 
-pub(super) fn timed_out(timeout: Duration) -> String {
+pub(crate) fn timed_out(timeout: Duration) -> String {
     format!("the cluster did not respond within {timeout:?}: retry")
 }
 

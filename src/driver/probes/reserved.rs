@@ -10,28 +10,28 @@ use crate::{
 
 /// A client that is exempt from ACLs and from the protection of reserved znodes.
 #[derive(Debug)]
-pub(super) struct ReservedZnodes(Client);
+pub(crate) struct ReservedZnodes(Client);
 
 impl ReservedZnodes {
-    pub(super) fn new(client: &Client) -> Self {
+    pub(crate) fn new(client: &Client) -> Self {
         Self(client.with_identities(Identities::superuser()))
     }
 
-    pub(super) fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.0
     }
 
-    pub(super) fn txn(&self, txn: Txn) -> Completion<Written> {
+    pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
         self.0.txn(txn.internal())
     }
 
-    pub(super) fn create(&self, path: &str, data: &str, mode: CreateMode) -> Completion<Written> {
+    pub(crate) fn create(&self, path: &str, data: &str, mode: CreateMode) -> Completion<Written> {
         let path = Path::new(path).expect("reserved paths are valid").into();
         let data = Bytes::copy_from_slice(data.as_bytes());
         self.txn(Txn::new(Op::Create { path, data, mode, acl: None }))
     }
 
-    pub(super) fn already_exists(error: &Error) -> bool {
+    pub(crate) fn already_exists(error: &Error) -> bool {
         matches!(error.op_cause(), Some(OpError::NodeExists { .. }))
     }
 }

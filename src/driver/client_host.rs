@@ -1,0 +1,209 @@
+//! A remote client on the application's own loop and transport.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use crate::{
+    client::{Client, Shared},
+    config::{ConfigError, FRAME_LIMIT_MIN, default_logger},
+    driver::{
+        HostContext, Inbox, RemoteHost, SystemClock, Turn, Woken,
+        clock::{TurnClock, simulated_now},
+        random::RandomSource,
+    },
+    id::{ClusterId, NodeId},
+    node::Message,
+    remote::{ClientChannels, LinkOptions},
+    task::{Clock, HOST_SLEEP_MAX},
+    time::Now,
+    wire::FRAME_BYTES_MAX,
+};
+
+/// A remote client that the application drives with the same loop as a [`Host`](super::Host). It
+/// has no thread, socket or storage.
+///
+/// Its handles have the guarantees of [`Client::connect`]. It uses one of the listed members at a
+/// time, and fails over with its sessions, watches and requests. It retransmits and orders its
+/// messages, so it needs no more of the transport than members do. The members pass its messages to
+/// [`Host::step_client`](super::Host::step_client).
+///
+/// Dropping it has the effect of a crash. To release its locks at once,
+/// [close](crate::Service::close) its services while the loop is still running.
+///
+/// ```
+/// use quorate::{Bytes, ClusterId, NodeId, Service, driver::ClientHost};
+/// use tokio::sync::mpsc::Receiver;
+///
+/// # fn send(_: NodeId, _: Bytes) {}
+/// async fn run(mut host: ClientHost, mut incoming: Receiver<(NodeId, Bytes)>) {
+///     loop {
+///         let turn = host.turn(host.now());
+///         turn.messages.into_iter().for_each(|message| send(message.to, message.bytes));
+///         tokio::select! {
+///             Some((member, bytes)) = incoming.recv() => host.step(member, bytes),
+///             () = host.woken() => {}
+///             () = tokio::time::sleep(turn.timeout) => {}
+///         }
+///     }
+/// }
+///
+/// let members = (1..=3).filter_map(NodeId::new);
+/// let host = ClientHost::new(ClusterId::named("orders"), members, 1_200)?;
+/// let service = Service::new(host.client());
+/// # drop((service, run)); Ok::<(), quorate::ConfigError>(())
+/// ```
+#[doc(alias("worker", "RemoteHost"))]
+pub struct ClientHost {
+    settings: Settings,
+    context: HostContext,
+    /// `None` if the clock is simulated.
+    turn_clock: Option<TurnClock>,
+    host: RemoteHost,
+    channels: ClientChannels,
+}
+
+#[derive(Clone, Debug)]
+struct Settings {
+    cluster: ClusterId,
+    members: Vec<NodeId>,
+    bytes_max: usize,
+}
+
+impl ClientHost {
+    /// Creates a client of `cluster`, which the transport reaches through `members`. Requests wait
+    /// for a connection.
+    ///
+    /// `frame_bytes_max` is the size of the largest message that the transport can carry. If it has
+    /// no limit, pass `usize::MAX`: no message of a client exceeds 8 KiB.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `members` is empty, or if `frame_bytes_max` is below 256.
+    pub fn new(
+        cluster: ClusterId,
+        members: impl IntoIterator<Item = NodeId>,
+        frame_bytes_max: usize,
+    ) -> Result<Self, ConfigError> {
+        let members: Vec<NodeId> = members.into_iter().collect();
+        at_least("number of members", members.len(), 1)?;
+        at_least("frame_bytes_max", frame_bytes_max, FRAME_LIMIT_MIN)?;
+        let settings = Settings { cluster, members, bytes_max: frame_bytes_max };
+        let turn_clock = TurnClock::new(default_logger());
+        let mut host =
+            Self::assemble(settings, Inbox::new(), turn_clock.handle(), RandomSource::default());
+        host.turn_clock = Some(turn_clock);
+        Ok(host)
+    }
+
+    /// Replaces the clock and all randomness, like
+    /// [`HostBuilder::simulated`](super::HostBuilder::simulated). Call this before any other
+    /// method.
+    #[must_use]
+    pub fn simulated(
+        self,
+        clock: Clock,
+        entropy: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
+        let inbox = Inbox::new();
+        inbox.signal().simulate();
+        Self::assemble(self.settings.clone(), inbox, clock, RandomSource::new(entropy))
+    }
+
+    fn assemble(settings: Settings, inbox: Inbox, clock: Clock, random: RandomSource) -> Self {
+        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock));
+        let context = HostContext { inbox, shared, clock: SystemClock::start() };
+        let secrets = random.clone();
+        let mut host = RemoteHost::new(LinkOptions::DEFAULT, &context, move || secrets.bytes());
+        host.link.expect_cluster(settings.cluster);
+        // The hash spreads the values of a simulation's source, which may be a counter.
+        let number = move || random.number().unwrap_or(0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let Settings { members, bytes_max, .. } = &settings;
+        let channels =
+            ClientChannels::new(members, *bytes_max, FRAME_BYTES_MAX, default_logger(), number);
+        Self { settings, context, turn_clock: None, host, channels }
+    }
+
+    /// Queues a message from `member` for the next turn. It is safe to pass any bytes.
+    pub fn step(&self, member: NodeId, message: Bytes) {
+        self.context.inbox.deliver(member, message);
+    }
+
+    /// Runs one iteration of the loop, like [`Host::turn`](super::Host::turn). It never blocks, and
+    /// [`Turn::ended`] is always `None`.
+    pub fn turn(&mut self, now: Now) -> Turn {
+        let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
+        let now = now.mono.saturating_add(lag);
+        self.host.begin_turn(now);
+        for (member, message) in self.context.inbox.take_all().frames {
+            self.channels.receive(member, &message, &mut self.host.link, now);
+        }
+        self.channels.dial(&mut self.host.link, now);
+        let turn = self.host.turn(now);
+        let link = &mut self.host.link;
+        let messages = self.channels.transmit(link, now);
+        let more = turn.more || link.leaves().is_some();
+        if more {
+            // Timers of async runtimes round even a zero timeout up.
+            self.context.shared.signal.request_turn();
+        }
+        let next = if more { now } else { turn.next.min(self.channels.deadline(link)) };
+        Turn {
+            messages: messages.into_iter().map(|(to, bytes)| Message::new(to, bytes)).collect(),
+            timeout: next.saturating_sub(now).min(HOST_SLEEP_MAX),
+            more,
+            next_tick: next.saturating_sub(lag),
+            housework: Vec::new(),
+            told: true,
+            ended: None,
+        }
+    }
+
+    /// Waits until the client has work, like [`Host::woken`](super::Host::woken).
+    pub fn woken(&self) -> Woken {
+        Woken::new(&self.context.shared.signal, false)
+    }
+
+    /// Blocks until the client has work, at most for `timeout`.
+    pub fn wait(&self, timeout: Duration) {
+        self.context.shared.signal.wait_for_work(false, timeout);
+    }
+
+    /// Returns a handle. Its identities are those that the members' application gives this client.
+    pub fn client(&self) -> Client {
+        self.context.client()
+    }
+
+    /// Returns a handle through which other tasks and threads can [deliver](Inbox::deliver)
+    /// messages. A delivery wakes the loop.
+    pub fn inbox(&self) -> Inbox {
+        self.context.inbox.clone()
+    }
+
+    /// Reads the clocks, for [`turn`](Self::turn).
+    pub fn now(&self) -> Now {
+        match self.turn_clock {
+            Some(_) => self.context.clock.now(),
+            None => simulated_now(&self.context.shared.clock),
+        }
+    }
+}
+
+impl Drop for ClientHost {
+    fn drop(&mut self) {
+        self.host.end("the `ClientHost` was dropped");
+    }
+}
+
+impl fmt::Debug for ClientHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientHost").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+fn at_least(setting: &'static str, value: usize, min: usize) -> Result<(), ConfigError> {
+    if value >= min {
+        return Ok(());
+    }
+    Err(ConfigError::OutOfRange { setting, value: value as u64, min: min as u64, max: u64::MAX })
+}

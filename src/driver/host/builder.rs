@@ -1,0 +1,212 @@
+//! The options of a host, and the order in which they take effect.
+
+use std::{fmt, sync::Arc};
+
+use super::{
+    Host, HostError,
+    healing::Healing,
+    manual::{Manual, Outbox},
+};
+use crate::{
+    client::Completion,
+    config::Config,
+    driver::{
+        Inbox, Storage, Transport,
+        disk::{Executor, JOB_LOST, Spawn},
+        random::RandomSource,
+    },
+    store::StoreError,
+    task::Clock,
+};
+
+/// A builder for a [`Host`]. Without any option, it opens the same host as [`Host::manual`].
+///
+/// ```
+/// use quorate::{ClusterId, Config, NodeId, driver::Host, store::MemoryStore};
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let numbers = [1, 2, 3].map(|number| NodeId::new(number).expect("not 0"));
+/// let config = Config::founding(ClusterId::named("orders"), numbers[0], numbers).build()?;
+/// let runtime = tokio::runtime::Handle::current();
+/// let host = Host::builder(config)
+///     .self_healing()
+///     .disk_jobs(move |job| drop(runtime.spawn_blocking(job)))
+///     .open_async(MemoryStore::new())
+///     .await?;
+/// // Turn the host, and finally:
+/// host.close().await?;
+/// # Ok(()) }
+/// ```
+#[must_use = "a builder opens nothing until `open` is called"]
+pub struct HostBuilder {
+    config: Config,
+    heals: bool,
+    spawn: Option<Spawn>,
+    clock: Option<Clock>,
+    random: RandomSource,
+    transport: Option<(Box<dyn Transport>, Inbox)>,
+}
+
+impl Host {
+    /// Returns a builder for the member that `config` describes.
+    pub fn builder(config: Config) -> HostBuilder {
+        HostBuilder {
+            config,
+            heals: false,
+            spawn: None,
+            clock: None,
+            random: RandomSource::default(),
+            transport: None,
+        }
+    }
+}
+
+impl HostBuilder {
+    /// Makes the cluster replace the members that have lost their storage. Default: off.
+    ///
+    /// The ids in the configuration become fixed *server numbers*, which must be below 10^12. Set
+    /// this on all members, at every start, and keep their configuration the same.
+    ///
+    /// - **A server that starts with empty storage** takes a new member id, whose last digits are
+    ///   its number. The leader adds that id, waits for it to catch up, removes the old one, and
+    ///   promotes the new one. This needs a majority of the voters without that server. Its handles
+    ///   stay valid, but a call of a [`Client`](crate::Client) that is in flight when the id
+    ///   changes fails as it would without a leader.
+    /// - **A cluster that was [restored](Config::restoring) on one server** adds and promotes the
+    ///   others, which start with empty storage and their usual configuration.
+    ///
+    /// The transport and [`Host::id`] use only numbers. The [status](crate::node::Status) and the
+    /// calls that change the membership use member ids.
+    ///
+    /// Storage that is damaged, was rolled back or belongs to a removed member is never erased. The
+    /// host ends or does not open; move the storage away, and start again. A server that was
+    /// removed with [`Client::remove`](crate::Client::remove) is not added again automatically.
+    ///
+    /// The [configured members](crate::ConfigBuilder::configured_members) are the servers that
+    /// should vote. They default to the founders, so list them on a server that has
+    /// [joined](Config::joining) later.
+    pub fn self_healing(mut self) -> Self {
+        self.heals = true;
+        self
+    }
+
+    /// Passes all disk work to `spawn`, so that [`Host::turn`] never blocks. Default: it runs
+    /// within the turns.
+    ///
+    /// `spawn` must not block, and must run each job once, on any thread that may block. A job that
+    /// is dropped stops the member. The jobs of a host may run in any order and at the same time,
+    /// but never call its [`Store`](crate::store::Store) concurrently. One pool can serve any
+    /// number of hosts. It needs a thread for each commit that may be slow at the same time.
+    ///
+    /// A job also drops the store, so use [`Host::close`] before you reopen it. With a
+    /// [`transport`](Self::transport), only [`open_async`](Self::open_async) uses `spawn`, because
+    /// a [`Driver`](crate::driver::Driver) has its own disk threads.
+    #[doc(alias("spawn_blocking", "executor", "pool"))]
+    pub fn disk_jobs(
+        mut self,
+        spawn: impl Fn(Box<dyn FnOnce() + Send>) + Send + Sync + 'static,
+    ) -> Self {
+        self.spawn = Some(Arc::new(spawn));
+        self
+    }
+
+    /// Replaces the clocks and all randomness, for a deterministic test. Default: the system's.
+    ///
+    /// The same configuration, storage, readings, random bytes and input then give the same
+    /// messages and commits. [`Host::now`] and all handles read `clock`, which also serves as the
+    /// time since the Unix epoch. The host and its handles must share one thread, so blocking on a
+    /// pending result panics.
+    ///
+    /// `entropy` supplies the store's id, the boot nonce, session secrets and new member ids. **It
+    /// must not repeat its bytes, even after a restart or on another member.** Otherwise the peers
+    /// cannot tell that a store was wiped. Share one seeded generator between all hosts of a test.
+    ///
+    /// ```
+    /// # use std::sync::{Arc, atomic::{AtomicU64, Ordering}};
+    /// # use quorate::{ClusterId, Config, NodeId, client::Clock, driver::Host, store::MemoryStore};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let id = NodeId::new(1).expect("not 0");
+    /// # let config = Config::founding(ClusterId::named("test"), id, [id]).build()?;
+    /// let start = tokio::time::Instant::now(); // follows tokio's paused clock
+    /// let draws = Arc::new(AtomicU64::new(0)); // shared by all hosts
+    /// let entropy = move || u128::from(draws.fetch_add(1, Ordering::Relaxed)).to_le_bytes();
+    /// let host = Host::builder(config)
+    ///     .simulated(Clock::new(move || start.elapsed()), entropy)
+    ///     .open(MemoryStore::new())?;
+    /// # drop(host); Ok(()) }
+    /// ```
+    #[doc(alias("turmoil", "madsim", "deterministic"))]
+    pub fn simulated(
+        mut self,
+        clock: Clock,
+        entropy: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
+        self.clock = Some(clock);
+        self.random = RandomSource::new(entropy);
+        self
+    }
+
+    /// Sends the messages through `transport`, which delivers to `inbox`, so that a
+    /// [`Driver`](crate::driver::Driver) can run the host. Default: [`Host::turn`] returns them.
+    pub fn transport(mut self, transport: impl Transport + 'static, inbox: Inbox) -> Self {
+        self.transport = Some((Box::new(transport), inbox));
+        self
+    }
+
+    /// Opens the host, and blocks this thread while it reads and writes `storage`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be opened, or if it or the transport does not match the
+    /// configuration.
+    pub fn open(self, storage: impl Into<Storage>) -> Result<Host, HostError> {
+        let Self { mut config, heals, spawn, clock, random, transport } = self;
+        if heals {
+            Healing::configure(&mut config)?;
+        }
+        let (log, restored) = storage.into().open(&config, random.store_seed())?;
+        let outbox = transport.is_none().then(Outbox::default);
+        let (transport, inbox) = transport
+            .or_else(|| Some((Box::new(outbox.clone()?), Inbox::new())))
+            .expect("there is a transport or an outbox");
+        let mut host = Host::standalone(config, log, restored, transport, inbox, heals)?;
+        if let Some(clock) = clock {
+            host.simulate(clock, random);
+        }
+        host.drains_before_first_tick = true;
+        if let Some(outbox) = outbox {
+            host.disk.defer();
+            if let Some(spawn) = spawn {
+                host.disk.spawn_on(Executor::shared(spawn), &host.shared.signal);
+            }
+            host.manual = Some(Manual::new(outbox));
+        }
+        Ok(host)
+    }
+
+    /// Opens the host like [`open`](Self::open), but in one of the [disk jobs](Self::disk_jobs).
+    /// Without that option, the first poll blocks.
+    ///
+    /// Dropping the future does not interrupt the job, which still uses the storage for a moment.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`open`](Self::open), or if the job is dropped or panics.
+    pub async fn open_async(self, storage: impl Into<Storage>) -> Result<Host, HostError> {
+        let storage = storage.into();
+        let Some(spawn) = self.spawn.clone() else { return self.open(storage) };
+        let (opened, promise) = Completion::pair();
+        spawn(Box::new(move || promise.fill(Ok(self.open(storage)))));
+        opened.await.unwrap_or_else(|_| Err(StoreError::Load(JOB_LOST.into()).into()))
+    }
+}
+
+impl fmt::Debug for HostBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostBuilder")
+            .field("config", &self.config)
+            .field("heals", &self.heals)
+            .finish_non_exhaustive()
+    }
+}

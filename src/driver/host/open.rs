@@ -1,0 +1,237 @@
+//! The constructors of a host.
+
+use std::{
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use thiserror::Error;
+
+use super::{Host, healing::Healing};
+use crate::{
+    client::{Shared, mailbox::Calls},
+    config::{Config, ConfigError},
+    dispatch::Dispatcher,
+    driver::{
+        Differs, HostContext, Inbox, Log, Meter, Storage, SystemClock, Transport, clock::TurnClock,
+        disk::Disk, inbox::Arrivals, random::RandomSource, server::Server,
+    },
+    node::{Node, OpenError, Restored},
+    store::StoreError,
+    task::Clock,
+    wal::WalError,
+};
+
+/// An error from opening a host.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum HostError {
+    /// The data directory cannot be opened.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// The stored state does not match the configuration.
+    #[error(transparent)]
+    Node(#[from] OpenError),
+    /// The inbox was already used by a host. Each host needs a new inbox, even when it is reopened.
+    #[error("the inbox was already used by another host: create a new one for each host")]
+    InboxTaken,
+    /// The transport was created for another host.
+    #[error(transparent)]
+    Transport(#[from] Differs),
+    /// The application's store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The transport's size limit is too small.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+}
+
+impl Host {
+    /// Opens a host for the member that `config` describes, creating the data directory `dir` if it
+    /// does not exist. `inbox` must be the inbox to which `transport` delivers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn open(
+        config: Config,
+        dir: &Path,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        Self::with_storage(config, dir, transport, inbox)
+    }
+
+    /// Opens a host like [`open`](Self::open), on any [`Storage`], such as a
+    /// [`Store`](crate::store::Store) of the application.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn with_storage(
+        config: Config,
+        storage: impl Into<Storage>,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        let (log, restored) = storage.into().open(&config, None)?;
+        Self::new(config, log, restored, transport, inbox)
+    }
+
+    /// Creates a host for the member that `config` describes, from the state restored from `log`.
+    /// `inbox` must be the inbox to which `transport` delivers.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`HostError`] if the restored state or the transport does not match the
+    /// configuration, or if the inbox was already used by a host.
+    pub fn new(
+        config: Config,
+        log: Log,
+        restored: Restored,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        Self::standalone(config, log, restored, Box::new(transport), inbox, false)
+    }
+
+    /// Creates a host that has no successor.
+    pub(super) fn standalone(
+        config: Config,
+        log: Log,
+        restored: Restored,
+        transport: Box<dyn Transport>,
+        inbox: Inbox,
+        heals: bool,
+    ) -> Result<Self, HostError> {
+        let turn_clock = TurnClock::new(config.logger.clone());
+        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
+        let host_context = HostContext { inbox, shared, clock: SystemClock::start() };
+        let mut host = Self::assemble(config, log, restored, transport, &host_context, heals)?;
+        host.has_successor = false;
+        host.turn_clock = Some(turn_clock);
+        Ok(host)
+    }
+
+    /// Creates one of the successive hosts that share `host_context`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn with_context(
+        config: Config,
+        log: Log,
+        restored: Restored,
+        transport: impl Transport + 'static,
+        host_context: &HostContext,
+    ) -> Result<Self, HostError> {
+        Self::assemble(config, log, restored, Box::new(transport), host_context, false)
+    }
+
+    fn assemble(
+        mut config: Config,
+        log: Log,
+        restored: Restored,
+        transport: Box<dyn Transport>,
+        host_context: &HostContext,
+        heals: bool,
+    ) -> Result<Self, HostError> {
+        let HostContext { inbox, shared, clock } = host_context;
+        let shared = Arc::clone(shared);
+        let made_for = transport.made_for();
+        made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
+        if let Some(bytes) = transport.frame_bytes_max() {
+            config.limit_frames(bytes)?;
+        }
+        if !inbox.mailbox.occupy() {
+            return Err(HostError::InboxTaken);
+        }
+        #[cfg(feature = "zookeeper")]
+        inbox.mailbox.set_logger(Some(config.logger.clone()));
+        let tick_interval = config.tick_interval();
+        let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
+        *shared.request_timeout.lock() = request_timeout;
+        let id = config.id();
+        let server = Server::new(config.frame_bytes_max.unwrap_or(usize::MAX), restored.boot.nonce);
+        let (healing, mut node) = if heals {
+            Healing::open(config, restored).map(|(healing, node)| (Some(healing), node))?
+        } else {
+            (None, Node::open(config, restored)?)
+        };
+        node.set_hosted();
+        let meter = Meter::new(id, &*transport);
+        let random = RandomSource::default();
+        let dispatcher = Dispatcher::new(Arc::clone(&shared), random.entropy());
+        Ok(Self {
+            node,
+            disk: Disk::new(log, id),
+            transport,
+            shared,
+            dispatcher,
+            server,
+            clock: *clock,
+            turn_clock: None,
+            tick_interval,
+            next_tick: Duration::ZERO,
+            deferred_ticks: 0,
+            request_timeout,
+            id,
+            inbox: inbox.clone(),
+            arrivals: Arrivals::default(),
+            calls: Calls::new(),
+            has_successor: true,
+            sockets: made_for.sockets,
+            background: Vec::new(),
+            publish_until: None,
+            log_tasks_out: 0,
+            next_scrub: Duration::ZERO,
+            next_peers: Duration::ZERO,
+            meter,
+            told: false,
+            over: false,
+            drains_before_first_tick: false,
+            random,
+            healing,
+            probes: OnceLock::new(),
+            manual: None,
+        })
+    }
+
+    /// Replaces the handles' clock and the source of session secrets and recipe ids, for
+    /// simulation. The clock must be the one that supplies the time of each turn. Call this before
+    /// [`client`](Self::client).
+    ///
+    /// The store is already open, so its id and boot nonce have come from the system. For runs that
+    /// repeat byte for byte, use [`HostBuilder::simulated`](super::HostBuilder::simulated).
+    ///
+    /// The handles must be used on the thread that turns the host. Blocking on a pending result
+    /// there would deadlock, so it panics instead.
+    #[must_use]
+    pub fn simulated(
+        mut self,
+        clock: Clock,
+        entropy: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
+        self.simulate(clock, RandomSource::new(entropy));
+        self
+    }
+
+    pub(super) fn simulate(&mut self, clock: Clock, random: RandomSource) {
+        let mailbox = Arc::clone(&self.shared.mailbox);
+        mailbox.signal().simulate();
+        self.shared = Arc::new(Shared::new(mailbox, clock));
+        *self.shared.request_timeout.lock() = self.request_timeout;
+        self.turn_clock = None;
+        self.set_random(random);
+    }
+
+    /// Replaces the source of session secrets and recipe ids.
+    #[cfg(all(feature = "sim", feature = "tcp"))]
+    pub(crate) fn drawing(mut self, generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
+        self.set_random(RandomSource::new(generate));
+        self
+    }
+
+    fn set_random(&mut self, random: RandomSource) {
+        self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), random.entropy());
+        self.random = random;
+    }
+}

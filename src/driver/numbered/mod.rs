@@ -1,0 +1,50 @@
+//! The policy for servers with fixed numbers (docs/design/identity.md, "Servers that lose their
+//! store").
+//!
+//! A server keeps its number for life, but Raft must not see one id with two stores. The first
+//! member id of a server is its number. After the loss of its store, it takes a random multiple of
+//! [`MODULUS`] plus its number, so that the last digits still identify the server.
+//!
+//! This module is public only for `quorate serve`, and is exempt from semantic versioning.
+//! Applications use [`HostBuilder::self_healing`](super::HostBuilder::self_healing).
+
+mod policy;
+
+use std::num::NonZeroU64;
+
+pub use self::policy::{Change, Controller, Peers};
+use crate::{id::NodeId, node::Ended};
+
+/// Ids that are equal modulo this number belong to one server.
+pub const MODULUS: NonZeroU64 = NonZeroU64::new(1_000_000_000_000).expect("it is not 0");
+
+/// Returns the number of the server that has the member id `id`.
+pub fn server(id: NodeId) -> u64 {
+    id.as_u64() % MODULUS
+}
+
+/// Returns whether two member ids belong to one server.
+pub fn is_same_server(one: NodeId, other: NodeId) -> bool {
+    server(one) == server(other)
+}
+
+/// Returns whether a member that has stopped for this reason, and has no cluster state, must rejoin
+/// under a new id.
+pub fn needs_new_id(ended: &Ended) -> bool {
+    ended.rejects_id()
+}
+
+/// Returns a new member id for the server of `id`. If it was used before, the peers reject it like
+/// the previous one, and the server draws again.
+pub fn replacement(id: NodeId, random: u64) -> NodeId {
+    let factor = 2 + random % FACTORS;
+    NodeId::new(factor * MODULUS.get() + server(id)).expect("it is between 1 and 2^53")
+}
+
+/// Returns whether `id` is not the first member id of its server.
+fn is_replacement(id: NodeId) -> bool {
+    id.as_u64() >= 2 * MODULUS.get()
+}
+
+/// Keeps ids below 2^53, so that JSON parsers do not round them.
+const FACTORS: u64 = 9_000;

@@ -1,0 +1,142 @@
+//! The membership changes that the leader makes by itself.
+//!
+//! It adds observers, replaces the members of servers that have lost their stores, and rebuilds a
+//! cluster that was restored or imported on one server. Each step follows from the current state
+//! alone, so a new leader continues where the previous one stopped.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use super::{is_replacement, is_same_server};
+use crate::{
+    client::{Client, Completion},
+    id::NodeId,
+    mutant::Mutant,
+    node::Status,
+};
+
+/// The owner of the one change that is in flight. It has no thread, clock or socket.
+#[derive(Debug)]
+pub struct Controller {
+    client: Client,
+    /// A failed change is retried after the next status.
+    change: Option<(Change, Completion<()>)>,
+}
+
+/// The facts about other servers that the status lacks.
+#[derive(Clone, Debug, Default)]
+pub struct Peers {
+    /// The ids that are known to be reachable.
+    pub connected: BTreeSet<NodeId>,
+    /// For each id whose address answers with another id, that id.
+    pub answered_by: BTreeMap<NodeId, NodeId>,
+    /// The ids whose addresses are in the replicated state.
+    pub recorded: BTreeSet<NodeId>,
+    /// The servers that are configured as learners.
+    pub observers: BTreeSet<NodeId>,
+}
+
+/// A step towards the configured membership. It displays as a report of its completion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// Adds a learner.
+    Add(NodeId),
+    /// Promotes a learner.
+    Promote(NodeId),
+    /// Removes a member whose server has a new id.
+    Remove(NodeId),
+}
+
+impl Controller {
+    /// Creates a controller that makes its changes through a member's `client`.
+    pub fn new(client: Client) -> Self {
+        Self { client, change: None }
+    }
+
+    /// Starts the next change, if any. Returns the previous one if it has just succeeded.
+    pub fn update(&mut self, status: &Status, peers: &Peers) -> Option<Change> {
+        let completed = match &mut self.change {
+            Some((change, completion)) => completion.try_take()?.ok().map(|()| *change),
+            None => None,
+        };
+        self.change = next_change(status, peers).map(|change| {
+            let completion = match change {
+                Change::Add(id) => self.client.add_learner(id),
+                Change::Promote(id) => self.client.promote(id),
+                Change::Remove(id) => self.client.remove(id),
+            };
+            (change, completion)
+        });
+        completed
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Add(id) => write!(f, "added member {id} as a learner"),
+            Self::Promote(id) => write!(f, "promoted member {id} to voter"),
+            Self::Remove(id) => write!(f, "removed the replaced member {id}"),
+        }
+    }
+}
+
+fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
+    if status.leader != Some(status.id) {
+        return None;
+    }
+    let mut answers = peers.answered_by.iter().filter(|(old, new)| is_same_server(**old, **new));
+    let replacement = answers.find_map(|(old, new)| replace(status, peers, *old, *new));
+    replacement.or_else(|| complete(status, peers))
+}
+
+/// Returns the next step if the server of the member `old` now answers as `new`.
+///
+/// An old voter is removed before the new member is promoted. With both as voters, a second failure
+/// of that server would count twice. Only if the configuration does not list the server is the
+/// order reversed, because nothing else would show that the new member should vote.
+fn replace(status: &Status, peers: &Peers, old: NodeId, new: NodeId) -> Option<Change> {
+    let votes = status.members.get(&old)?.voter;
+    // Over TCP, only a completed handshake authenticates the new id.
+    if new != status.id && !peers.connected.contains(&new) {
+        return None;
+    }
+    let Some(member) = status.members.get(&new) else {
+        return status.applicants.contains(&new).then_some(Change::Add(new));
+    };
+    if votes && !member.voter {
+        if !status.synced.contains(&new) {
+            return None;
+        }
+        let is_promoted_later = status.configured.contains(&old) && is_replacement(new);
+        if !is_promoted_later || Mutant::ServerVotesTwice.active() {
+            return Some(Change::Promote(new));
+        }
+    }
+    let has_address = peers.recorded.contains(&new) || !peers.recorded.contains(&old);
+    has_address.then_some(Change::Remove(old))
+}
+
+/// Returns the next step towards the configured observers, and towards the configured voters that
+/// have replaced their stores or are missing from a restored cluster.
+fn complete(status: &Status, peers: &Peers) -> Option<Change> {
+    let is_restored = !status.predecessors.is_empty();
+    let is_missing = |id: &&NodeId| {
+        let is_same = |other: &NodeId| is_same_server(*other, **id);
+        // A server that was removed returns under a replacement id.
+        let is_voter =
+            is_restored && !is_replacement(**id) && status.configured.iter().any(is_same);
+        (is_voter || peers.observers.iter().any(is_same))
+            && !status.members.keys().any(is_same)
+            && peers.connected.contains(id)
+    };
+    if let Some(&id) = status.applicants.iter().find(is_missing) {
+        return Some(Change::Add(id));
+    }
+    let should_vote = |id: &&NodeId| is_restored || is_replacement(**id);
+    let mut caught_up = status.configured.intersection(&status.synced).filter(should_vote);
+    let is_learner = |id: &&NodeId| status.members.get(id).is_some_and(|member| !member.voter);
+    caught_up.find(is_learner).map(|id| Change::Promote(*id))
+}

@@ -1,0 +1,333 @@
+//! Liveness, readiness and pre-stop probes, and the rules that a `Member` shares with them.
+
+mod health;
+mod reports;
+pub(crate) mod reserved;
+pub(crate) mod stopping;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+pub(crate) use self::health::RESPONSE_TIMEOUT;
+pub use self::health::{Health, Unhealthy};
+pub(super) use self::reports::ReportMessage;
+use self::stopping::{Remainder, StopRequest, Voters};
+use crate::{
+    client::Client,
+    driver::{Transport, numbered},
+    id::NodeId,
+    node::{Node, Role, Status, Waiting},
+    request::listed,
+    task::{Clock, Notify},
+};
+
+/// The liveness, readiness and pre-stop probes of a host. See
+/// [`Host::probes`](super::Host::probes).
+///
+/// They have the same meaning as those of a `Member`, and need no thread. The handle is cheap to
+/// clone, and can be used from any thread or task.
+#[derive(Clone, Debug)]
+pub struct Probes {
+    client: Client,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    /// The name that the transport has for this member, which survives the loss of its store.
+    address: NodeId,
+    is_numbered: bool,
+    /// A clock that advances even before the host's first turn.
+    clock: Clock,
+    /// The longest time between two turns of a host that is alive.
+    silence_max: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    status: Status,
+    /// The time of that status on the handles' clock, and on that of [`Shared`].
+    observed_at: Duration,
+    turned_at: Duration,
+    stopped: Option<String>,
+    /// Whether a permission to stop from before this start no longer needs to be released.
+    is_back: bool,
+    /// Whether the next turn asks the other voters for their reports.
+    wants_reports: bool,
+    /// The latest report of each voter.
+    reports: BTreeMap<NodeId, Report>,
+    /// The latest request to stop, which concurrent callers share.
+    request: Option<Arc<Decision>>,
+}
+
+#[derive(Debug)]
+struct Report {
+    asked_at: Duration,
+    /// The voters that have caught up, if the sender leads.
+    synced: Option<BTreeSet<NodeId>>,
+}
+
+#[derive(Debug, Default)]
+struct Decision {
+    result: OnceLock<Result<(), String>>,
+    made: Notify,
+}
+
+/// A guard that decides a request whose task is dropped with the host.
+struct Undecided(Arc<Decision>);
+
+impl Probes {
+    /// Returns the liveness and readiness of the member, as of its last turn. Never blocks.
+    ///
+    /// The member is not alive if it has ended, or if a turn is overdue by a second.
+    ///
+    /// ```no_run
+    /// # fn example(probes: quorate::driver::Probes) {
+    /// let code = if probes.health().ready.is_ok() { 200 } else { 503 };
+    /// # }
+    /// ```
+    pub fn health(&self) -> Health {
+        let mut state = self.shared.state.lock();
+        let status = &state.status;
+        let is_connected = |id| status.peers.get(&id).is_none_or(|peer| peer.connected);
+        let ready = self
+            .shared
+            .check_alive(&state)
+            .and_then(|()| Unhealthy::check(status, is_connected, |why| self.shared.describe(why)));
+        let warnings = self.shared.warnings(status);
+        let has_returned = ready.is_ok() && !mem::replace(&mut state.is_back, true);
+        drop(state);
+        if has_returned {
+            // If this fails, the permission expires.
+            drop(stopping::release(&self.client, self.shared.address));
+        }
+        Health::new(ready.err(), warnings)
+    }
+
+    /// Checks that the cluster keeps its quorum without this member. For a pre-stop probe.
+    ///
+    /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
+    /// when the member has restarted and its [`health`](Self::health) is ready. Learners may always
+    /// stop. Voters of releases before 0.4 count as down.
+    ///
+    /// Usually blocks for one write and two exchanges with the other voters. It waits for a voter
+    /// that is running but has not caught up, for at most the request timeout (10 s by default).
+    /// Never call it on the thread that turns the host.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the member should not stop yet. Retry later.
+    pub fn may_stop(&self) -> Result<(), String> {
+        let timeout = self.client.call_timeout();
+        // The request keeps its own deadline, unless the host is no longer turned.
+        let result = self.client.block_on(Some(timeout + RESPONSE_TIMEOUT), self.may_stop_async());
+        result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
+    }
+
+    /// Checks as [`may_stop`](Self::may_stop) does, without blocking the caller.
+    ///
+    /// Concurrent calls share one check. Dropping the future does not cancel it, so the member may
+    /// still get the permission.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the member should not stop yet. Retry later.
+    pub async fn may_stop_async(&self) -> Result<(), String> {
+        let Some(decision) = self.request_to_stop()? else { return Ok(()) };
+        decision.made.wait_for(|| decision.result.get().cloned()).await
+    }
+
+    /// Starts a request unless one is in progress. Returns `None` if this member needs none.
+    fn request_to_stop(&self) -> Result<Option<Arc<Decision>>, String> {
+        let mut state = self.shared.state.lock();
+        self.shared.check_alive(&state).map_err(|why| why.to_string())?;
+        if !stopping::voters(&state.status).any(|id| id == state.status.id) {
+            return Ok(None);
+        }
+        if let Some(open) = state.request.as_ref().filter(|open| open.result.get().is_none()) {
+            return Ok(Some(Arc::clone(open)));
+        }
+        state.is_back = true;
+        let decision = Arc::clone(state.request.insert(Arc::default()));
+        drop(state);
+        let request = StopRequest::new(&self.client, self.clone());
+        let undecided = Undecided(Arc::clone(&decision));
+        let address = self.shared.address;
+        self.client.spawn(async move { undecided.decide(request.run(address).await) });
+        Ok(Some(decision))
+    }
+}
+
+/// The host's side.
+impl Probes {
+    pub(super) fn new(
+        client: Client,
+        node: &Node,
+        is_numbered: bool,
+        clock: Clock,
+        turn_interval_max: Duration,
+    ) -> Self {
+        let status = node.status();
+        let address = node.address_of(status.id);
+        let state = Mutex::new(State {
+            status,
+            observed_at: Duration::ZERO,
+            turned_at: clock.now(),
+            stopped: None,
+            is_back: false,
+            wants_reports: false,
+            reports: BTreeMap::new(),
+            request: None,
+        });
+        let silence_max = turn_interval_max + RESPONSE_TIMEOUT;
+        Self {
+            client,
+            shared: Arc::new(Shared { address, is_numbered, clock, silence_max, state }),
+        }
+    }
+
+    /// Records a turn, and asks for the reports that a request to stop waits for.
+    pub(super) fn observe(&self, node: &Node, transport: &mut dyn Transport) {
+        let now = self.shared.clock.now();
+        let mut state = self.shared.state.lock();
+        let wants_reports = mem::take(&mut state.wants_reports);
+        if !wants_reports && now.saturating_sub(state.turned_at) < STATUS_INTERVAL {
+            return;
+        }
+        state.status = node.status();
+        state.observed_at = self.client.now();
+        state.turned_at = now;
+        if wants_reports {
+            let requests = ReportMessage::requests(node, &state.status, state.observed_at);
+            drop(state);
+            requests.into_iter().for_each(|request| transport.send(request));
+            transport.flush();
+        }
+    }
+
+    /// Records the report of another voter, if it answers a request of this boot.
+    pub(super) fn receive(&self, message: ReportMessage) {
+        let ReportMessage { nonce, asked_at, response: Some((id, synced)), .. } = message else {
+            return;
+        };
+        let mut state = self.shared.state.lock();
+        let State { status, reports, .. } = &mut *state;
+        let is_newer = reports.get(&id).is_none_or(|known| known.asked_at <= asked_at);
+        if nonce == status.incarnation.boot.nonce && is_newer {
+            reports.insert(id, Report { asked_at, synced });
+            reports.retain(|id, _| status.members.contains_key(id));
+        }
+    }
+
+    pub(super) fn stop(&self, why: &str) {
+        self.shared.state.lock().stopped.get_or_insert_with(|| why.to_owned());
+    }
+}
+
+impl Voters for Probes {
+    /// A voter is up if it has answered, and the leader has reported it as synced. The answer shows
+    /// a crash an election timeout before the leader does.
+    fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder {
+        let since = reported_since.max(probed_since);
+        let state = self.shared.state.lock();
+        let status = &state.status;
+        let report = |id| state.reports.get(&id).filter(|report| report.asked_at >= since);
+        let synced = if status.role == Role::Leader {
+            Some(&status.synced).filter(|_| state.observed_at >= since)
+        } else {
+            status.leader.and_then(report).and_then(|report| report.synced.as_ref())
+        };
+        let is_overdue = self.client.now().saturating_sub(since) >= REPORT_TIMEOUT;
+        Remainder::new(
+            status,
+            synced,
+            |id| report(id).is_some(),
+            |id| is_overdue && report(id).is_none(),
+            |ids| self.shared.name(ids),
+        )
+    }
+
+    fn probe(&self) {
+        self.shared.state.lock().wants_reports = true;
+        self.client.shared().signal.request_turn();
+    }
+
+    fn name(&self, id: NodeId) -> String {
+        self.shared.name(&[id])
+    }
+}
+
+impl Shared {
+    fn check_alive(&self, state: &State) -> Result<(), Unhealthy> {
+        if let Some(why) = &state.stopped {
+            return Err(Unhealthy::Stopped(why.clone()));
+        }
+        if self.clock.now().saturating_sub(state.turned_at) > self.silence_max {
+            return Err(Unhealthy::Unresponsive);
+        }
+        Ok(())
+    }
+
+    fn describe(&self, waiting: &Waiting) -> String {
+        if self.is_numbered && *waiting == Waiting::Admission {
+            return "waiting for the leader to admit this server, whose storage is empty: start a \
+                    majority of the voters. If this server is new or was removed, add the member \
+                    id in its status as a learner"
+                .to_owned();
+        }
+        waiting.describe(|ids| self.name(ids))
+    }
+
+    fn warnings(&self, status: &Status) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !status.strangers.is_empty() {
+            warnings.push(format!(
+                "another cluster with the same name contacts this member through {}: rename one of \
+                 the clusters, or give their members distinct addresses",
+                listed(&status.strangers)
+            ));
+        }
+        let voters: BTreeSet<NodeId> = stopping::voters(status).collect();
+        if status.belongs && !status.configured.is_empty() && voters != status.configured {
+            warnings.push(format!(
+                "the voters are {}, but the configuration lists {}: unless a member is being \
+                 replaced, correct the configuration or change the membership",
+                self.name(&Vec::from_iter(voters)),
+                self.name(&Vec::from_iter(status.configured.iter().copied()))
+            ));
+        }
+        warnings
+    }
+
+    fn name(&self, ids: &[NodeId]) -> String {
+        let number = |id: &NodeId| NodeId::new(numbered::server(*id)).filter(|_| self.is_numbered);
+        listed(&ids.iter().map(|id| number(id).unwrap_or(*id)).collect::<BTreeSet<_>>())
+    }
+}
+
+impl Undecided {
+    fn decide(&self, result: Result<(), String>) {
+        if self.0.result.set(result).is_ok() {
+            self.0.made.notify_all();
+        }
+    }
+}
+
+impl Drop for Undecided {
+    fn drop(&mut self) {
+        self.decide(Err("the member has stopped".to_owned()));
+    }
+}
+
+/// The shortest time between two copies of the status, which a busy host would otherwise make in
+/// every turn.
+const STATUS_INTERVAL: Duration = Duration::from_millis(25);
+/// The time after which a voter that has not answered counts as down.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

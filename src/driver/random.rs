@@ -1,0 +1,44 @@
+//! The source of a host's random bytes.
+
+use std::{fmt, sync::Arc};
+
+use parking_lot::Mutex;
+
+use crate::dispatch::Entropy;
+
+/// The operating system's source, or one that the application supplies. Clones share their state.
+#[derive(Clone, Default)]
+pub(super) struct RandomSource(Option<Arc<Mutex<Generator>>>);
+
+type Generator = dyn FnMut() -> [u8; 16] + Send;
+
+impl RandomSource {
+    pub(super) fn new(generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
+        Self(Some(Arc::new(Mutex::new(generate))))
+    }
+
+    pub(super) fn bytes(&self) -> Result<[u8; 16], String> {
+        self.0.as_ref().map_or_else(crate::random::bytes, |generate| Ok(generate.lock()()))
+    }
+
+    pub(super) fn number(&self) -> Result<u64, String> {
+        self.bytes().map(|bytes| u128::from_le_bytes(bytes) as u64)
+    }
+
+    /// Returns a seed for the id and the nonce of a store, unless they come from the system.
+    pub(super) fn store_seed(&self) -> Option<[u8; 32]> {
+        let mut generate = self.0.as_ref()?.lock();
+        [generate(), generate()].as_flattened().try_into().ok()
+    }
+
+    pub(super) fn entropy(&self) -> Entropy {
+        let source = self.clone();
+        Entropy::new(move || source.bytes())
+    }
+}
+
+impl fmt::Debug for RandomSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RandomSource")
+    }
+}

@@ -1,0 +1,266 @@
+//! The channels of the remote clients that use the host's own transport (docs/design/remote.md,
+//! "Over a message transport").
+//!
+//! Invariants: a token is never reused, so a delayed packet cannot repeat a request. A connection
+//! that stays silent is closed. No requests are read from a client that does not read its
+//! responses.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use crate::{
+    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
+    driver::Transport,
+    id::NodeId,
+    node::Message,
+    op::Identities,
+    remote::{Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, Packet},
+    wire::FRAME_BYTES_MAX,
+};
+
+/// A message from a client, with the identities that the application has established for it.
+#[derive(Debug)]
+pub(in crate::driver) struct ClientPacket {
+    pub(in crate::driver) from: NodeId,
+    pub(in crate::driver) identities: Identities,
+    pub(in crate::driver) bytes: Bytes,
+}
+
+#[derive(Debug)]
+pub(super) struct Channels {
+    /// The size limit of the transport.
+    bytes_max: usize,
+    next_token: u64,
+    /// The queue from the node, which is replaced with it.
+    queue: Arc<RemoteQueue>,
+    connections: BTreeMap<u64, Connection>,
+    /// The token of each connection, by its client and nonce.
+    tokens: BTreeMap<(NodeId, u64), u64>,
+    /// The connections that have new input or output, or unacknowledged segments.
+    active: BTreeSet<u64>,
+    events: Vec<(u64, ConnectionEvent)>,
+    outgoing: Vec<Message>,
+    deadline: Duration,
+    next_check: Duration,
+}
+
+#[derive(Debug)]
+struct Connection {
+    client: NodeId,
+    nonce: u64,
+    bytes_max: usize,
+    heard_at: Duration,
+    /// `None` until the client has used the token, which shows that it is at its address.
+    channel: Option<Channel>,
+    backlog: Backlog,
+}
+
+impl Channels {
+    /// Creates the channels of a host. `nonce` must differ between the boots of a member.
+    pub(super) fn new(bytes_max: usize, nonce: u64) -> Self {
+        Self {
+            bytes_max,
+            next_token: nonce,
+            queue: new_queue(),
+            connections: BTreeMap::new(),
+            tokens: BTreeMap::new(),
+            active: BTreeSet::new(),
+            events: Vec::new(),
+            outgoing: Vec::new(),
+            deadline: Duration::MAX,
+            next_check: Duration::ZERO,
+        }
+    }
+
+    /// Processes a message from a client. Invalid and outdated ones are ignored.
+    pub(super) fn receive(&mut self, packet: ClientPacket, now: Duration) {
+        let ClientPacket { from, identities, bytes } = packet;
+        match Packet::decode(&bytes) {
+            Some(Packet::Open { nonce, bytes_max }) => self.accept(from, nonce, bytes_max, now),
+            Some(Packet::Data { token, ack, segment }) => {
+                let connection = self.connections.get_mut(&token);
+                let Some(connection) = connection.filter(|open| open.client == from) else {
+                    return self.send(from, &Packet::Close { token });
+                };
+                let silence = now.saturating_sub(mem::replace(&mut connection.heard_at, now));
+                let channel = connection.channel.get_or_insert_with(|| {
+                    self.events.push((token, ConnectionEvent::Connected(identities)));
+                    Channel::new(token, connection.bytes_max, silence)
+                });
+                channel.receive(ack, segment, now);
+                self.active.insert(token);
+            }
+            Some(Packet::Close { token }) => {
+                if self.connections.get(&token).is_some_and(|open| open.client == from) {
+                    self.remove(token);
+                }
+            }
+            Some(Packet::Accept { .. }) | None => {}
+        }
+    }
+
+    /// Returns the requests and other events for the node, with the queue for its responses.
+    pub(super) fn take_events(
+        &mut self,
+        now: Duration,
+    ) -> Option<(&Arc<RemoteQueue>, Vec<(u64, ConnectionEvent)>)> {
+        let mut failed = Vec::new();
+        for &token in &self.active {
+            let connection = self.connections.get_mut(&token).expect("it is active while open");
+            if connection.read(token, &mut self.events).is_none() {
+                failed.push(token);
+            }
+        }
+        if now >= self.next_check {
+            self.next_check = now.saturating_add(CHECK_INTERVAL);
+            let dead = self.connections.iter().filter(|(_, connection)| connection.is_dead(now));
+            failed.extend(dead.map(|(token, _)| *token));
+        }
+        failed.into_iter().for_each(|token| self.close(token));
+        (!self.events.is_empty()).then(|| (&self.queue, mem::take(&mut self.events)))
+    }
+
+    /// Sends the responses and retransmissions that are due. Returns whether requests that had to
+    /// wait for those responses can now be read.
+    pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
+        self.deadline = Duration::MAX;
+        if self.connections.is_empty() && self.outgoing.is_empty() {
+            return false;
+        }
+        let mut responses = Vec::new();
+        self.queue.outgoing.take(&mut responses);
+        for (token, response) in responses {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.backlog.push(response);
+                self.active.insert(token);
+            }
+        }
+        let mut can_read = false;
+        self.active.retain(|token| {
+            let connection = self.connections.get_mut(token).expect("it is active while open");
+            let Connection { client, channel: Some(channel), backlog, .. } = connection else {
+                return false;
+            };
+            let packets = channel.transmit(now, || {
+                let mut frame = Vec::new();
+                backlog.fill(&mut frame, FRAME_BYTES);
+                (!frame.is_empty()).then(|| frame.into())
+            });
+            self.outgoing.extend(packets.into_iter().map(|packet| Message::new(*client, packet)));
+            let deadline = channel.deadline();
+            self.deadline = self.deadline.min(deadline.unwrap_or(Duration::MAX));
+            can_read |= channel.is_readable() && backlog.takes_more();
+            deadline.is_some() || channel.is_readable()
+        });
+        self.flush(transport);
+        can_read
+    }
+
+    /// Sends the last responses once, and closes all connections, because the node has stopped.
+    pub(super) fn end(&mut self, transport: &mut dyn Transport) {
+        // No retransmission is due at time zero.
+        self.transmit(transport, Duration::ZERO);
+        while let Some((&token, _)) = self.connections.first_key_value() {
+            self.close(token);
+        }
+        self.flush(transport);
+        self.events.clear();
+        self.queue = new_queue();
+        self.deadline = Duration::MAX;
+    }
+
+    /// Returns the time of the next retransmission.
+    pub(super) fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
+    fn accept(&mut self, client: NodeId, nonce: u64, bytes_max: usize, now: Duration) {
+        let bytes_max = bytes_max.min(self.bytes_max);
+        if let Some(&token) = self.tokens.get(&(client, nonce)) {
+            return self.send(client, &Packet::Accept { nonce, bytes_max, token });
+        }
+        // A client that restarts leaves its connections behind.
+        let own = self.tokens.range((client, 0)..=(client, u64::MAX)).map(|(_, token)| *token);
+        if own.clone().count() >= CONNECTIONS_PER_CLIENT_MAX {
+            let stalest = own.min_by_key(|token| self.connections[token].heard_at);
+            self.close(stalest.expect("the client has connections"));
+        }
+        if self.connections.len() >= CONNECTIONS_MAX {
+            return;
+        }
+        let token = self.next_token;
+        self.next_token = token.wrapping_add(1);
+        let backlog = Backlog::default();
+        let connection =
+            Connection { client, nonce, bytes_max, heard_at: now, channel: None, backlog };
+        self.connections.insert(token, connection);
+        self.tokens.insert((client, nonce), token);
+        self.send(client, &Packet::Accept { nonce, bytes_max, token });
+    }
+
+    fn close(&mut self, token: u64) {
+        if let Some(client) = self.remove(token) {
+            self.send(client, &Packet::Close { token });
+        }
+    }
+
+    /// Forgets a connection, and returns its client.
+    fn remove(&mut self, token: u64) -> Option<NodeId> {
+        let connection = self.connections.remove(&token)?;
+        self.tokens.remove(&(connection.client, connection.nonce));
+        self.active.remove(&token);
+        if connection.channel.is_some() {
+            self.events.push((token, ConnectionEvent::Disconnected));
+        }
+        Some(connection.client)
+    }
+
+    fn send(&mut self, client: NodeId, packet: &Packet) {
+        self.outgoing.push(Message::new(client, packet.encode()));
+    }
+
+    fn flush(&mut self, transport: &mut dyn Transport) {
+        if !self.outgoing.is_empty() {
+            self.outgoing.drain(..).for_each(|message| transport.send(message));
+            transport.flush();
+        }
+    }
+}
+
+impl Connection {
+    /// Decodes requests while the backlog has room. Returns `None` if the connection must close.
+    fn read(&mut self, token: u64, events: &mut Vec<(u64, ConnectionEvent)>) -> Option<()> {
+        let channel = self.channel.as_mut()?;
+        while self.backlog.takes_more() {
+            let Some(frame) = channel.next_frame(FRAME_BYTES_MAX).ok()? else { break };
+            for message in ClientMessage::all(frame) {
+                let message = message.ok()?;
+                self.backlog.received(&message.what);
+                events.push((token, ConnectionEvent::Message(Box::new(message))));
+            }
+        }
+        (!self.backlog.has_too_many_events()).then_some(())
+    }
+
+    fn is_dead(&self, now: Duration) -> bool {
+        now.saturating_sub(self.heard_at) >= CLIENT_SILENCE_MAX || self.backlog.is_overlong()
+    }
+}
+
+/// The host takes the responses in the turn that produces them, so the queue wakes no one. The
+/// queues of the TCP transport count up from 1.
+fn new_queue() -> Arc<RemoteQueue> {
+    Arc::new(RemoteQueue::new(u64::MAX, || {}))
+}
+
+const CONNECTIONS_MAX: usize = 16_384;
+const CONNECTIONS_PER_CLIENT_MAX: usize = 8;
+/// The size up to which queued responses are batched into one frame.
+const FRAME_BYTES: usize = 16 << 10;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,152 @@
+//! Addressing by server number, for a transport that does not follow changes of member ids
+//! (docs/design/identity.md, "Servers that lose their store").
+//!
+//! A frame names member ids, and travels between server numbers. A server that receives a frame for
+//! another of its ids answers with a probe, from which the leader learns the current one.
+
+#[cfg(feature = "driver")]
+use std::collections::BTreeSet;
+use std::{collections::BTreeMap, num::NonZeroU64};
+
+use crate::{
+    id::NodeId,
+    node::{Ended, Node},
+    wire::{Body, Promise, Refusal},
+};
+#[cfg(feature = "driver")]
+use crate::{node::Restored, proto, wire::Pin};
+
+/// The rule by which the transport names members. By default, it uses their ids.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::node) struct Addressing {
+    modulus: Option<NonZeroU64>,
+    /// The number of this server.
+    own: Option<NodeId>,
+}
+
+/// For the address of each configured or actual member, the id that has last answered there and
+/// the tick of that answer.
+pub(super) type Answers = BTreeMap<NodeId, (NodeId, u64)>;
+
+impl Addressing {
+    /// Returns the address for a frame to `id`, or `None` if that is an earlier id of this server.
+    pub(super) fn route(self, id: NodeId) -> Option<NodeId> {
+        Some(self.address_of(id)).filter(|address| self.own != Some(*address))
+    }
+
+    fn address_of(self, id: NodeId) -> NodeId {
+        self.modulus.and_then(|modulus| NodeId::new(id.as_u64() % modulus)).unwrap_or(id)
+    }
+}
+
+impl Ended {
+    /// Returns whether the cluster may accept the server of an empty member under another id.
+    pub(crate) fn rejects_id(&self) -> bool {
+        // A wiped member that joins may notice it first from the leader's commit index.
+        matches!(self, Self::Wiped { .. } | Self::Removed { .. } | Self::Consensus { .. })
+    }
+}
+
+impl Node {
+    /// Returns the name that the transport has for a member.
+    pub(crate) fn address_of(&self, id: NodeId) -> NodeId {
+        self.fragments.addressing.address_of(id)
+    }
+
+    /// Returns whether the host replaces this node with one that has a new id, if it ends so.
+    pub(crate) fn rejoins_after(&self, ended: &Ended) -> bool {
+        let has_state = self.identity.takes_part() && !self.membership.members.is_empty();
+        self.is_numbered() && !has_state && ended.rejects_id()
+    }
+
+    /// Answers a frame that was meant for another id of this server.
+    pub(super) fn answer_for_other_id(&mut self, from: NodeId) {
+        self.send_probe(from, true);
+        self.reject_if_removed(from);
+    }
+
+    /// Records the id that a probe came from. Returns whether this member expects its server.
+    pub(super) fn note_answer(&mut self, from: NodeId) -> bool {
+        if !self.is_numbered() {
+            return false;
+        }
+        self.reject_if_removed(from);
+        let address = self.address_of(from);
+        let mut expected = self.membership.members.keys().chain(&self.config.configured_members);
+        let is_expected = expected.any(|id| self.address_of(*id) == address);
+        if is_expected {
+            self.configured.answers.insert(address, (from, self.clock.tick));
+        }
+        is_expected
+    }
+
+    fn reject_if_removed(&mut self, id: NodeId) {
+        if self.membership.removed.contains(&id) {
+            let reason = Refusal::Removed;
+            self.send(id, Body::Refused { reason, known: None, promise: Promise::default() });
+        }
+    }
+
+    fn is_numbered(&self) -> bool {
+        self.fragments.addressing.modulus.is_some()
+    }
+}
+
+#[cfg(feature = "driver")]
+impl Node {
+    /// Makes the transport name each member by its id modulo `ConfigBuilder::id_modulus`.
+    pub(crate) fn address_by_number(&mut self) {
+        self.fragments.addressing.modulus = self.config.id_modulus;
+        self.fragments.addressing.own = Some(self.address_of(self.config.id));
+    }
+
+    /// Returns the members that the transport knows as `address`, or else `address` itself.
+    pub(crate) fn ids_at(&self, address: NodeId) -> Vec<NodeId> {
+        let members = self.membership.members.keys().copied();
+        let ids: Vec<NodeId> = members.filter(|id| self.address_of(*id) == address).collect();
+        if ids.is_empty() { vec![address] } else { ids }
+    }
+
+    /// Returns the ids that have recently answered at their addresses. A probe does not show that
+    /// its sender has the store of a member, so a member must also have sent another frame.
+    pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
+        let ticks = u64::from(self.config.election_ticks) * ANSWER_ELECTIONS;
+        let answers = self.configured.answers.values();
+        let recent = answers.filter(|(_, tick)| self.clock.tick - tick <= ticks).map(|(id, _)| *id);
+        recent.filter(|id| self.is_outsider(*id) || self.hears(*id)).collect()
+    }
+
+    /// Returns each unresponsive member whose server answers with another id, with that id.
+    pub(crate) fn successors(&self) -> BTreeMap<NodeId, NodeId> {
+        let with_predecessors = |new: NodeId| {
+            let ids = self.ids_at(self.address_of(new)).into_iter();
+            ids.filter(move |old| *old != new && !self.hears(*old)).map(move |old| (old, new))
+        };
+        self.answering().into_iter().chain([self.config.id]).flat_map(with_predecessors).collect()
+    }
+
+    /// Returns whether this founder must join a restored cluster instead of bootstrapping.
+    pub(crate) fn has_restored_peer(&self) -> bool {
+        self.ended.is_none() && self.waits_to_join_restored().is_some()
+    }
+
+    /// Returns whether a write has been issued and is not durable yet.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.disk.writes_out() > 0
+    }
+}
+
+#[cfg(feature = "driver")]
+impl Restored {
+    /// Returns the id under which the store has last been that of a joining member.
+    pub(crate) fn joined_as(&self) -> Option<NodeId> {
+        let record: proto::LocalRecord = prost::Message::decode(self.local.clone()?).ok()?;
+        let pins = Pin::decode_all(record.pins).ok().filter(|_| !record.founder)?;
+        pins.into_iter().find(|pin| pin.incarnation.store == self.store).map(|pin| pin.node)
+    }
+}
+
+/// The number of election timeouts for which an answer counts. The leader greets an unresponsive
+/// member once in each.
+#[cfg(feature = "driver")]
+const ANSWER_ELECTIONS: u64 = 4;

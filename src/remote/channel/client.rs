@@ -1,0 +1,205 @@
+//! The channels of a remote client, which carry out the actions of its dialer.
+
+use std::{collections::BTreeMap, fmt, mem, time::Duration};
+
+use bytes::Bytes;
+use slog::Logger;
+
+use super::{Channel, Packet};
+use crate::{
+    id::NodeId,
+    remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
+};
+
+/// The channel to the current member, and the dials to the next.
+pub(crate) struct ClientChannels {
+    dialer: Dialer,
+    /// The members by the addresses that the dialer has for them.
+    members: BTreeMap<String, NodeId>,
+    limits: Limits,
+    next_nonce: u64,
+    dials: BTreeMap<SocketId, Dial>,
+    connection: Option<Connection>,
+    outgoing: Vec<(NodeId, Bytes)>,
+}
+
+/// The sizes of the largest message of the transport, and of the largest frame from a member.
+#[derive(Clone, Copy, Debug)]
+struct Limits {
+    message_bytes: usize,
+    frame_bytes: usize,
+}
+
+/// A channel that the link does not use.
+#[derive(Debug)]
+struct Dial {
+    member: NodeId,
+    nonce: u64,
+    opened_at: Duration,
+    repeat_at: Duration,
+    accepted: Option<Channel>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    id: SocketId,
+    member: NodeId,
+    channel: Channel,
+    /// An empty frame, which makes the member report its state.
+    first_frame: Option<Bytes>,
+}
+
+impl ClientChannels {
+    /// Creates the channels to `members`. `random` returns uniformly distributed numbers.
+    pub(crate) fn new(
+        members: &[NodeId],
+        message_bytes: usize,
+        frame_bytes: usize,
+        logger: Logger,
+        mut random: impl FnMut() -> u64 + Send + 'static,
+    ) -> Self {
+        let members: BTreeMap<String, NodeId> =
+            members.iter().map(|id| (format!("member {id}"), *id)).collect();
+        let next_nonce = random();
+        let fraction = move || random() as f64 / u64::MAX as f64;
+        Self {
+            dialer: Dialer::new(members.keys().cloned().collect(), logger, fraction),
+            members,
+            limits: Limits { message_bytes, frame_bytes },
+            next_nonce,
+            dials: BTreeMap::new(),
+            connection: None,
+            outgoing: Vec::new(),
+        }
+    }
+
+    /// Processes a message from a member. Invalid and outdated ones are ignored.
+    pub(crate) fn receive(&mut self, from: NodeId, message: &[u8], link: &mut Link, now: Duration) {
+        let connection = self.connection.as_mut().filter(|connection| connection.member == from);
+        match (Packet::decode(message), connection) {
+            (Some(Packet::Accept { nonce, bytes_max, token }), _) => {
+                let mut waiting = self.dials.iter_mut().filter(|(_, dial)| dial.accepted.is_none());
+                let found = waiting.find(|(_, dial)| dial.member == from && dial.nonce == nonce);
+                let Some((&id, dial)) = found else { return };
+                let bytes_max = bytes_max.min(self.limits.message_bytes);
+                let round_trip = now.saturating_sub(dial.opened_at);
+                dial.accepted = Some(Channel::new(token, bytes_max, round_trip));
+                self.dialer.established(id, now);
+            }
+            (Some(Packet::Data { token, ack, segment }), Some(connection))
+                if token == connection.channel.token =>
+            {
+                // An acknowledgement alone does not show that the member serves requests.
+                if segment.is_some() {
+                    link.heard();
+                }
+                connection.channel.receive(ack, segment, now);
+                if let Err(why) = connection.deliver(link, self.limits.frame_bytes) {
+                    self.outgoing.push((from, Packet::Close { token }.encode()));
+                    self.disconnect(&why, link, now);
+                }
+            }
+            (Some(Packet::Close { token }), Some(connection))
+                if token == connection.channel.token =>
+            {
+                self.disconnect(&"the member has closed the connection", link, now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Repeats or fails the dials that are due, and follows the dialer.
+    pub(crate) fn dial(&mut self, link: &mut Link, now: Duration) {
+        let overdue = self.dials.iter().filter(|(_, dial)| dial.has_timed_out(now));
+        for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.dials.remove(&id);
+            self.dialer.failed(id, &"no response", link, now);
+        }
+        while let Some(action) = self.dialer.poll(link, now) {
+            self.act(action, now);
+        }
+        for dial in self.dials.values_mut() {
+            if dial.accepted.is_none() && dial.repeat_at <= now {
+                dial.repeat_at = now.saturating_add(REPEAT_INTERVAL);
+                let open = Packet::Open { nonce: dial.nonce, bytes_max: self.limits.message_bytes };
+                self.outgoing.push((dial.member, open.encode()));
+            }
+        }
+    }
+
+    /// Returns the messages to send, each with its receiver.
+    pub(crate) fn transmit(&mut self, link: &mut Link, now: Duration) -> Vec<(NodeId, Bytes)> {
+        if let Some(Connection { member, channel, first_frame, .. }) = &mut self.connection {
+            let packets =
+                channel.transmit(now, || first_frame.take().or_else(|| link.send(FRAME_BYTES)));
+            self.outgoing.extend(packets.into_iter().map(|packet| (*member, packet)));
+        }
+        mem::take(&mut self.outgoing)
+    }
+
+    /// Returns the time of the next dial or retransmission.
+    pub(crate) fn deadline(&self, link: &Link) -> Duration {
+        let waiting = self.dials.values().filter(|dial| dial.accepted.is_none());
+        let retransmission = self.connection.as_ref().and_then(|used| used.channel.deadline());
+        let times = waiting.map(|dial| dial.repeat_at).chain(retransmission);
+        times.fold(self.dialer.next_at(link), Duration::min)
+    }
+
+    fn act(&mut self, action: DialAction, now: Duration) {
+        match action {
+            DialAction::Open { socket, address, .. } => {
+                // Members report no addresses over a channel.
+                let Some(&member) = self.members.get(&address) else { return };
+                self.next_nonce = self.next_nonce.wrapping_add(1);
+                let nonce = self.next_nonce;
+                let dial = Dial { member, nonce, opened_at: now, repeat_at: now, accepted: None };
+                self.dials.insert(socket, dial);
+            }
+            DialAction::Use(id) => {
+                let Some(Dial { member, accepted: Some(channel), .. }) = self.dials.remove(&id)
+                else {
+                    unreachable!("the dialer uses only an established socket");
+                };
+                let first_frame = Some(Bytes::new());
+                self.connection = Some(Connection { id, member, channel, first_frame });
+            }
+            DialAction::Close(id) => {
+                let used = self.connection.take_if(|connection| connection.id == id);
+                let spare =
+                    self.dials.remove(&id).and_then(|dial| Some((dial.member, dial.accepted?)));
+                if let Some((member, channel)) =
+                    used.map(|used| (used.member, used.channel)).or(spare)
+                {
+                    self.outgoing.push((member, Packet::Close { token: channel.token }.encode()));
+                }
+            }
+        }
+    }
+
+    fn disconnect(&mut self, why: &dyn fmt::Display, link: &mut Link, now: Duration) {
+        if let Some(connection) = self.connection.take() {
+            self.dialer.failed(connection.id, why, link, now);
+        }
+    }
+}
+
+impl Dial {
+    fn has_timed_out(&self, now: Duration) -> bool {
+        self.accepted.is_none() && now.saturating_sub(self.opened_at) >= HANDSHAKE_TIMEOUT
+    }
+}
+
+impl Connection {
+    /// Passes the complete frames to the link.
+    fn deliver(&mut self, link: &mut Link, bytes_max: usize) -> Result<(), String> {
+        while let Some(frame) = self.channel.next_frame(bytes_max).map_err(|why| why.to_string())? {
+            link.receive(frame).map_err(|why| why.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// The interval at which an unanswered request for a channel is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// The size up to which queued requests are batched into one frame.
+const FRAME_BYTES: usize = 16 << 10;

@@ -1,0 +1,107 @@
+//! Reliable connections between clients and members, over a transport that may lose, duplicate and
+//! reorder messages (docs/design/remote.md, "Over a message transport").
+//!
+//! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
+//! limit. At most a window of segments and one incomplete frame are buffered in each direction.
+
+mod client;
+mod packet;
+mod sender;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, mem, time::Duration};
+
+use bytes::Bytes;
+use thiserror::Error;
+
+pub(crate) use self::{client::ClientChannels, packet::Packet};
+use self::{
+    packet::{Ack, HEADER_BYTES, PACKET_BYTES_MAX, Segment, WINDOW},
+    sender::Sender,
+};
+
+/// One end of an established connection.
+#[derive(Debug)]
+pub(crate) struct Channel {
+    token: u64,
+    sender: Sender,
+    /// The first segment that has not been consumed.
+    next: u64,
+    /// The received segments from `next` on.
+    received: BTreeMap<u64, Segment>,
+    /// The consumed part of an incomplete frame.
+    frame: Vec<u8>,
+    owes_ack: bool,
+}
+
+/// The error for a frame that exceeds the receiver's limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+#[error("a frame exceeds the limit of {0} bytes")]
+pub(crate) struct FrameTooLong(usize);
+
+impl Channel {
+    /// Creates a channel whose packets have at most `bytes_max` bytes. `round_trip` is the estimate
+    /// until the first measurement.
+    pub(crate) fn new(token: u64, bytes_max: usize, round_trip: Duration) -> Self {
+        Self {
+            token,
+            sender: Sender::new(bytes_max.min(PACKET_BYTES_MAX) - HEADER_BYTES, round_trip),
+            next: 0,
+            received: BTreeMap::new(),
+            frame: Vec::new(),
+            owes_ack: false,
+        }
+    }
+
+    /// Processes the contents of a data packet.
+    pub(crate) fn receive(&mut self, ack: Ack, segment: Option<Segment>, now: Duration) {
+        self.sender.acknowledge(&ack, now);
+        let Some(segment) = segment else { return };
+        // A duplicate shows that an acknowledgement was lost.
+        self.owes_ack = true;
+        if (self.next..self.next + WINDOW as u64).contains(&segment.number) {
+            self.received.insert(segment.number, segment);
+        }
+    }
+
+    /// Returns the next complete frame. The peer has to pause if this is not called.
+    pub(crate) fn next_frame(&mut self, bytes_max: usize) -> Result<Option<Bytes>, FrameTooLong> {
+        while let Some(segment) = self.received.remove(&self.next) {
+            self.next += 1;
+            self.owes_ack = true;
+            if self.frame.len() + segment.bytes.len() > bytes_max {
+                return Err(FrameTooLong(bytes_max));
+            }
+            self.frame.extend_from_slice(&segment.bytes);
+            if segment.ends_frame {
+                return Ok(Some(mem::take(&mut self.frame).into()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the packets that are due. `next_frame` is called only when a frame can begin at
+    /// once.
+    pub(crate) fn transmit(
+        &mut self,
+        now: Duration,
+        next_frame: impl FnMut() -> Option<Bytes>,
+    ) -> Vec<Bytes> {
+        let segments = self.sender.transmit(now, next_frame);
+        let is_bare_ack = mem::take(&mut self.owes_ack) && segments.is_empty();
+        let ack = Ack::new(self.next, self.received.keys().copied());
+        let contents = segments.into_iter().map(Some).chain(is_bare_ack.then_some(None));
+        contents.map(|segment| Packet::Data { token: self.token, ack, segment }.encode()).collect()
+    }
+
+    /// Returns whether [`next_frame`](Self::next_frame) would consume a segment.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.received.contains_key(&self.next)
+    }
+
+    /// Returns the time of the next retransmission, if any segment is outstanding.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.sender.deadline()
+    }
+}

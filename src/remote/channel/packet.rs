@@ -1,0 +1,169 @@
+//! The messages of a channel, and their encoding.
+//!
+//! ```text
+//! all     0 4 magic "QRC1"   4 4 CRC32C of the rest   8 1 kind       all numbers little-endian
+//! open    9 8 nonce   17 4 size limit
+//! accept  9 8 nonce   17 4 size limit   21 8 token
+//! close   9 8 token
+//! ack     9 8 token   17 8 next segment   25 32 bitmap of the received segments from there on
+//! data    like ack, then   57 8 number of the segment   65 .. its bytes
+//! ```
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+
+use crate::config::FRAME_LIMIT_MIN;
+
+/// One message of the transport.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Packet {
+    /// A client requests a channel, and names the size limit of its transport.
+    Open {
+        nonce: u64,
+        bytes_max: usize,
+    },
+    /// The member has chosen the channel's token, and the lower of the two limits.
+    Accept {
+        nonce: u64,
+        bytes_max: usize,
+        token: u64,
+    },
+    Close {
+        token: u64,
+    },
+    Data {
+        token: u64,
+        ack: Ack,
+        segment: Option<Segment>,
+    },
+}
+
+/// The segments that a receiver has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Ack {
+    /// The first segment that has not been consumed. The window begins there.
+    pub(super) next: u64,
+    received: [u8; WINDOW / 8],
+}
+
+/// A part of a frame.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Segment {
+    pub(super) number: u64,
+    pub(super) bytes: Bytes,
+    pub(super) ends_frame: bool,
+}
+
+impl Packet {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        out.put_slice(MAGIC);
+        out.put_u32_le(0);
+        match self {
+            &Self::Open { nonce, bytes_max } => {
+                out.put_u8(OPEN);
+                out.put_u64_le(nonce);
+                out.put_u32_le(bytes_max.min(PACKET_BYTES_MAX) as u32);
+            }
+            &Self::Accept { nonce, bytes_max, token } => {
+                out.put_u8(ACCEPT);
+                out.put_u64_le(nonce);
+                out.put_u32_le(bytes_max.min(PACKET_BYTES_MAX) as u32);
+                out.put_u64_le(token);
+            }
+            &Self::Close { token } => {
+                out.put_u8(CLOSE);
+                out.put_u64_le(token);
+            }
+            Self::Data { token, ack, segment } => {
+                out.put_u8(match segment {
+                    None => ACK,
+                    Some(Segment { ends_frame: false, .. }) => DATA,
+                    Some(Segment { ends_frame: true, .. }) => LAST_DATA,
+                });
+                out.put_u64_le(*token);
+                out.put_u64_le(ack.next);
+                out.put_slice(&ack.received);
+                if let Some(segment) = segment {
+                    out.put_u64_le(segment.number);
+                    out.put_slice(&segment.bytes);
+                }
+            }
+        }
+        let checksum = crc32c::crc32c(&out[8..]);
+        out[4..8].copy_from_slice(&checksum.to_le_bytes());
+        out.into()
+    }
+
+    /// Returns `None` if the message is not a valid packet.
+    pub(crate) fn decode(message: &[u8]) -> Option<Self> {
+        let mut rest = message.strip_prefix(MAGIC).filter(|_| message.len() <= PACKET_BYTES_MAX)?;
+        if rest.try_get_u32_le().ok()? != crc32c::crc32c(rest) {
+            return None;
+        }
+        let kind = rest.try_get_u8().ok()?;
+        let first = rest.try_get_u64_le().ok()?;
+        Some(match kind {
+            OPEN => Self::Open { nonce: first, bytes_max: size_limit(&mut rest)? },
+            ACCEPT => Self::Accept {
+                nonce: first,
+                bytes_max: size_limit(&mut rest)?,
+                token: rest.try_get_u64_le().ok()?,
+            },
+            CLOSE => Self::Close { token: first },
+            ACK => Self::Data { token: first, ack: Ack::decode(&mut rest)?, segment: None },
+            DATA | LAST_DATA => {
+                let ack = Ack::decode(&mut rest)?;
+                let segment = Segment {
+                    number: rest.try_get_u64_le().ok()?,
+                    // Copied, because the message may keep a much larger buffer alive.
+                    bytes: Bytes::copy_from_slice(rest),
+                    ends_frame: kind == LAST_DATA,
+                };
+                Self::Data { token: first, ack, segment: Some(segment) }
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl Ack {
+    /// Creates an acknowledgement. The `received` numbers must be within the window.
+    pub(super) fn new(next: u64, received: impl Iterator<Item = u64>) -> Self {
+        let mut ack = Self { next, ..Self::default() };
+        for offset in received.map(|number| (number - next) as usize) {
+            ack.received[offset / 8] |= 1 << (offset % 8);
+        }
+        ack
+    }
+
+    pub(super) fn covers(&self, number: u64) -> bool {
+        number.checked_sub(self.next).is_none_or(|offset| {
+            offset < WINDOW as u64 && self.received[offset as usize / 8] & (1 << (offset % 8)) != 0
+        })
+    }
+
+    fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let mut ack = Self { next: rest.try_get_u64_le().ok()?, ..Self::default() };
+        rest.try_copy_to_slice(&mut ack.received).ok()?;
+        Some(ack)
+    }
+}
+
+fn size_limit(rest: &mut &[u8]) -> Option<usize> {
+    let bytes = rest.try_get_u32_le().ok()? as usize;
+    (FRAME_LIMIT_MIN..=PACKET_BYTES_MAX).contains(&bytes).then_some(bytes)
+}
+
+/// The number of segments that may be sent and not yet consumed.
+pub(super) const WINDOW: usize = 256;
+/// The size of a data packet without its segment's bytes.
+pub(super) const HEADER_BYTES: usize = 65;
+/// The size of a packet if the transport allows it. A receiver buffers a window of them.
+pub(super) const PACKET_BYTES_MAX: usize = 8 << 10;
+const MAGIC: &[u8; 4] = b"QRC1";
+const OPEN: u8 = 1;
+const ACCEPT: u8 = 2;
+const CLOSE: u8 = 3;
+const ACK: u8 = 4;
+const DATA: u8 = 5;
+const LAST_DATA: u8 = 6;

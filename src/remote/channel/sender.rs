@@ -1,0 +1,259 @@
+//! The sending half of a channel: segmentation, retransmission and congestion control.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+
+use super::packet::{Ack, Segment, WINDOW};
+
+#[derive(Debug)]
+pub(super) struct Sender {
+    segment_bytes: usize,
+    /// The rest of the frame that is being sent.
+    unsent: Option<Bytes>,
+    /// The segments that the peer has not consumed, with consecutive numbers.
+    window: VecDeque<Sent>,
+    next_number: u64,
+    /// The number of transmissions so far, and the latest one that has been acknowledged.
+    transmissions: u64,
+    acknowledged: u64,
+    /// The time from which the retransmission timeout runs.
+    progress_at: Duration,
+    round_trip: RoundTrip,
+    congestion: Congestion,
+}
+
+#[derive(Debug)]
+struct Sent {
+    segment: Segment,
+    state: State,
+    /// The position of its last transmission among all, and its time.
+    transmission: u64,
+    sent_at: Duration,
+    is_repeated: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    /// It waits for its first or a further transmission.
+    Due,
+    InFlight,
+    Received,
+}
+
+/// The estimate of the round trip, with the usual smoothing of TCP.
+#[derive(Debug)]
+struct RoundTrip {
+    mean: Duration,
+    deviation: Duration,
+    is_measured: bool,
+    /// The number of timeouts since the last measurement.
+    timeouts: u32,
+}
+
+/// The limit of segments in flight. Only heavy loss lowers it, because a few lost datagrams say
+/// little about the length of a queue.
+#[derive(Debug)]
+struct Congestion {
+    limit: usize,
+    /// The outcomes of the current round, which ends after `limit` of them.
+    received: usize,
+    lost: usize,
+    /// Whether the limit has held back a segment in this round.
+    was_reached: bool,
+    has_overflowed: bool,
+}
+
+impl Sender {
+    pub(super) fn new(segment_bytes: usize, round_trip: Duration) -> Self {
+        Self {
+            segment_bytes,
+            unsent: None,
+            window: VecDeque::new(),
+            next_number: 0,
+            transmissions: 0,
+            acknowledged: 0,
+            progress_at: Duration::ZERO,
+            round_trip: RoundTrip::new(round_trip.min(ESTIMATE_MAX)),
+            congestion: Congestion {
+                limit: IN_FLIGHT_FIRST,
+                received: 0,
+                lost: 0,
+                was_reached: false,
+                has_overflowed: false,
+            },
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, ack: &Ack, now: Duration) {
+        if ack.next > self.next_number {
+            return;
+        }
+        let mut sample = None;
+        for sent in &mut self.window {
+            if sent.state == State::Received || !ack.covers(sent.segment.number) {
+                continue;
+            }
+            if sent.state == State::InFlight {
+                self.congestion.count(State::Received);
+            }
+            // The acknowledgement of a repeated segment may be for any of its copies.
+            if !sent.is_repeated {
+                sample = Some(now.saturating_sub(sent.sent_at));
+            }
+            sent.state = State::Received;
+            self.acknowledged = self.acknowledged.max(sent.transmission);
+            self.progress_at = now;
+        }
+        if let Some(sample) = sample {
+            self.round_trip.measure(sample);
+        }
+        while self.window.front().is_some_and(|sent| sent.segment.number < ack.next) {
+            self.window.pop_front();
+        }
+        if self.window.is_empty() {
+            // Most of thousands of clients are idle.
+            self.window.shrink_to(IN_FLIGHT_MIN);
+        }
+    }
+
+    /// Returns the segments to send now: first the lost ones, and then new ones.
+    pub(super) fn transmit(
+        &mut self,
+        now: Duration,
+        mut next_frame: impl FnMut() -> Option<Bytes>,
+    ) -> Vec<Segment> {
+        self.detect_losses(now);
+        let in_flight = self.window.iter().filter(|sent| sent.state == State::InFlight).count();
+        let room = self.congestion.limit.saturating_sub(in_flight);
+        let mut segments = Vec::new();
+        for position in 0..WINDOW {
+            if segments.len() == room {
+                self.congestion.was_reached = true;
+                break;
+            }
+            if position == self.window.len() && !self.extend_window(&mut next_frame) {
+                break;
+            }
+            let sent = &mut self.window[position];
+            if sent.state == State::Due {
+                self.transmissions += 1;
+                sent.is_repeated = sent.transmission > 0;
+                sent.transmission = self.transmissions;
+                sent.sent_at = now;
+                sent.state = State::InFlight;
+                segments.push(sent.segment.clone());
+            }
+        }
+        if in_flight == 0 && !segments.is_empty() {
+            self.progress_at = now;
+        }
+        segments
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let overtaken = self.window.iter().filter_map(|sent| self.lost_at(sent));
+        overtaken.chain(self.timeout_at()).min()
+    }
+
+    /// Appends the next segment. Returns `false` if there is nothing to send.
+    fn extend_window(&mut self, next_frame: impl FnOnce() -> Option<Bytes>) -> bool {
+        let Some(mut rest) = self.unsent.take().or_else(next_frame) else { return false };
+        let bytes = rest.split_to(rest.len().min(self.segment_bytes));
+        self.window.push_back(Sent {
+            segment: Segment { number: self.next_number, bytes, ends_frame: rest.is_empty() },
+            state: State::Due,
+            transmission: 0,
+            sent_at: Duration::ZERO,
+            is_repeated: false,
+        });
+        self.next_number += 1;
+        self.unsent = Some(rest).filter(|rest| !rest.is_empty());
+        true
+    }
+
+    fn detect_losses(&mut self, now: Duration) {
+        let has_timed_out = self.timeout_at().is_some_and(|at| at <= now);
+        for position in 0..self.window.len() {
+            let sent = &self.window[position];
+            let is_lost = has_timed_out || self.lost_at(sent).is_some_and(|at| at <= now);
+            if sent.state == State::InFlight && is_lost {
+                self.window[position].state = State::Due;
+                self.congestion.count(State::Due);
+            }
+        }
+        if has_timed_out {
+            self.round_trip.timeouts += 1;
+            self.progress_at = now;
+            // The peer may have all segments, and its report that it has consumed them may be lost.
+            self.window[0].state = State::Due;
+        }
+    }
+
+    /// Returns the time at which a segment that a later one has overtaken counts as lost.
+    fn lost_at(&self, sent: &Sent) -> Option<Duration> {
+        let is_overtaken = sent.state == State::InFlight && sent.transmission < self.acknowledged;
+        is_overtaken.then(|| sent.sent_at.saturating_add(self.round_trip.with_reordering()))
+    }
+
+    fn timeout_at(&self) -> Option<Duration> {
+        self.window.front().map(|_| self.progress_at.saturating_add(self.round_trip.timeout()))
+    }
+}
+
+impl RoundTrip {
+    fn new(estimate: Duration) -> Self {
+        Self { mean: estimate, deviation: estimate / 2, is_measured: false, timeouts: 0 }
+    }
+
+    fn measure(&mut self, sample: Duration) {
+        if !self.is_measured {
+            *self = Self { is_measured: true, ..Self::new(sample) };
+        }
+        self.deviation = (self.deviation * 3 + self.mean.abs_diff(sample)) / 4;
+        self.mean = (self.mean * 7 + sample) / 8;
+        self.timeouts = 0;
+    }
+
+    fn with_reordering(&self) -> Duration {
+        self.mean + (self.mean / 4).max(2 * self.deviation).max(REORDERING_MIN)
+    }
+
+    fn timeout(&self) -> Duration {
+        let first = self.mean + (4 * self.deviation).max(MARGIN_MIN);
+        first.saturating_mul(1 << self.timeouts.min(16)).min(BACKOFF_MAX).max(first)
+    }
+}
+
+impl Congestion {
+    /// Counts a transmission, after which its segment has the state `outcome`.
+    fn count(&mut self, outcome: State) {
+        if outcome == State::Received {
+            self.received += 1;
+        } else {
+            self.lost += 1;
+        }
+        if self.received + self.lost < self.limit {
+            return;
+        }
+        if self.lost > (self.limit / 8).max(1) {
+            self.limit = (self.limit / 2).max(self.received / 4 * 3).max(IN_FLIGHT_MIN);
+            self.has_overflowed = true;
+        } else if self.was_reached {
+            let growth = if self.has_overflowed { self.limit.div_ceil(8) } else { self.limit };
+            self.limit = WINDOW.min(self.limit + growth);
+        }
+        self.received = 0;
+        self.lost = 0;
+        self.was_reached = false;
+    }
+}
+
+const IN_FLIGHT_FIRST: usize = 16;
+const IN_FLIGHT_MIN: usize = 8;
+/// A longer handshake includes a lost packet.
+const ESTIMATE_MAX: Duration = Duration::from_millis(300);
+const REORDERING_MIN: Duration = Duration::from_millis(2);
+/// The least time beyond the round trip that the peer's loop gets to respond.
+const MARGIN_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);

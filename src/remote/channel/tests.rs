@@ -1,0 +1,172 @@
+//! Tests of two channels on a bad link, in virtual time.
+
+use std::collections::VecDeque;
+
+use super::*;
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const LIMIT: usize = 1_200;
+
+/// Two channels, of which the first sends `unsent` to the second.
+struct Pair {
+    now: Duration,
+    ends: [Channel; 2],
+    unsent: VecDeque<Bytes>,
+    delivered: Vec<Bytes>,
+    is_reading: bool,
+    /// The packets by arrival, each with its receiver.
+    flying: BTreeMap<(Duration, u64), (usize, Bytes)>,
+    packets: u64,
+    random: u64,
+    loss_percent: u64,
+    duplicate_percent: u64,
+    jitter_us: u64,
+    /// The number of packets of one burst that the link takes.
+    burst_max: usize,
+}
+
+impl Pair {
+    fn new(frames: &[Bytes]) -> Self {
+        Self {
+            now: Duration::ZERO,
+            ends: [(); 2].map(|()| Channel::new(7, LIMIT, 80 * MILLISECOND)),
+            unsent: frames.iter().cloned().collect(),
+            delivered: Vec::new(),
+            is_reading: true,
+            flying: BTreeMap::new(),
+            packets: 0,
+            random: 1,
+            loss_percent: 0,
+            duplicate_percent: 0,
+            jitter_us: 1_000,
+            burst_max: usize::MAX,
+        }
+    }
+
+    fn below(&mut self, end: u64) -> u64 {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.random >> 33) % end
+    }
+
+    /// Runs until nothing is outstanding, or until `end`.
+    fn run(&mut self, end: Duration) {
+        while self.now < end {
+            while let Some(entry) =
+                self.flying.first_entry().filter(|entry| entry.key().0 <= self.now)
+            {
+                let (to, packet) = entry.remove();
+                let Some(Packet::Data { ack, segment, .. }) = Packet::decode(&packet) else {
+                    panic!("only data is sent");
+                };
+                self.ends[to].receive(ack, segment, self.now);
+            }
+            while self.is_reading {
+                let Some(frame) = self.ends[1].next_frame(usize::MAX).unwrap() else { break };
+                self.delivered.push(frame);
+            }
+            let data = self.ends[0].transmit(self.now, || self.unsent.pop_front());
+            let acks = self.ends[1].transmit(self.now, || None);
+            self.send(1, data);
+            self.send(0, acks);
+            let arrival = self.flying.keys().next().map(|(at, _)| *at);
+            let Some(next) = arrival.into_iter().chain(self.ends[0].deadline()).min() else {
+                return;
+            };
+            assert!(next > self.now, "the loop would spin");
+            self.now = next.max(self.now + MILLISECOND);
+        }
+    }
+
+    fn send(&mut self, to: usize, packets: Vec<Bytes>) {
+        for (position, packet) in packets.into_iter().enumerate() {
+            assert!(packet.len() <= LIMIT);
+            let copies = 1 + u64::from(self.below(100) < self.duplicate_percent);
+            for _ in 0..copies {
+                self.packets += 1;
+                let jitter = Duration::from_micros(self.below(self.jitter_us));
+                if position < self.burst_max && self.below(100) >= self.loss_percent {
+                    let arrival = (self.now + 40 * MILLISECOND + jitter, self.packets);
+                    self.flying.insert(arrival, (to, packet.clone()));
+                }
+            }
+        }
+    }
+}
+
+fn frames(count: usize, bytes: impl Fn(usize) -> usize) -> Vec<Bytes> {
+    (0..count).map(|number| vec![number as u8; bytes(number)].into()).collect()
+}
+
+#[test]
+fn frames_arrive_once_and_in_order_despite_loss_duplicates_and_reordering() {
+    let sent = frames(60, |number| number * 97 % 4_000);
+    for seed in 0..20 {
+        let mut pair = Pair { random: seed, ..Pair::new(&sent) };
+        pair.loss_percent = 25;
+        pair.duplicate_percent = 25;
+        pair.jitter_us = 100_000;
+        pair.run(60_000 * MILLISECOND);
+        assert!(pair.delivered == sent, "seed {seed}");
+    }
+}
+
+#[test]
+fn light_loss_does_not_throttle_a_long_link() {
+    let sent = frames(4, |_| 1_000_000);
+    let mut pair = Pair { loss_percent: 1, ..Pair::new(&sent) };
+    pair.run(5_000 * MILLISECOND);
+    assert!(pair.delivered == sent);
+}
+
+#[test]
+fn a_large_frame_passes_a_short_queue_without_flooding_it() {
+    let sent = frames(1, |_| 200_000);
+    let mut pair = Pair { burst_max: 6, ..Pair::new(&sent) };
+    pair.run(10_000 * MILLISECOND);
+    assert!(pair.delivered == sent);
+    assert!(pair.packets < 3 * 200_000 / 1_135, "{} packets were sent", pair.packets);
+}
+
+#[test]
+fn a_receiver_that_does_not_read_pauses_the_sender_until_it_does() {
+    let sent = frames(1_000, |_| 100);
+    let mut pair = Pair { is_reading: false, ..Pair::new(&sent) };
+    pair.run(5_000 * MILLISECOND);
+    assert_eq!(pair.unsent.len(), sent.len() - WINDOW);
+    pair.is_reading = true;
+    pair.loss_percent = 100;
+    pair.run(6_000 * MILLISECOND);
+    pair.loss_percent = 0;
+    pair.run(20_000 * MILLISECOND);
+    assert!(pair.delivered == sent);
+}
+
+#[test]
+fn a_frame_above_the_limit_is_refused_before_it_is_complete() {
+    let mut pair = Pair { is_reading: false, ..Pair::new(&frames(1, |_| 1 << 20)) };
+    pair.run(100 * MILLISECOND);
+    assert_eq!(pair.ends[1].next_frame(5_000), Err(FrameTooLong(5_000)));
+}
+
+#[test]
+fn packets_survive_encoding_and_damaged_ones_are_ignored() {
+    let segment = Segment { number: 9, bytes: "data".into(), ends_frame: true };
+    let ack = Ack::new(u64::MAX - 300, [u64::MAX - 299, u64::MAX - 45].into_iter());
+    for packet in [
+        Packet::Open { nonce: 1, bytes_max: 256 },
+        Packet::Accept { nonce: 1, bytes_max: PACKET_BYTES_MAX, token: 2 },
+        Packet::Close { token: 2 },
+        Packet::Data { token: 2, ack, segment: None },
+        Packet::Data { token: 2, ack, segment: Some(segment) },
+    ] {
+        let encoded = packet.encode();
+        assert_eq!(Packet::decode(&encoded), Some(packet));
+        for position in 0..encoded.len() {
+            let mut damaged = encoded.to_vec();
+            damaged[position] ^= 1;
+            assert_eq!(Packet::decode(&damaged), None);
+            assert_eq!(Packet::decode(&encoded[..position]), None);
+        }
+    }
+    assert_eq!(Packet::decode(&Packet::Open { nonce: 1, bytes_max: 255 }.encode()), None);
+}

@@ -1,0 +1,185 @@
+//! The faults of one run. After each, the cluster must heal by itself and have lost no write.
+
+use std::{
+    pin::pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use super::{Conditions, Server, World};
+use crate::{id::ClusterId, sim::Rng};
+
+/// Simulates self-healing hosts through lost disks, crashes, partitions and a restore. Returns the
+/// number of messages that were sent, which is the same in every run of a seed.
+///
+/// This is public only for `examples/swarm`, and is exempt from semantic versioning.
+///
+/// # Errors
+///
+/// Returns a description of the first violation.
+#[doc(hidden)]
+pub fn run_numbered(seed: u64) -> Result<u64, String> {
+    let mut world = World::new(seed, Conditions::draw(&mut Rng::new(seed)));
+    world.run().map_err(|why| format!("{why}\n{}", world.describe()))?;
+    Ok(world.sent)
+}
+
+impl Conditions {
+    fn draw(rng: &mut Rng) -> Self {
+        let mut millis = |choices: &[u64]| Duration::from_millis(rng.pick(choices).expect("some"));
+        Self {
+            delay: millis(&[1, 1, 10, 40, 150]),
+            jitter: millis(&[0, 1, 20]),
+            commit_latency: millis(&[1, 1, 5, 30, 150]),
+            servers: rng.pick(&[3, 3, 3, 5]).expect("some"),
+            loss_ppm: rng.pick(&[0, 10_000, 50_000]).expect("some"),
+            duplicate_ppm: rng.pick(&[0, 10_000, 100_000]).expect("some"),
+            message_bytes_max: rng.pick(&[256, 1_200, usize::MAX]).expect("some"),
+            uses_files: rng.chance(500_000),
+        }
+    }
+}
+
+impl World {
+    fn run(&mut self) -> Result<(), String> {
+        self.start_all()?;
+        if self.rng.below(4) == 0 {
+            // The bootstrap takes a few round trips and commits.
+            let Conditions { delay, commit_latency, .. } = self.environment.conditions;
+            self.run_up_to(SECOND / 4 + 6 * (delay + commit_latency))?;
+            let at = self.any_server();
+            self.replace_disk(at)?;
+        }
+        self.settle()?;
+        for _ in 0..FAULTS {
+            match self.rng.below(6) {
+                0 => self.restore()?,
+                1 => self.restart_with_permission()?,
+                _ => self.lose_disk()?,
+            }
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn start_all(&mut self) -> Result<(), String> {
+        (0..self.servers.len()).try_for_each(|at| self.start(at))
+    }
+
+    /// Waits until the cluster is healthy and serves the worker, and checks its data.
+    pub(super) fn settle(&mut self) -> Result<(), String> {
+        self.wait("all servers vote", |world| world.is_healthy().then_some(()))?;
+        let puts = self.workload.puts;
+        self.wait("the worker writes", |world| (world.workload.puts > puts).then_some(()))?;
+        self.workload.is_paused = true;
+        self.wait("the writes end", |world| world.workload.is_idle().then_some(()))?;
+        let zxids = |world: &World| -> Vec<_> {
+            world.servers.iter().filter_map(Server::host).map(|host| host.node().zxid()).collect()
+        };
+        let newest = zxids(self).into_iter().max();
+        self.wait("all catch up", |world| {
+            (zxids(world).into_iter().min() >= newest).then_some(())
+        })?;
+        self.workload.is_paused = false;
+        let mut hosts = self.servers.iter().filter_map(Server::host);
+        hosts.try_for_each(|host| self.workload.check(host.node().view()))
+    }
+
+    /// A server loses its disk, and something else fails while it is being replaced.
+    fn lose_disk(&mut self) -> Result<(), String> {
+        let at = self.any_server();
+        self.replace_disk(at)?;
+        for _ in 0..self.rng.below(3) {
+            self.run_up_to(3 * SECOND)?;
+            let other = (at + 1) % self.servers.len();
+            match self.rng.below(6) {
+                0 => self.restart(at)?,
+                1 => self.restart(self.leader().unwrap_or(other))?,
+                2 => self.replace_disk(at)?,
+                3 if self.servers.len() >= 5 => self.replace_disk(other)?,
+                4 => {
+                    self.servers.iter_mut().for_each(Server::crash);
+                    self.start_all()?;
+                }
+                _ => {
+                    let isolated = self.any_server();
+                    self.isolated = Some(self.servers[isolated].number);
+                    self.run_up_to(4 * SECOND)?;
+                    self.isolated = None;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// All disks are lost. One server restores a backup, and the others start empty, in any order.
+    pub(super) fn restore(&mut self) -> Result<(), String> {
+        let source = self.any_server();
+        let backup = self.backup(source);
+        self.servers.iter_mut().for_each(Server::lose_disk);
+        self.environment.cluster = ClusterId::from_bytes(self.rng.bytes());
+        self.leaders.clear();
+        let first = self.any_server();
+        let restorer = self.any_server();
+        for offset in 0..self.servers.len() {
+            let at = (first + offset) % self.servers.len();
+            self.servers[at].start(&self.environment, backup.clone().filter(|_| at == restorer))?;
+            self.run_up_to(2 * SECOND)?;
+        }
+        let restarted = self.any_server();
+        let has_restored = self.servers[restorer].status().is_some_and(|status| status.applied > 1);
+        // Until its first write, a restored server needs the backup again.
+        if has_restored { self.restart(restarted) } else { Ok(()) }
+    }
+
+    /// A server gets permission to stop, which no other then gets, and restarts.
+    fn restart_with_permission(&mut self) -> Result<(), String> {
+        let at = self.any_server();
+        let deadline = self.now() + super::PATIENCE;
+        while let Err(why) = self.may_stop(at)? {
+            if self.now() > deadline {
+                return Err(format!("server {} may not stop: {why}", at + 1));
+            }
+            self.run_for(SECOND)?;
+        }
+        if self.may_stop((at + 1) % self.servers.len())?.is_ok() {
+            return Err("two servers have permission to stop".to_owned());
+        }
+        self.restart(at)
+    }
+
+    /// Returns the decision on one request to stop.
+    pub(super) fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
+        let probes = self.servers[at].probes().ok_or("the server is down")?.clone();
+        let mut request = pin!(probes.may_stop_async());
+        self.wait("the request to stop is decided", |_| {
+            match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(decision) => Some(decision),
+                Poll::Pending => None,
+            }
+        })
+    }
+
+    pub(super) fn replace_disk(&mut self, at: usize) -> Result<(), String> {
+        self.servers[at].lose_disk();
+        self.restart(at)
+    }
+
+    pub(super) fn restart(&mut self, at: usize) -> Result<(), String> {
+        self.servers[at].crash();
+        self.run_up_to(SECOND)?;
+        self.start(at)
+    }
+
+    fn run_up_to(&mut self, most: Duration) -> Result<(), String> {
+        let time = self.rng.between(Duration::ZERO, most);
+        self.run_for(time)
+    }
+
+    fn any_server(&mut self) -> usize {
+        self.rng.below(self.servers.len() as u64) as usize
+    }
+}
+
+const FAULTS: usize = 3;
+const SECOND: Duration = Duration::from_secs(1);

@@ -1,0 +1,204 @@
+//! Tests of self-healing, the probes and the worker, through the API of an application.
+
+use std::time::Duration;
+
+use super::{Conditions, World, run_numbered, voters};
+use crate::{
+    client::{Completion, Error},
+    driver::{Unhealthy, numbered},
+    node::{MembershipError, RequestError, Waiting},
+    op::OpError,
+    path::Path,
+    recipes::State,
+    service::Service,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
+const NEAR: Conditions = Conditions {
+    servers: 3,
+    delay: MILLISECOND,
+    jitter: MILLISECOND,
+    loss_ppm: 0,
+    duplicate_ppm: 0,
+    message_bytes_max: 1_200,
+    commit_latency: MILLISECOND,
+    uses_files: false,
+};
+
+fn healthy(conditions: Conditions) -> World {
+    let mut world = World::new(0, conditions);
+    world.start_all().unwrap();
+    world.settle().unwrap();
+    world
+}
+
+fn finish<T>(world: &mut World, mut call: Completion<T>) -> Result<T, Error> {
+    world.wait("the call completes", |_| call.try_take()).unwrap()
+}
+
+fn follower(world: &World) -> usize {
+    (world.leader().unwrap() + 1) % world.servers.len()
+}
+
+#[test]
+fn servers_heal_after_random_faults_and_a_seed_repeats() {
+    let seeds = if cfg!(debug_assertions) { 4 } else { 100 };
+    let run = |seed| run_numbered(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let messages: Vec<u64> = (0..seeds).map(run).collect();
+    assert_eq!(run(0), messages[0]);
+}
+
+#[test]
+fn a_server_with_an_empty_disk_votes_again_under_a_new_id_and_keeps_its_handles() {
+    for uses_files in [false, true] {
+        let mut world = healthy(Conditions { uses_files, ..NEAR });
+        let mut ids = vec![world.servers[2].number];
+        for _ in 0..2 {
+            world.replace_disk(2).unwrap();
+            let write = Service::new(world.servers[2].host().unwrap().client()).put("/early", "x");
+            finish(&mut world, write).unwrap();
+            world.settle().unwrap();
+            let id = world.servers[2].status().unwrap().id;
+            assert!(numbered::server(id) == 3 && !ids.contains(&id), "{id}");
+            assert_eq!(world.servers[2].host().unwrap().id(), ids[0]);
+            ids.push(id);
+        }
+        world.restart(2).unwrap();
+        world.settle().unwrap();
+        assert_eq!(world.servers[2].status().unwrap().id, ids[2], "a restart keeps the id");
+    }
+}
+
+#[test]
+fn servers_that_have_lost_a_majority_of_their_disks_wait_for_a_restore() {
+    let mut world = healthy(NEAR);
+    world.servers[1].lose_disk();
+    world.replace_disk(2).unwrap();
+    world.start(1).unwrap();
+    world.run_for(15 * SECOND).unwrap();
+    assert_eq!(world.leader(), None);
+    let health = world.servers[1].probes().unwrap().health();
+    assert!(matches!(
+        health.check_ready(),
+        Err(Unhealthy::Waiting { cause: Waiting::Admission, .. })
+    ));
+    assert_eq!(health.alive, Ok(()));
+}
+
+#[test]
+fn a_cluster_that_is_restored_on_one_server_is_rebuilt() {
+    let mut world = healthy(NEAR);
+    world.restore().unwrap();
+    world.settle().unwrap();
+    let status = world.servers[0].status().unwrap();
+    assert_eq!(status.predecessors.len(), 1);
+    assert!(voters(&status).into_iter().eq(world.environment.numbers()));
+}
+
+#[test]
+fn a_removed_server_keeps_its_data_and_is_not_added_again() {
+    let mut world = healthy(NEAR);
+    let at = follower(&world);
+    let client = world.servers[world.leader().unwrap()].host().unwrap().client();
+    let _removal = client.remove(world.servers[at].number);
+    let ended = world.run_for(10 * SECOND).unwrap_err();
+    assert!(ended.contains("was removed"), "{ended}");
+    let health = world.servers[at].probes().unwrap().health();
+    assert!(matches!(health.check_alive(), Err(Unhealthy::Stopped(_))));
+    world.replace_disk(at).unwrap();
+    world.run_for(10 * SECOND).unwrap();
+    let status = finish(&mut world, client.status()).unwrap();
+    assert_eq!(status.members.len(), 2);
+    let warnings = world.servers[world.leader().unwrap()].probes().unwrap().health().warnings;
+    assert!(warnings[0].contains("the configuration lists members 1, 2 and 3"), "{warnings:?}");
+}
+
+#[test]
+fn a_promotion_waits_for_its_learner() {
+    let mut world = healthy(NEAR);
+    let at = follower(&world);
+    let id = world.servers[at].number;
+    let client = world.servers[world.leader().unwrap()].host().unwrap().client();
+    finish(&mut world, client.demote(id)).unwrap();
+    world.servers[at].crash();
+    world.run_for(3 * SECOND).unwrap();
+    let refusal = finish(&mut world, client.promote_when_ready(id, SECOND)).unwrap_err();
+    let Error::Request(RequestError::Membership(refusal)) = refusal else { panic!("{refusal}") };
+    assert!(matches!(refusal, MembershipError::NotCaughtUp { .. }), "{refusal}");
+    let promotion = client.promote_when_ready(id, 60 * SECOND);
+    world.run_for(12 * SECOND).unwrap();
+    assert!(!promotion.is_done(), "it outlasts the request timeout");
+    world.start(at).unwrap();
+    finish(&mut world, promotion).unwrap();
+    assert!(voters(&finish(&mut world, client.status()).unwrap()).contains(&id));
+}
+
+#[test]
+fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
+    let mut world = healthy(NEAR);
+    let leader = world.leader().unwrap();
+    let at = follower(&world);
+    assert_eq!(world.may_stop(at).unwrap(), Ok(()));
+    let refusal = world.may_stop(leader).unwrap().unwrap_err();
+    assert!(refusal.contains(&format!("member {} has permission", at + 1)), "{refusal}");
+    world.restart(at).unwrap();
+    world.settle().unwrap();
+
+    // The leader still counts a voter that has only just crashed as synced.
+    world.servers[at].crash();
+    for asker in [leader, 3 - leader - at] {
+        let refusal = world.may_stop(asker).unwrap().unwrap_err();
+        assert!(refusal.contains(&format!("start member {} first", at + 1)), "{refusal}");
+    }
+    world.start(at).unwrap();
+    assert_eq!(world.may_stop(leader).unwrap(), Ok(()), "the permission was released");
+}
+
+#[test]
+fn a_host_is_not_ready_without_a_leader_and_not_alive_without_turns() {
+    let mut world = healthy(NEAR);
+    let probes = world.servers[0].probes().unwrap().clone();
+    world.isolated = Some(world.servers[0].number);
+    world.run_for(3 * SECOND).unwrap();
+    assert!(probes.health().alive.is_ok() && probes.health().ready.is_err());
+    *world.environment.now.lock() += 2 * SECOND;
+    assert_eq!(probes.health().check_alive(), Err(Unhealthy::Unresponsive));
+    world.isolated = None;
+    world.settle().unwrap();
+    world.servers[0].crash();
+    assert!(matches!(probes.health().check_alive(), Err(Unhealthy::Stopped(_))));
+}
+
+#[test]
+fn a_worker_keeps_its_lock_and_its_watch_while_each_server_fails_in_turn() {
+    let lossy =
+        Conditions { delay: 40 * MILLISECOND, loss_ppm: 20_000, duplicate_ppm: 50_000, ..NEAR };
+    let mut world = healthy(lossy);
+    let client = world.worker.client();
+    let service = Service::new(client.clone());
+    let session = finish(&mut world, client.open_session(10 * SECOND)).unwrap();
+    let mut acquire = session.lock(&"/lock".parse().unwrap());
+    let lock = world.wait("the lock is held", |_| acquire.try_take()).unwrap().unwrap();
+    let followed = finish(&mut world, service.follow("/large")).unwrap();
+    for at in 0..3 {
+        world.servers[at].crash();
+        let value = vec![at as u8; 300_000];
+        world.run_for(5 * SECOND).unwrap();
+        finish(&mut world, service.put("/large", value.clone())).unwrap();
+        let has_value = |_: &mut World| followed.latest().filter(|latest| *latest == value);
+        world.wait("the watch has the value", has_value).unwrap();
+        world.start(at).unwrap();
+        world.settle().unwrap();
+        assert!(matches!(lock.state(), State::Held { .. }), "{:?}", lock.state());
+    }
+}
+
+#[test]
+fn a_worker_has_only_the_identities_that_the_application_gives_it() {
+    let mut world = healthy(NEAR);
+    let client = world.worker.client();
+    let removal = client.remove(world.servers[0].number);
+    let refusal = finish(&mut world, removal).unwrap_err();
+    assert!(matches!(refusal.op(), Some(OpError::NoAuth { path, .. }) if *path == Path::root()));
+}
