@@ -18,6 +18,7 @@ use axum::{
     http::{StatusCode, header},
     response::IntoResponse,
     routing::get,
+    serve::ListenerExt as _,
 };
 use hyper::upgrade::{self, Upgraded};
 use hyper_util::rt::TokioIo;
@@ -72,6 +73,8 @@ async fn run() -> Result<(), BoxError> {
     let app = Router::new()
         .route("/settings/{name}", get(read).put(write).with_state(Arc::new(member)))
         .route("/quorate", get(accept).with_state(streams));
+    // Without this, small frames on the accepted connections wait for delayed acknowledgements.
+    let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
     Ok(axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()).await?)
 }
 
@@ -92,10 +95,12 @@ async fn write(
 }
 
 fn failure(error: quorate::Error) -> (StatusCode, String) {
-    match error.is_transient() {
-        true => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-        false => (StatusCode::BAD_REQUEST, error.to_string()),
-    }
+    let status = if error.is_transient() {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        StatusCode::BAD_REQUEST
+    };
+    (status, error.to_string())
 }
 
 /// Upgrades a connection from another member or from a remote client.
@@ -104,6 +109,10 @@ async fn accept(
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     request: Request,
 ) -> impl IntoResponse {
+    let protocol = request.headers().get(header::UPGRADE);
+    if !protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"quorate")) {
+        return (StatusCode::UPGRADE_REQUIRED, UPGRADE);
+    }
     tokio::spawn(async move { forward(upgrade::on(request).await?, streams.accept(peer)?).await });
     (StatusCode::SWITCHING_PROTOCOLS, UPGRADE)
 }
@@ -121,6 +130,9 @@ async fn dial(address: &str) -> Result<Upgraded, BoxError> {
     let response = sender.send_request(request.body(Body::empty())?);
     // The connection is polled here, not in a task, so that a timeout closes it.
     let (response, ()) = tokio::try_join!(response, connection.with_upgrades())?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(format!("{address} has refused the upgrade: {}", response.status()).into());
+    }
     Ok(upgrade::on(response).await?)
 }
 
