@@ -135,7 +135,7 @@ impl Incoming {
     }
 
     /// Begins a round with up to `pieces_max` missing pieces of a sender's oldest stalled frames,
-    /// other than those in `skipped`.
+    /// other than those in `skipped`. After an unanswered round, it takes the newest.
     fn request(
         &mut self,
         from: NodeId,
@@ -146,9 +146,16 @@ impl Incoming {
         let pull = self.pulls.entry(from).or_insert_with(|| Pull::new(self.tick));
         debug_assert!(pull.round.is_empty(), "the previous round has not ended");
         let mut room = pull.window.min(pieces_max);
-        for (&(sender, split), frame) in &mut self.frames {
-            if sender != from || !frame.is_stalled || room == 0 {
-                continue;
+        let stalled =
+            self.frames.iter_mut().filter(|(key, frame)| key.0 == from && frame.is_stalled);
+        let mut stalled: Vec<_> = stalled.collect();
+        if pull.failures > 0 {
+            // The sender may have forgotten the oldest, which late copies of their pieces revive.
+            stalled.reverse();
+        }
+        for (&(_, split), frame) in stalled {
+            if room == 0 {
+                break;
             }
             while frame.pieces.contains_key(&frame.first_missing) {
                 frame.first_missing += 1;

@@ -153,6 +153,31 @@ mod tests {
     }
 
     #[test]
+    fn late_pieces_of_forgotten_frames_do_not_starve_a_new_one() {
+        let mut sender = Fragments::new(Some(256), 0);
+        let mut receiver = Fragments::new(None, 0);
+        let late: Vec<Message> =
+            (0..RETAINED_TICKS).map(|_| split(&mut sender, &frame(5_000)).remove(0)).collect();
+        (0..=RETAINED_TICKS).for_each(|_| sender.tick(&mut Vec::new()));
+        let wanted = frame(1_000);
+        let mut pieces = split(&mut sender, &wanted).split_off(1);
+        for late_piece in late {
+            let mut requests = Vec::new();
+            for piece in pieces.drain(..).chain([late_piece]) {
+                if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    return assert_eq!(whole, wanted);
+                }
+            }
+            sender.tick(&mut Vec::new());
+            receiver.tick(&mut requests);
+            for request in requests {
+                sender.receive(id(2), request.bytes, &mut pieces).unwrap();
+            }
+        }
+        panic!("the frame never arrived");
+    }
+
+    #[test]
     fn frames_that_never_complete_are_bounded_and_expire() {
         let mut sender = Fragments::new(Some(256), 0);
         let mut receiver = Fragments::new(None, 0);
