@@ -108,7 +108,6 @@ impl<S: Store> Run<'_, S> {
 
     /// Reads a commit through a second instance, as a process would after its predecessor was
     /// killed. If that instance cannot be used, the store has a lock.
-    #[expect(clippy::disallowed_methods, reason = "the opening may wait for the lock")]
     fn reopen_without_drop(&mut self) -> Result<(), BoxError> {
         let (mut log, mut model) = self.reopen()?;
         // It is small, so that a buffer holds all of it.

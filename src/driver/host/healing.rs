@@ -100,23 +100,22 @@ impl Host {
         if !(needs_new_id || self.node.has_restored_peer()) || self.node.is_writing() {
             return false;
         }
-        let status = self.node.status();
+        let old = self.node.status().id;
         let logger = &healing.joining.logger;
         let id = if needs_new_id {
-            let id = self.draw_id(status.id, status.incarnation.boot.nonce);
+            // Without randomness, the previous id selects the next one.
+            let random = self.random.number().unwrap_or(old.as_u64() / MODULUS);
+            let id = numbered::replacement(old, random);
             warn!(
                 logger,
-                "the cluster has known member {} with other data: rejoining as member {}",
-                status.id,
-                id
+                "the cluster has known member {} with other data: rejoining as member {}", old, id
             );
             id
         } else {
             info!(logger, "another server has restored the cluster's data: joining it");
-            status.id
+            old
         };
-        // No request of the previous node can have reached a log, so the boot stays the same.
-        let restored = Restored::new(status.incarnation.store, status.incarnation.boot);
+        let restored = self.node.restored_as_joiner();
         let config = Config { id, ..healing.joining.clone() };
         self.node = open_node(config, restored).expect("a joining node opens on an empty store");
         self.node.set_hosted();
@@ -129,12 +128,6 @@ impl Host {
         self.deferred_ticks = 0;
         self.told = true;
         true
-    }
-
-    fn draw_id(&self, old: NodeId, nonce: u64) -> NodeId {
-        let drawn = numbered::replacement(old, self.random.number().unwrap_or(nonce));
-        // Peers may know earlier boots of the old id, which the new node does not.
-        if drawn == old { numbered::replacement(old, old.as_u64() / MODULUS) } else { drawn }
     }
 }
 

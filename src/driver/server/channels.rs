@@ -44,11 +44,14 @@ pub(super) struct Channels {
     tokens: BTreeMap<(NodeId, u64), u64>,
     /// The connections that have new input or output, or unacknowledged segments.
     active: BTreeSet<u64>,
-    events: Vec<(u64, ConnectionEvent)>,
+    events: Events,
     outgoing: Vec<Message>,
     deadline: Duration,
     next_check: Duration,
 }
+
+/// The input for the node, each with the token of its connection.
+type Events = Vec<(u64, ConnectionEvent)>;
 
 #[derive(Debug)]
 struct Connection {
@@ -106,10 +109,7 @@ impl Channels {
     }
 
     /// Returns the requests and other events for the node, with the queue for its responses.
-    pub(super) fn take_events(
-        &mut self,
-        now: Duration,
-    ) -> Option<(&Arc<RemoteQueue>, Vec<(u64, ConnectionEvent)>)> {
+    pub(super) fn take_events(&mut self, now: Duration) -> Option<(&Arc<RemoteQueue>, Events)> {
         let mut failed = Vec::new();
         for &token in &self.active {
             let connection = self.connections.get_mut(&token).expect("it is active while open");
@@ -235,7 +235,7 @@ impl Channels {
 
 impl Connection {
     /// Decodes requests while the backlog has room. Returns `None` if the connection must close.
-    fn read(&mut self, token: u64, events: &mut Vec<(u64, ConnectionEvent)>) -> Option<()> {
+    fn read(&mut self, token: u64, events: &mut Events) -> Option<()> {
         let channel = self.channel.as_mut()?;
         while self.backlog.takes_more() {
             let Some(frame) = channel.next_frame(FRAME_BYTES_MAX).ok()? else { break };

@@ -130,16 +130,16 @@ pub enum LocalRecordError {
     /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "peers have detected that the store was rolled back to an older copy; the member must \
-         rejoin with an empty data directory (unless you use `Member`, remove it and add a new id \
-         as a learner)"
+         rejoin with an empty data directory (without `Member` or `self_healing`, remove it and \
+         add a new id as a learner)"
     )]
     RolledBack,
     /// The member bootstrapped a second cluster after it had lost its disk.
     /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "the store belongs to a second cluster, which this member bootstrapped while its original \
-         cluster still existed; rejoin the original with an empty data directory (unless you use \
-         `Member`, remove this member there and add a new id as a learner)"
+         cluster still existed; rejoin the original with an empty data directory (without `Member` \
+         or `self_healing`, remove this member there and add a new id as a learner)"
     )]
     SecondCluster,
     /// A founder's store was opened with a joining configuration, or the reverse. Use the same kind
@@ -326,6 +326,19 @@ impl Identity {
             second: self.second,
         };
         Some(record.encode_to_vec().into())
+    }
+
+    /// Returns the record of an empty joining member that continues this boot. It keeps only the
+    /// earlier boots, which peers may have pinned.
+    #[cfg(feature = "driver")]
+    pub(crate) fn record_of_joiner(&self) -> Bytes {
+        let record = proto::LocalRecord {
+            version: RECORD_VERSION,
+            earlier: self.opening.before.to_bytes(),
+            since: self.opening.before.since,
+            ..proto::LocalRecord::default()
+        };
+        record.encode_to_vec().into()
     }
 
     /// Notes that the oldest record in flight is durable.

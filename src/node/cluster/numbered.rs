@@ -53,6 +53,13 @@ impl Node {
         self.fragments.addressing.address_of(id)
     }
 
+    /// Returns the members that the transport knows as `address`, or else `address` itself.
+    pub(crate) fn ids_at(&self, address: NodeId) -> Vec<NodeId> {
+        let members = self.membership.members.keys().copied();
+        let ids: Vec<NodeId> = members.filter(|id| self.address_of(*id) == address).collect();
+        if ids.is_empty() { vec![address] } else { ids }
+    }
+
     /// Returns whether the host replaces this node with one that has a new id, if it ends so.
     pub(crate) fn rejoins_after(&self, ended: &Ended) -> bool {
         let has_state = self.identity.takes_part() && !self.membership.members.is_empty();
@@ -77,6 +84,12 @@ impl Node {
         if is_expected {
             self.configured.answers.insert(address, (from, self.clock.tick));
         }
+        // Entries for the previous id would compete with the snapshot for the new one.
+        for old in self.ids_at(address) {
+            if old != from && !self.hears(old) {
+                self.unreachable(old);
+            }
+        }
         is_expected
     }
 
@@ -100,13 +113,6 @@ impl Node {
         self.fragments.addressing.own = Some(self.address_of(self.config.id));
     }
 
-    /// Returns the members that the transport knows as `address`, or else `address` itself.
-    pub(crate) fn ids_at(&self, address: NodeId) -> Vec<NodeId> {
-        let members = self.membership.members.keys().copied();
-        let ids: Vec<NodeId> = members.filter(|id| self.address_of(*id) == address).collect();
-        if ids.is_empty() { vec![address] } else { ids }
-    }
-
     /// Returns the ids that have recently answered at their addresses. A probe does not show that
     /// its sender has the store of a member, so a member must also have sent another frame.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
@@ -128,6 +134,15 @@ impl Node {
     /// Returns whether this founder must join a restored cluster instead of bootstrapping.
     pub(crate) fn has_restored_peer(&self) -> bool {
         self.ended.is_none() && self.waits_to_join_restored().is_some()
+    }
+
+    /// Returns the state for an empty joining node that replaces this one on the same open store.
+    ///
+    /// The boot stays the same, because no request of a node without state can have reached a log.
+    pub(crate) fn restored_as_joiner(&self) -> Restored {
+        let mut restored = Restored::new(self.identity.own.store, self.identity.own.boot);
+        restored.local = Some(self.identity.record_of_joiner());
+        restored
     }
 
     /// Returns whether a write has been issued and is not durable yet.

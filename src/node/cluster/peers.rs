@@ -313,7 +313,8 @@ impl Node {
             format!(
                 "snapshot {index} lists the members as voters {:?} and learners {:?}, but the \
                  leader reports {voters:?} and {learners:?}; this member must rejoin with an empty \
-                 data directory (unless you use `Member`, remove it and add a new id as a learner)",
+                 data directory (without `Member` or `self_healing`, remove it and add a new id as \
+                 a learner)",
                 own.voters, own.learners
             )
         })

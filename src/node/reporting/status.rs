@@ -299,8 +299,8 @@ pub enum Ended {
     #[error(
         "member {id} has store {own}, but its peers expect store {known}. If another process also \
          runs as member {id}, give this one its own id. Otherwise the data directory was wiped or \
-         swapped: restore the original one, or rejoin with an empty one (unless you use `Member`, \
-         remove member {id} and add a new id as a learner)"
+         swapped: restore the original one, or rejoin with an empty one (without `Member` or \
+         `self_healing`, remove member {id} and add a new id as a learner)"
     )]
     Wiped {
         /// The id of this member.
@@ -317,8 +317,8 @@ pub enum Ended {
         "peers have seen store {store} at boot {}, which is not a predecessor of the current boot \
          {}. If another process runs as member {id} on a copy of this data directory, give this \
          one its own id and an empty directory. Otherwise the store was rolled back to an older \
-         copy, and the member must rejoin with an empty directory (unless you use `Member`, remove \
-         member {id} and add a new id as a learner)",
+         copy, and the member must rejoin with an empty directory (without `Member` or \
+         `self_healing`, remove member {id} and add a new id as a learner)",
         known.counter, own.counter
     )]
     RolledBack {
@@ -336,8 +336,9 @@ pub enum Ended {
     /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "store {store} was rolled back to an older copy: it lacks a vote or log entry that it had \
-         confirmed (term {term}, index {index}); a `Member` repairs itself, otherwise remove \
-         member {id} and add a learner with a new id and an empty data directory"
+         confirmed (term {term}, index {index}); a `Member` repairs itself. Otherwise rejoin with \
+         an empty data directory (without `self_healing`, remove member {id} and add a new id as a \
+         learner)"
     )]
     Forgot {
         /// The id of this member.

@@ -62,8 +62,8 @@ pub enum OpenError {
     /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "snapshot {index} cannot be used: {why}; if the data directory cannot be repaired, the \
-         member must rejoin with an empty one (unless you use `Member`, remove it and add a new id \
-         as a learner)"
+         member must rejoin with an empty one (without `Member` or `self_healing`, remove it and \
+         add a new id as a learner)"
     )]
     Snapshot {
         /// The index of the last entry that the snapshot covers.
@@ -81,8 +81,8 @@ pub enum OpenError {
     /// back, or [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "the log has entries or votes but no snapshot; restore the missing files, or rejoin with \
-         an empty data directory (unless you use `Member`, remove this member and add a new id as \
-         a learner)"
+         an empty data directory (without `Member` or `self_healing`, remove this member and add a \
+         new id as a learner)"
     )]
     NoSnapshot,
     /// One of the store's last 16 boots had the same [nonce](crate::node::Boot::nonce). The node
