@@ -51,7 +51,11 @@ impl Path {
     ///
     /// Fails if [`Path::new`] would reject `text` with a sequence number appended.
     pub fn sequential_prefix(text: &str) -> Result<PathPrefix, PathError> {
-        check(&format!("{text}0000000000"))?;
+        const NUMBER: &str = "0000000000";
+        // A valid path stays valid with digits appended, so most prefixes need no copy.
+        if text.len() + NUMBER.len() > Self::BYTES_MAX || check(text).is_err() {
+            check(&[text, NUMBER].concat())?;
+        }
         Ok(PathPrefix(Arc::from(text)))
     }
 

@@ -73,8 +73,9 @@ pub(super) fn outgoing(
         durable: 0,
         needed_after: 0,
     };
-    if entries.is_empty() {
-        out.push((to, head));
+    let bytes: usize = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum();
+    if bytes <= bytes_max && entries.len() <= ENTRIES_MAX {
+        out.push((to, RaftMessage { entries, ..head }));
         return;
     }
     let mut part = head.clone();

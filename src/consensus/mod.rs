@@ -473,12 +473,11 @@ impl Consensus {
         let bytes_max = self.options.message_bytes_max;
         let entries = ready.take_entries();
         let install = self.take_install(&ready);
-        let mut committed = pending.committed;
-        committed.extend(ready.take_committed_entries());
-        batch.committed.extend(committed.into_iter().map(convert::entry_from_raft));
+        let committed = pending.committed.into_iter().chain(ready.take_committed_entries());
+        batch.committed.extend(committed.map(convert::entry_from_raft));
         batch.take_reads(&mut ready);
-        let mut messages = pending.messages;
-        messages.extend(ready.take_messages());
+        let mut messages = ready.take_messages();
+        messages.splice(0..0, pending.messages);
         let mut held = ready.take_persisted_messages();
         if elected {
             // Hold all messages: after a crash, a leader could forget a term that is not durable,
@@ -487,9 +486,11 @@ impl Consensus {
         } else {
             // Heartbeat responses acknowledge only the term, so they need not wait.
             let at_once = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
-            let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(at_once);
-            messages.extend(now);
-            held = later;
+            if held.iter().any(at_once) {
+                let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(at_once);
+                messages.extend(now);
+                held = later;
+            }
         }
         let early = if elected { Mutant::VoteBeforeSync } else { Mutant::AckBeforeSync };
         if early.active() {

@@ -158,15 +158,14 @@ impl History {
     /// Prefetches the oldest changes, which the next commands will evict and whose memory they
     /// reuse.
     pub(super) fn look_ahead(&self, count: usize) {
-        let mut oldest = Vec::with_capacity(count);
-        oldest.extend(self.changes.leaves().flatten().take(count));
+        let oldest = || self.changes.leaves().flatten().take(count);
         let counts = |change: &Change| {
             let count = |value: &Option<Value>| value.as_ref().map_or(0, Value::look_at_count);
             let path = Arc::strong_count(change.path.shared()) as u64;
             count(&change.before) ^ count(&change.after) ^ path
         };
-        black_box(oldest.iter().fold(0, |all, change| all ^ counts(change)));
-        let freed = oldest.iter().filter_map(|change| change.before.as_ref());
+        black_box(oldest().fold(0, |all, change| all ^ counts(change)));
+        let freed = oldest().filter_map(|change| change.before.as_ref());
         black_box(freed.fold(0, |all, value| all ^ value.look_ahead()));
     }
 

@@ -29,4 +29,4 @@ impl Namespace {
 }
 
 /// The maximum number of znodes that are prefetched at once.
-const PATHS_AHEAD: usize = 32;
+pub(super) const PATHS_AHEAD: usize = 32;

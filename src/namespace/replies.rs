@@ -8,27 +8,33 @@ use crate::op::{Outcome, Reply};
 
 /// A queue of replies. Cloning is O(1).
 ///
-/// Most replies are small and are acknowledged within a few writes. These are stored inline,
-/// without their own allocation, and are copied by a clone.
+/// Most sessions have only a few replies, for which a block of a persistent vector is too large.
 #[derive(Clone, Default)]
 pub(super) struct Replies {
-    older: Vector<Arc<Reply>>,
-    /// Invariant: at most [`NEWEST_MAX`], and each is cheap to clone.
-    newest: VecDeque<Reply>,
+    older: Vector<Cached>,
+    /// Invariant: at most [`NEWEST_MAX`].
+    newest: VecDeque<Cached>,
+}
+
+/// A reply that is cheap to clone. The usual ones need no allocation of their own.
+#[derive(Clone)]
+enum Cached {
+    Inline(Reply),
+    Shared(Arc<Reply>),
 }
 
 impl Replies {
     pub(super) fn push(&mut self, reply: Reply) {
-        use Outcome::{Created, Deleted, Set};
-        debug_assert!(self.newest.len() <= NEWEST_MAX, "too many inline replies");
-        if !matches!(reply.result, Ok(Created { .. } | Set { .. } | Deleted)) {
-            self.older.extend(self.newest.drain(..).chain([reply]).map(Arc::new));
-            return;
-        }
         if self.newest.len() == NEWEST_MAX {
-            self.older.extend(self.newest.pop_front().map(Arc::new));
+            let oldest = self.newest.pop_front().expect("the queue is full");
+            self.older.push_back(oldest);
         }
-        self.newest.push_back(reply);
+        self.newest.push_back(match reply.result {
+            Ok(Outcome::Created { .. } | Outcome::Set { .. } | Outcome::Deleted) => {
+                Cached::Inline(reply)
+            }
+            _ => Cached::Shared(Arc::new(reply)),
+        });
     }
 
     pub(super) fn drop_oldest(&mut self) {
@@ -40,14 +46,21 @@ impl Replies {
     /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
         self.newest.shrink_to_fit();
+        if self.older.is_empty() {
+            self.older = Vector::new();
+        }
     }
 
     /// Returns the reply at `index`, counting from the oldest.
     pub(super) fn get(&self, index: usize) -> Option<&Reply> {
-        match index.checked_sub(self.older.len()) {
+        let cached = match index.checked_sub(self.older.len()) {
             Some(index) => self.newest.get(index),
-            None => self.older.get(index).map(Arc::as_ref),
-        }
+            None => self.older.get(index),
+        };
+        Some(match cached? {
+            Cached::Inline(reply) => reply,
+            Cached::Shared(reply) => reply,
+        })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -56,7 +69,10 @@ impl Replies {
 
     #[cfg(test)]
     pub(super) fn oldest_mut(&mut self) -> Option<&mut Reply> {
-        self.older.front_mut().map(Arc::make_mut).or(self.newest.front_mut())
+        Some(match self.older.front_mut().or(self.newest.front_mut())? {
+            Cached::Inline(reply) => reply,
+            Cached::Shared(reply) => Arc::make_mut(reply),
+        })
     }
 }
 

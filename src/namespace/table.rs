@@ -13,7 +13,7 @@ use foldhash::fast::RandomState;
 use imbl::Vector;
 use triomphe::Arc;
 
-use crate::namespace::znode::Znode;
+use crate::namespace::{look_ahead::PATHS_AHEAD, znode::Znode};
 
 /// Znodes by path. Cloning is O(1).
 #[derive(Clone)]
@@ -86,20 +86,22 @@ impl Table {
     /// Prefetches the znodes at `paths`, doing each step for all paths before the next step. The
     /// loops are short, so that the CPU can have many cache misses in flight.
     pub(super) fn look_ahead(&self, paths: &[&str]) {
-        let hashes = paths.iter().map(|path| self.hash(path.as_bytes()));
-        let buckets: Vec<_> = hashes.map(|hash| (hash, self.bucket(hash))).collect();
-        for (hash, bucket) in &buckets {
+        let mut buckets = [None; PATHS_AHEAD];
+        for (place, path) in buckets.iter_mut().zip(paths) {
+            let hash = self.hash(path.as_bytes());
+            *place = Some((hash, self.bucket(hash)));
+        }
+        for (hash, bucket) in buckets.iter().flatten() {
             let guess = bucket.guess(*hash);
             let near = [guess.saturating_sub(2), guess].map(|at| bucket.0[at].hash);
             black_box((near, bucket.0.is_unique()));
         }
-        let slots = buckets.iter().filter_map(|(hash, bucket)| {
-            bucket.0.get(bucket.first_from(*hash)).filter(|slot| slot.hash == *hash)
+        let znodes = buckets.map(|place| {
+            let (hash, bucket) = place?;
+            bucket.0.get(bucket.first_from(hash)).filter(|slot| slot.hash == hash)?.znode.as_ref()
         });
-        let mut znodes = Vec::with_capacity(buckets.len());
-        znodes.extend(slots.filter_map(|slot| slot.znode.as_ref()));
-        black_box(znodes.iter().fold(0, |all, znode| all ^ znode.data().len()));
-        black_box(znodes.iter().fold(0, |all, znode| all ^ znode.look_ahead()));
+        black_box(znodes.iter().flatten().fold(0, |all, znode| all ^ znode.data().len()));
+        black_box(znodes.iter().flatten().fold(0, |all, znode| all ^ znode.look_ahead()));
     }
 
     pub(super) fn len(&self) -> usize {

@@ -2,7 +2,7 @@
 //!
 //! Outputs are in log order, and a transaction's events precede its reply.
 
-use std::{collections::BTreeSet, iter, time::Duration};
+use std::{collections::BTreeSet, iter, mem, time::Duration};
 
 use bytes::Bytes;
 
@@ -178,11 +178,13 @@ impl Node {
         if !covered {
             self.namespace.begin_entry(advance_us, wall_ms);
         }
-        let (mut changes, mut next) = (batch.0.is_empty(), Vec::new());
+        let mut changes = batch.0.is_empty();
+        let mut next = mem::take(&mut self.drain.commands);
         loop {
             next.clear();
             next.extend(iter::from_fn(|| batch.next_command()).take(COMMANDS_AHEAD));
             if next.is_empty() {
+                self.drain.commands = next;
                 return changes;
             }
             self.namespace.look_ahead(next.iter().flatten());

@@ -51,7 +51,8 @@ pub(crate) struct Reads {
     running: BTreeMap<SessionId, (usize, bool)>,
     pub(in crate::node) rounds: ReadRounds,
     at_index: BTreeMap<u64, Vec<PendingRead>>,
-    at_zxid: BTreeMap<Zxid, Vec<PendingRead>>,
+    /// It has the type of `at_index`, so that the two share their code.
+    at_zxid: BTreeMap<u64, Vec<PendingRead>>,
     ready: Vec<PendingRead>,
     count: usize,
 }
@@ -164,7 +165,7 @@ impl Reads {
         while let Some(first) = self.at_index.first_entry().filter(|it| due(*it.key())) {
             ready.extend(first.remove());
         }
-        while let Some(first) = self.at_zxid.first_entry().filter(|it| *it.key() <= zxid) {
+        while let Some(first) = self.at_zxid.first_entry().filter(|it| *it.key() <= zxid.as_u64()) {
             ready.extend(first.remove());
         }
         for waiting in &ready {
@@ -230,7 +231,9 @@ impl Reads {
             {
                 self.ready.push(waiting);
             }
-            Consistency::AtLeast(zxid) => self.at_zxid.entry(zxid).or_default().push(waiting),
+            Consistency::AtLeast(zxid) => {
+                self.at_zxid.entry(zxid.as_u64()).or_default().push(waiting)
+            }
             Consistency::Linearizable => self.rounds.push(waiting),
         }
     }

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 #[cfg(feature = "tcp")]
 use crate::id::NodeId;
 use crate::{
+    command::{Command, CommandError},
     consensus::RaftWrite,
     node::{
         DiskError, Ended, Misuse, Node,
@@ -28,6 +29,8 @@ pub(in crate::node) struct Drain {
     pub(in crate::node) garbage: Garbage,
     /// A buffer for encoding commands.
     pub(in crate::node) block: BytesMut,
+    /// A buffer for decoded commands.
+    pub(in crate::node) commands: Vec<Result<Command, CommandError>>,
     /// Whether there has been input since the last drain. If so, the next tick requires a drain.
     pub(in crate::node) is_due: bool,
 }

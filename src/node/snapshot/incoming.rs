@@ -1,7 +1,5 @@
 //! The receiver's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use crate::{
@@ -26,8 +24,8 @@ pub(crate) struct Incoming {
     pub(crate) offset: u64,
     pub(crate) crc: u32,
     decoder: Option<Decoder>,
-    /// The chunks that have overtaken the one at `offset`, by offset. At most a window is kept.
-    early: BTreeMap<u64, Chunk>,
+    /// The chunks that have overtaken the one at `offset`. At most a window is kept.
+    early: Vec<Chunk>,
     /// The decoded state, once the snapshot is complete.
     pub(crate) staged: Option<Box<(Namespace, Membership)>>,
     /// Whether the complete snapshot is durable.
@@ -62,7 +60,7 @@ impl Incoming {
             offset: 0,
             crc: 0,
             decoder: Some(decoder),
-            early: BTreeMap::new(),
+            early: Vec::new(),
             staged: None,
             durable: false,
             progress_tick: tick,
@@ -95,10 +93,11 @@ impl Incoming {
         self.progress_tick = tick;
         let mut received = self.append(chunk, writes);
         while matches!(received, Received::More) {
-            self.early = self.early.split_off(&self.offset);
-            let Some(next) = self.early.remove(&self.offset) else {
+            self.early.retain(|early| early.offset >= self.offset);
+            let Some(at) = self.early.iter().position(|early| early.offset == self.offset) else {
                 return received;
             };
+            let next = self.early.swap_remove(at);
             received = self.append(next, writes);
         }
         self.early.clear();
@@ -106,11 +105,12 @@ impl Incoming {
     }
 
     fn keep_early(&mut self, chunk: Chunk) {
-        let bytes: usize = self.early.values().map(|early| early.bytes.len()).sum();
+        self.early.retain(|early| early.offset != chunk.offset);
+        let bytes: usize = self.early.iter().map(|early| early.bytes.len()).sum();
         if self.early.len() < WINDOW_CHUNKS_MAX && bytes + chunk.bytes.len() <= WINDOW_BYTES_MAX {
             // Copied, because the frame may keep a much larger buffer of the transport alive.
             let bytes = Bytes::copy_from_slice(&chunk.bytes);
-            self.early.insert(chunk.offset, Chunk { bytes, ..chunk });
+            self.early.push(Chunk { bytes, ..chunk });
         }
     }
 

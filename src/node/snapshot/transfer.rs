@@ -305,10 +305,12 @@ impl Transfers {
 pub(crate) fn take_if(
     from: &mut BTreeMap<NodeId, Outgoing>,
     is_over: impl Fn(&Outgoing) -> bool,
-) -> Option<BTreeMap<NodeId, Outgoing>> {
-    let (over, kept) = std::mem::take(from).into_iter().partition(|(_, it)| is_over(it));
-    *from = kept;
-    Some(over).filter(|over: &BTreeMap<_, _>| !over.is_empty())
+) -> Option<Vec<Outgoing>> {
+    let mut over = Vec::new();
+    while let Some((&to, _)) = from.iter().find(|(_, outgoing)| is_over(outgoing)) {
+        over.extend(from.remove(&to));
+    }
+    Some(over).filter(|over| !over.is_empty())
 }
 
 /// The chunk size of an image.
