@@ -266,6 +266,7 @@ const MAGIC: &[u8; 8] = b"QRSNAPS1";
 const HEADER: usize = 512;
 /// The number of staged bytes between syncs.
 const SYNC_BYTES: u64 = 4 << 20;
-const PIECE_BYTES: u64 = 1 << 20;
+/// The size of a read at startup. The decoder needs a buffer of this size beside the tree.
+const PIECE_BYTES: u64 = 256 << 10;
 /// The size of a read while the log is in use. A log write may have to wait for one such read.
 const BACKGROUND_PIECE_BYTES: u64 = 64 << 10;

@@ -1,6 +1,7 @@
 //! Crashes and corruption during a recorded run of a member. These tests sample the cases at a
 //! stride; `examples/storage_faults.rs` runs all of them.
 
+mod compaction;
 mod member_directories;
 mod recipes;
 mod releases;
