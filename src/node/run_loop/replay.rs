@@ -18,6 +18,7 @@ pub(crate) struct Backlog(AssertUnwindSafe<Arc<ReadPieces>>);
 type ReadPieces = dyn Fn(&mut dyn FnMut(Vec<LogEntry>)) -> Result<(), String> + Send + Sync;
 
 impl Backlog {
+    #[cfg(feature = "wal")]
     pub(crate) fn new(
         read: impl Fn(&mut dyn FnMut(Vec<LogEntry>)) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
