@@ -32,7 +32,7 @@ impl Report {
         }
         let recovery = self.recovery().map_or("not normal".to_owned(), |time| format!("{time:?}"));
         println!(
-            "  10x / peak: {:.2}; normal latency after: {recovery}; writes/s without a recipe: {:.0}",
+            "  10x / peak: {:.2}; normal latency after: {recovery}; bare writes/s: {:.0}",
             self.share_of_peak(),
             self.writes_per_second,
         );
