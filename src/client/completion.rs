@@ -248,7 +248,7 @@ impl<T> Slot<T> {
         let mut state = self.state.lock();
         match std::mem::replace(&mut *state, State::Done(result, adopt)) {
             State::Waiting(waker) => waker,
-            State::Done(..) | State::Taken => None,
+            State::Done(..) | State::Taken => unreachable!("a promise is filled once"),
         }
     }
 

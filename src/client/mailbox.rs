@@ -163,6 +163,8 @@ impl Mailbox {
     /// Swaps the calls with `empty`, whose allocation is reused.
     pub(crate) fn take(&self, empty: &mut Calls) {
         let mut state = self.state.lock();
+        debug_assert!(empty.is_empty(), "earlier calls would be overtaken");
+        debug_assert!(!self.is_closed() || state.calls.is_empty(), "a call has no host");
         self.signal.clear(Work::Calls);
         self.signal.clear(Work::Status);
         mem::swap(&mut state.calls, empty);

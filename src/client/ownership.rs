@@ -1,7 +1,7 @@
 //! The one record of a contender, which the host writes, and of which guards and terms are views.
 
 use std::{
-    fmt,
+    fmt, mem,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -46,6 +46,17 @@ pub(crate) enum Standing {
     Lost,
 }
 
+impl Standing {
+    /// A holder never waits again, and a lost position is never regained.
+    fn may_become(self, next: Self) -> bool {
+        match self {
+            Self::Waiting(_) => true,
+            Self::First => !matches!(next, Self::Waiting(_)),
+            Self::Lost => next == Self::Lost,
+        }
+    }
+}
+
 impl Ownership {
     pub(super) fn new(session: &Session) -> Self {
         Self {
@@ -60,12 +71,17 @@ impl Ownership {
     }
 
     pub(crate) fn publish(&self, standing: Standing) {
-        *self.standing.lock() = standing;
+        let before = mem::replace(&mut *self.standing.lock(), standing);
+        debug_assert!(
+            before.may_become(standing),
+            "a contender went from {before:?} to {standing:?}"
+        );
         self.changed.notify_all();
     }
 
     /// Records the znode with which the contender holds the lock.
     pub(crate) fn grant(&self, znode: OwnZnode) {
+        debug_assert_eq!(*self.standing.lock(), Standing::First, "only the first is granted");
         assert!(self.znode.set(znode).is_ok(), "a contender is granted its lock once");
     }
 

@@ -1,6 +1,7 @@
 //! The routing tables from an endpoint's tickets and watches to their owners.
 
 use std::{
+    cell::Cell,
     collections::{HashMap, VecDeque},
     mem,
     sync::Arc,
@@ -77,7 +78,8 @@ pub(crate) enum Waiter {
 /// The owner of a watch.
 #[derive(Debug)]
 pub(crate) enum Watching {
-    Handle(Arc<Stream<Changes>>),
+    /// A handle, with the credit that it has yet to return.
+    Handle(Arc<Stream<Changes>>, Cell<u64>),
     /// A handle that waits for the watch to be armed, with the size of its buffer.
     Arming(Promise<Watcher>, u32),
     Recipe(u64),
@@ -102,7 +104,9 @@ pub(crate) enum Routed {
 impl Routes {
     /// Registers the recipient of a response.
     pub(crate) fn expect(&mut self, ticket: Ticket, write: Option<SessionWrite>, waiter: Waiter) {
-        self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
+        let before =
+            self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
+        debug_assert!(before.is_none(), "{ticket:?} has two recipients");
     }
 
     /// Times out the waiters of requests made before `late`. The requests stay in flight.
@@ -166,7 +170,8 @@ impl Routes {
 
     /// Registers the owner of a watch.
     pub(crate) fn watch(&mut self, watch: WatchId, watching: Watching) {
-        self.watches.insert(watch, watching);
+        let before = self.watches.insert(watch, watching);
+        debug_assert!(before.is_none(), "{watch:?} has two owners");
     }
 
     pub(super) fn watching(&self, watch: WatchId) -> Option<&Watching> {
@@ -195,7 +200,7 @@ impl Routes {
         watches.sort_by_key(|(watch, _)| *watch);
         for (_, watching) in watches {
             match watching {
-                Watching::Handle(stream) => stream.end(gone.error(false)),
+                Watching::Handle(stream, _) => stream.end(gone.error(false)),
                 Watching::Arming(promise, _) => promise.close(gone),
                 Watching::Follower(_) | Watching::Recipe(_) | Watching::Connection(..) => {}
             }

@@ -176,6 +176,10 @@ impl Sessions {
         }
         let refused = |error| Refusal { error, adopt: None };
         let session = self.attached.get_mut(&cell.id).ok_or_else(|| refused(over(cell)))?;
+        debug_assert!(
+            session.handle().is_some_and(|handle| generation <= handle.generation),
+            "a handle has seen a refusal that did not happen"
+        );
         let seen = session.handle().is_none_or(|handle| generation >= handle.generation);
         if !seen && !Mutant::LaterTaken.active() {
             // Only a caller that has read the refusal knows of the gap in its writes.

@@ -106,7 +106,7 @@ impl Dispatcher {
             }
             Call::Watch { watch, promise } => self.watch(watch, promise, endpoint),
             Call::Progress(watch) => endpoint.progress(watch),
-            Call::Credit(watch, events) => endpoint.credit(watch, events),
+            Call::Credit(watch, events) => self.credit(watch, events, endpoint),
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
             Call::Open { secret, ttl, identities, promise } => {
@@ -198,8 +198,8 @@ impl Dispatcher {
                 self.events(watch, Changes { zxid, events }, endpoint);
             }
             Output::Progress { watch, zxid } => match self.routes.watching(watch) {
-                Some(Watching::Handle(stream)) => {
-                    stream.push(Changes { zxid, events: Vec::new() });
+                Some(Watching::Handle(..)) => {
+                    self.events(watch, Changes { zxid, events: Vec::new() }, endpoint);
                 }
                 Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
                 Some(&Watching::Connection(client, number)) => {

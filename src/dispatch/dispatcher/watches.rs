@@ -1,6 +1,6 @@
 //! Arms the watches of handles, and routes the events of all watches to their owners.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use super::Dispatcher;
 use crate::{
@@ -52,7 +52,7 @@ impl Dispatcher {
         buffer: u32,
     ) {
         let stream = Arc::new(Stream::new());
-        self.routes.watch(id, Watching::Handle(Arc::clone(&stream)));
+        self.routes.watch(id, Watching::Handle(Arc::clone(&stream), Cell::new(0)));
         let mailbox = Arc::clone(&self.shared.mailbox);
         promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
     }
@@ -64,7 +64,10 @@ impl Dispatcher {
         let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
         match *watching {
             // The reader of the stream returns the credit.
-            Watching::Handle(ref stream) => stream.push(changes),
+            Watching::Handle(ref stream, ref owed) => {
+                owed.set(owed.get() + u64::from(taken.max(1)));
+                stream.push(changes);
+            }
             Watching::Recipe(id) => {
                 endpoint.credit(watch, taken);
                 self.recipes.events(id, changes.events);
@@ -89,6 +92,15 @@ impl Dispatcher {
         }
     }
 
+    /// Passes on the credit that a handle has returned.
+    pub(super) fn credit(&mut self, watch: WatchId, events: u32, endpoint: &mut dyn Endpoint) {
+        if let Some(Watching::Handle(_, owed)) = self.routes.watching(watch) {
+            debug_assert!(u64::from(events) <= owed.get(), "{watch:?} returns credit twice");
+            owed.set(owed.get().saturating_sub(events.into()));
+        }
+        endpoint.credit(watch, events);
+    }
+
     pub(super) fn watch_ended(
         &mut self,
         watch: WatchId,
@@ -96,8 +108,8 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         match self.routes.watch_ended(watch) {
-            Some(Watching::Handle(stream)) if cause == WatchEnd::Fired => stream.finish(),
-            Some(Watching::Handle(stream)) => stream.end(Error::WatchEnded(cause)),
+            Some(Watching::Handle(stream, _)) if cause == WatchEnd::Fired => stream.finish(),
+            Some(Watching::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
             Some(Watching::Recipe(id)) => {
                 self.recipes.watch_ended(id, watch);
                 if cause == WatchEnd::RolledBack {

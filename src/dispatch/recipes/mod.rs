@@ -302,6 +302,8 @@ impl Recipes {
                 None => drop(self.in_flight.insert(id)),
             }
         }
+        debug_assert!(self.in_flight.len() <= self.running.len(), "an ended recipe holds a slot");
+        debug_assert!(self.by_session.len() <= self.running.len(), "an ended recipe has a session");
         self.in_flight.len() > before
     }
 

@@ -341,6 +341,7 @@ impl Link {
         if let Some(place) = pending.what.place() {
             self.awaited.remove(&place);
         }
+        debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "the window has leaked");
         Some(pending)
     }
 

@@ -128,6 +128,7 @@ impl Pipeline {
             }
             self.handle_response(position, result, now);
         }
+        debug_assert_eq!(self.in_flight_bytes, 0, "the window has leaked");
         self.is_draining = false;
     }
 
@@ -218,6 +219,7 @@ impl Pipeline {
 
     fn send_one(&mut self, position: u64, session: &Arc<SessionCell>, client: &Client) {
         let Some(write) = self.writes.get_mut(&position) else { return };
+        debug_assert!(!write.is_in_flight, "write {position} is sent twice");
         self.is_draining = write.plan.is_multi_step();
         let txn = write.begin_attempt();
         let bytes = txn.bytes();
