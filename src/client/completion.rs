@@ -5,13 +5,13 @@
 
 use std::{
     fmt,
-    future::Future,
+    future::{Future, poll_fn},
     pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Poll, Waker},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{Error, NodeGone},
-    task::{Parker, refuse_to_wait, wake},
+    task::{Task, block_on, wake},
 };
 
 /// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).
@@ -49,16 +49,7 @@ pub struct Completion<T> {
     state: Inner<T>,
     /// Set in a simulation, where blocking would deadlock.
     simulated: bool,
-    _task: Option<CancelOnDrop>,
-}
-
-/// Cancels a task when it is dropped, by waking a waker that does so.
-struct CancelOnDrop(Waker);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.wake_by_ref();
-    }
+    _task: Option<Task>,
 }
 
 enum Inner<T> {
@@ -84,8 +75,8 @@ impl<T> Completion<T> {
     }
 
     /// Ties a task to this completion.
-    pub(super) fn cancelling(self, cancel: Waker) -> Self {
-        Self { _task: Some(CancelOnDrop(cancel)), ..self }
+    pub(super) fn cancelling(self, task: Task) -> Self {
+        Self { _task: Some(task), ..self }
     }
 
     /// Blocks until the result is available. A node that stops completes all pending requests.
@@ -100,7 +91,8 @@ impl<T> Completion<T> {
     /// Panics in a simulation (`sim`) if the result is not ready, because blocking its only thread
     /// would deadlock. Use [`try_take`](Self::try_take) there.
     pub fn wait(mut self) -> Result<T, Error> {
-        self.take_within(None).unwrap_or(Err(Error::Taken))
+        self.block(None);
+        self.try_take().unwrap_or(Err(Error::Taken))
     }
 
     /// Blocks for at most `timeout` until the result is available. Returns `None` on timeout,
@@ -110,12 +102,16 @@ impl<T> Completion<T> {
     ///
     /// Panics in a simulation if the result is not ready; see [`wait`](Self::wait).
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Result<T, Error>> {
-        self.take_within(Some(timeout))
+        self.block(Some(timeout));
+        self.try_take()
     }
 
     /// Returns the result without blocking, or `None` if it is not ready or was already taken.
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
-        self.take_within(Some(Duration::ZERO))
+        match &mut self.state {
+            Inner::Ready(result) => result.take(),
+            Inner::Pending(slot) => slot.state.lock().take(),
+        }
     }
 
     /// Returns `true` if the result is ready or was already taken.
@@ -126,36 +122,28 @@ impl<T> Completion<T> {
         }
     }
 
-    fn take_within(&mut self, timeout: Option<Duration>) -> Option<Result<T, Error>> {
-        let slot = match &mut self.state {
-            Inner::Ready(result) => return result.take(),
-            Inner::Pending(slot) => slot,
-        };
-        if timeout != Some(Duration::ZERO) {
-            slot.park(timeout, self.simulated);
+    /// Returns `Ready` once the result is ready or was already taken.
+    fn poll_done(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let Inner::Pending(slot) = &self.state else { return Poll::Ready(()) };
+        let State::Waiting(waker) = &mut *slot.state.lock() else { return Poll::Ready(()) };
+        if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            *waker = Some(cx.waker().clone());
         }
-        slot.state.lock().take()
+        Poll::Pending
+    }
+
+    fn block(&self, timeout: Option<Duration>) {
+        if timeout != Some(Duration::ZERO) && !self.is_done() {
+            block_on(self.simulated, timeout, poll_fn(|cx| self.poll_done(cx)));
+        }
     }
 }
 
 impl<T> Future for Completion<T> {
     type Output = Result<T, Error>;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Self::Output> {
-        let slot = match &mut self.state {
-            Inner::Ready(result) => return Poll::Ready(result.take().unwrap_or(Err(Error::Taken))),
-            Inner::Pending(slot) => slot,
-        };
-        let mut state = slot.state.lock();
-        match &mut *state {
-            State::Waiting(waker) => {
-                if !waker.as_ref().is_some_and(|it| it.will_wake(cx.waker())) {
-                    *waker = Some(cx.waker().clone());
-                }
-                Poll::Pending
-            }
-            _ => Poll::Ready(state.take().unwrap_or(Err(Error::Taken))),
-        }
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_done(cx).map(|()| self.try_take().unwrap_or(Err(Error::Taken)))
     }
 }
 
@@ -251,19 +239,6 @@ impl<T> Slot<T> {
             State::Done(..) | State::Taken => unreachable!("a promise is filled once"),
         }
     }
-
-    /// Blocks for at most `timeout` until the result is filled.
-    fn park(&self, timeout: Option<Duration>, simulated: bool) {
-        let mut state = self.state.lock();
-        let State::Waiting(waker) = &mut *state else {
-            return;
-        };
-        refuse_to_wait(simulated);
-        let parker = Arc::new(Parker::default());
-        *waker = Some(Arc::clone(&parker).into());
-        drop(state);
-        parker.wait(timeout);
-    }
 }
 
 impl<T> State<T> {
@@ -280,11 +255,7 @@ impl<T> State<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        sync::atomic::AtomicUsize,
-        task::{Context, Wake},
-        thread,
-    };
+    use std::{sync::atomic::AtomicUsize, task::Wake, thread};
 
     use super::*;
 

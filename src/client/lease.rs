@@ -193,7 +193,7 @@ impl Observable for Weak<LeaseCell> {
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
         if let Some(cell) = self.upgrade() {
-            cell.expiry.subscribe(client, subscription);
+            cell.expiry.subscribe(&client.shared.timers, subscription);
             cell.session.cell().subscribe(client, subscription);
         }
     }

@@ -290,7 +290,7 @@ impl Observable for Arc<SessionCell> {
     }
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
-        self.expiry.subscribe(client, subscription);
+        self.expiry.subscribe(&client.shared.timers, subscription);
     }
 }
 

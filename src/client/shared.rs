@@ -24,7 +24,7 @@ use crate::{
     },
     id::Zxid,
     namespace::View,
-    task::{Clock, HostSignal, Tasks, Timers},
+    task::{Clock, Executor, HostSignal, Timers},
 };
 
 /// The state that the handles of a node share with its host.
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) published: Published,
     pub(crate) timers: Arc<Timers>,
     pub(crate) services: Services,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: Arc<Executor>,
     /// Followers that no node has adopted yet.
     pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
     /// The time after which a request fails. Set by the host.
@@ -48,16 +48,17 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
+        let signal = mailbox.signal();
         Self {
-            signal: Arc::clone(mailbox.signal()),
+            timers: Arc::new(Timers::new(clock.clone(), Arc::clone(signal))),
+            tasks: Arc::new(Executor::new(Arc::clone(signal))),
+            signal: Arc::clone(signal),
             mailbox,
             clock,
             published: Published::default(),
-            timers: Arc::default(),
             services: Services::default(),
             request_timeout: Mutex::new(Duration::from_secs(10)),
             write_latency: WriteLatency::default(),
-            tasks: Tasks::default(),
             followed: Mutex::default(),
             next_id: AtomicU64::new(1),
             handles: None,
@@ -77,7 +78,7 @@ impl Shared {
     /// Returns whether any handle exists.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn has_handles(&self) -> bool {
-        self.handles.as_ref().is_none_or(|it| it.load(Ordering::Acquire) > 0)
+        self.handles.as_ref().is_none_or(|handles| handles.load(Ordering::Acquire) > 0)
     }
 
     /// Returns the time that a stopping host waits for a write or the closing of a session to
@@ -91,7 +92,7 @@ impl Shared {
         let gone = NodeGone::Closed(why.to_owned());
         self.mailbox.detach_host(&gone);
         let followed = mem::take(&mut *self.followed.lock());
-        followed.into_values().for_each(|it| it.end(gone.error(false)));
+        followed.into_values().for_each(|cell| cell.end(gone.error(false)));
         self.timers.stop();
         // Lets the tasks that were just woken report the reason.
         self.tasks.run();

@@ -4,6 +4,7 @@ use std::{
     fmt,
     future::{Future, poll_fn},
     mem::{Discriminant, discriminant},
+    pin::Pin,
     task::{Context, Poll},
     time::Duration,
 };
@@ -65,7 +66,7 @@ impl States {
     /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<LeaseState> {
         let client = self.client.clone();
-        client.block_on(Some(timeout), self.next_async()).flatten()
+        client.block_on_timeout(Some(timeout), self.next_async()).flatten()
     }
 
     /// Waits for the next state, without a timeout. Returns `None` after the last.
@@ -78,7 +79,11 @@ impl States {
         if self.reported == Some(discriminant(&LeaseState::Lost)) {
             return Poll::Ready(None);
         }
-        self.subscription.reset(cx.waker());
+        // The first item is ready in any case, so it needs no subscription.
+        if self.reported.is_none() {
+            return Poll::Ready(self.changed_state());
+        }
+        self.subscription.set_waker(cx.waker());
         self.subscription.add(&self.client.shared.timers.on_stop);
         self.source.subscribe(&self.client, &mut self.subscription);
         self.changed_state().map_or(Poll::Pending, |state| Poll::Ready(Some(state)))
@@ -93,6 +98,24 @@ impl States {
     /// ```
     pub async fn lost(mut self) {
         while self.next_async().await.is_some() {}
+    }
+
+    /// Polls `work` only right after the clock has confirmed the lease. Returns `None` once it does
+    /// not.
+    pub(crate) fn poll_while_held<T>(
+        &mut self,
+        work: Pin<&mut impl Future<Output = T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<T>> {
+        self.changed_state();
+        if self.reported != Some(discriminant(&LeaseState::Held { until: Duration::ZERO })) {
+            return Poll::Ready(None);
+        }
+        if let Poll::Ready(output) = work.poll(cx) {
+            return Poll::Ready(Some(output));
+        }
+        // The lease was held, so any change ends the work.
+        self.poll_next(cx).map(|_| None)
     }
 
     /// Returns the current state, unless it was the last one reported.
@@ -120,7 +143,7 @@ impl Iterator for States {
     /// Blocks until the next state. Returns `None` after the last.
     fn next(&mut self) -> Option<Self::Item> {
         let client = self.client.clone();
-        client.block_on(None, self.next_async()).flatten()
+        client.block_on(self.next_async())
     }
 }
 

@@ -51,7 +51,7 @@ impl PlaceholderEndpoint {
         }
         late.into_iter().for_each(|(call, why, adopt)| call.refuse_adopting(why, adopt));
         *shared.request_timeout.lock() = self.request_timeout;
-        shared.timers.fire(&shared.clock);
+        shared.timers.fire();
         shared.tasks.run();
         shared.timers.next_deadline(now.mono + TURN)
     }

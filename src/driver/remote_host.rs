@@ -105,7 +105,7 @@ impl RemoteHost {
         let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
         self.next_tick = self.ticked.saturating_add(rest).min(keep_alive);
         self.dispatcher.wake();
-        self.shared.timers.fire(&self.shared.clock);
+        self.shared.timers.fire();
         let more = self.shared.tasks.run() || more;
         let is_flushed = || !more && !self.shared.signal.has_work(false) && self.link.is_flushed();
         if !self.flushes.is_empty() && is_flushed() {

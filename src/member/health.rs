@@ -140,7 +140,8 @@ impl Prober {
         let request = stop_request(&self.client, Arc::clone(&self.controller), wake);
         let timeout = request.timeout();
         // The request keeps its own deadline, unless the node's thread hangs.
-        let result = self.client.block_on(Some(timeout + RESPONSE_TIMEOUT), request.run(status.id));
+        let result =
+            self.client.block_on_timeout(Some(timeout + RESPONSE_TIMEOUT), request.run(status.id));
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
     }
 

@@ -15,31 +15,32 @@ use parking_lot::Mutex;
 
 use super::inner::Inner;
 use crate::{
-    client::{Client, Completion},
+    client::Client,
     mutant::Mutant,
     node::{NotReady, Status, Waiting},
-    task::Notify,
+    task::{Notify, Task},
 };
 
 /// Whether an instance should take on leaderships, schedules and partitions.
 #[derive(Default)]
-pub(super) struct Fitness(Arc<Shared>);
+pub(super) struct Fitness(Arc<SharedFitness>);
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
+struct SharedFitness {
+    state: Mutex<FitnessState>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct FitnessState {
     is_unfit: bool,
     /// Whether a write was refused for lack of space since the last check.
     has_met_full_disk: bool,
     /// The number of [`Monitored`] handles.
     users: usize,
+    is_monitored: bool,
     /// The task that checks, which ends when it finds no users.
-    monitor: Option<Completion<()>>,
+    monitor: Option<Task>,
 }
 
 /// A service whose fitness is checked for as long as this exists.
@@ -59,15 +60,11 @@ impl Inner {
     pub(super) fn monitored(self: &Arc<Self>) -> Monitored {
         let mut state = self.fitness.0.state.lock();
         state.users += 1;
-        if state.monitor.is_none() {
-            // A placeholder, because starting a task calls wakers and so must not hold the lock.
-            state.monitor = Some(Completion::ready(Ok(())));
+        if !mem::replace(&mut state.is_monitored, true) {
+            // Starting a task calls wakers, and so must not hold the lock.
             drop(state);
-            let task = monitor(Arc::downgrade(self), self.client.clone());
-            let task = self.client.run_cancellable(async {
-                task.await;
-                Ok(())
-            });
+            let task =
+                self.client.spawn_cancellable(monitor(Arc::downgrade(self), self.client.clone()));
             self.fitness.0.state.lock().monitor = Some(task);
         }
         Monitored(Arc::clone(self))
@@ -108,7 +105,7 @@ impl Fitness {
     }
 
     /// Returns the monitor's own handle if it has no users, and so must end.
-    fn retire_monitor(&self) -> Option<Completion<()>> {
+    fn retire_monitor(&self) -> Option<Task> {
         let mut state = self.0.state.lock();
         if state.users > 0 {
             return None;

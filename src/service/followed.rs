@@ -262,7 +262,7 @@ impl<T> Followed<T> {
         if self.ended {
             return Poll::Ready(None);
         }
-        self.subscription.reset(cx.waker());
+        self.subscription.set_waker(cx.waker());
         self.subscription.add(&self.source.cell.changed);
         let Some(next) = self.newer_than(self.seen.load(Ordering::Acquire)) else {
             return Poll::Pending;
@@ -275,7 +275,7 @@ impl<T> Followed<T> {
         if self.ended {
             return None;
         }
-        let next = self.source.client.block_on(timeout, self.changed())?;
+        let next = self.source.client.block_on_timeout(timeout, self.changed())?;
         self.ended = next.is_err();
         Some(next)
     }

@@ -1,12 +1,6 @@
 //! The rules for every job, whatever recipe it runs under (docs/design/service.md, "Jobs").
 
-use std::{
-    future::poll_fn,
-    pin::{Pin, pin},
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::poll_fn, pin::pin, sync::Arc, time::Duration};
 
 use super::{
     Term,
@@ -15,13 +9,11 @@ use super::{
     recipes::{Claim, Request},
 };
 use crate::{
-    client::{
-        Completion, Error, LeaseState, States, completion::Promise, state::services::JOB_GRACE,
-    },
+    client::{Completion, Error, States, completion::Promise, state::services::JOB_GRACE},
     id::Zxid,
     op::Guard,
     path::Path,
-    task::unless,
+    task::{Task, unless},
 };
 
 /// The handling of a job that is interrupted.
@@ -42,7 +34,7 @@ pub(super) struct JobGuard {
     claim: Option<Claim>,
     released: Option<Promise<()>>,
     /// The task that gives notice.
-    notice: Option<Completion<()>>,
+    notice: Option<Task>,
 }
 
 impl JobGuard {
@@ -85,12 +77,11 @@ impl JobGuard {
     ) {
         let term = self.term.clone();
         let client = self.service.client.clone();
-        self.notice = Some(self.service.client.run_cancellable(async move {
+        self.notice = Some(self.service.client.spawn_cancellable(async move {
             cause.await;
             term.request_stop();
             client.sleep(notice).await;
             term.end();
-            Ok(())
         }));
     }
 
@@ -168,33 +159,18 @@ pub(super) fn run_blocking<T>(
     job: impl FnOnce(Term) -> T,
 ) -> Result<Option<T>, Error> {
     let acquire = acquire(request.clone(), kind);
-    let guard = request.service.client().block_on(None, acquire).unwrap_or(Err(Error::Taken))?;
+    let guard = request.service.client().block_on(acquire)?;
     let output = job(guard.term().clone());
     let Some(released) = guard.finish() else { return Ok(None) };
     check_released(released.wait())?;
     Ok(Some(output))
 }
 
-/// Runs `work` with [`poll_while_held`].
+/// Runs `work` with [`States::poll_while_held`].
 pub(super) async fn run_while_held<T>(
     mut states: States,
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let mut work = pin!(work);
-    poll_fn(|cx| poll_while_held(&mut states, work.as_mut(), cx)).await
-}
-
-/// Polls `work` only right after `states` has confirmed the lease. Returns `None` once it does not.
-pub(super) fn poll_while_held<T>(
-    states: &mut States,
-    work: Pin<&mut impl Future<Output = T>>,
-    cx: &mut Context<'_>,
-) -> Poll<Option<T>> {
-    loop {
-        match states.poll_next(cx) {
-            Poll::Ready(Some(LeaseState::Held { .. })) => {}
-            Poll::Ready(_) => return Poll::Ready(None),
-            Poll::Pending => return work.poll(cx).map(Some),
-        }
-    }
+    poll_fn(|cx| states.poll_while_held(work.as_mut(), cx)).await
 }

@@ -318,7 +318,7 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     ///
     /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&self, timeout: Duration) -> Option<Result<Option<T>, Error>> {
-        self.client.block_on(Some(timeout), self.changed())
+        self.client.block_on_timeout(Some(timeout), self.changed())
     }
 
     /// Decodes the unread values, from the newest back to a good one, and calls `read`.

@@ -46,7 +46,7 @@ impl<'a, T> Operation<'a, T> {
     /// Panics in a simulation (`sim`), as [`Completion::wait`](crate::client::Completion::wait)
     /// does.
     pub fn wait(self) -> Result<T, Error> {
-        self.client.clone().block_on(None, self).unwrap_or(Err(Error::Taken))
+        self.client.clone().block_on(self)
     }
 }
 

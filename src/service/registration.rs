@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use parking_lot::Mutex;
 
 use super::{
@@ -312,7 +313,7 @@ impl Reconciler {
         let Some(znode) = &mut self.znode else { return };
         let Some(followed) = &znode.followed else { return };
         let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
-        let gone = unless(session_lost, deleted(client, &znode.path, followed));
+        let gone = or(deleted(client, &znode.path, followed), session_lost);
         let updated = self.entry.wait_until(|state| state.is_update(state.target().number));
         if unless(updated, gone).await.is_ok() {
             znode.followed = None;

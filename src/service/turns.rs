@@ -138,12 +138,15 @@ impl<'a> Turn<'a> {
                 client.sleep(CHECK_INTERVAL).await;
                 client.list(List::of(path.clone()).with_data(), Consistency::Linearizable).await
             };
-            let children = match unless(look, &mut place).await {
+            let listing = match unless(look, &mut place).await {
                 Ok(guard) => return Ok(guard.ok()),
-                Err(Ok(page)) => page.children,
-                Err(Err(error)) if error.is_no_node() => Vec::new(),
-                Err(Err(error)) if error.is_transient() => return Err(error),
-                Err(Err(_)) => return Ok(None),
+                Err(listing) => listing,
+            };
+            let children = match listing {
+                Ok(page) => page.children,
+                Err(error) if error.is_no_node() => Vec::new(),
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => return Ok(None),
             };
             // The member refuses writes, which the update's own write will report.
             if place.ahead().is_none() && client.now() >= joins_by {

@@ -109,14 +109,13 @@ impl Inner {
         async move {
             let read = async {
                 flushed.await?;
-                client.get(&path, Consistency::Linearizable).await
+                match client.get(&path, Consistency::Linearizable).await {
+                    Err(error) if error.is_no_node() => Ok(None),
+                    znode => znode.map(Some),
+                }
             };
-            match unless(client.sleep(client.call_timeout()), read).await {
-                Ok(Ok(znode)) => Ok(Some(znode)),
-                Ok(Err(error)) if error.is_no_node() => Ok(None),
-                Ok(Err(error)) => Err(error),
-                Err(()) => Err(RequestError::TimedOut.into()),
-            }
+            let timeout = client.sleep(client.call_timeout());
+            unless(timeout, read).await.map_err(|()| RequestError::TimedOut)?
         }
     }
 }

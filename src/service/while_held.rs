@@ -14,7 +14,7 @@ use crate::{
     client::{Completion, Error, States},
     service::{
         Term,
-        job::{self, JobGuard, Kind, check_released, poll_while_held},
+        job::{self, JobGuard, Kind, check_released},
         recipes::Request,
     },
 };
@@ -83,7 +83,7 @@ impl<F, J: Future> WhileHeld<F, J> {
     /// Panics in a simulation (`sim`), as [`Completion::wait`] does.
     pub fn wait(self) -> Result<J::Output, Error> {
         let client = self.request.service.client().clone();
-        client.block_on(None, self).unwrap_or(Err(Error::Taken))
+        client.block_on(self)
     }
 
     /// Drops the job, and then releases its lock. `output` is `None` if the job was interrupted.
@@ -118,7 +118,7 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
                     Step::Running { job, states: guard.term().states(), guard: Box::new(guard) }
                 }
                 Step::Running { job, states, .. } => {
-                    let output = ready!(poll_while_held(states, job.as_mut(), cx));
+                    let output = ready!(states.poll_while_held(job.as_mut(), cx));
                     this.end_job(output)?
                 }
                 Step::Releasing { released, output } => {

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 pub struct Clock {
     read: Arc<dyn Fn() -> Duration + Send + Sync>,
     /// Returns the total length of the pauses that were detected after a given time.
-    pub(crate) paused_since: Arc<dyn Fn(Duration) -> Duration + Send + Sync>,
+    pub(super) paused_since: Arc<dyn Fn(Duration) -> Duration + Send + Sync>,
     /// Returns the time since the Unix epoch. Without it, the monotonic time is used.
     wall: Option<Arc<dyn Fn() -> Duration + Send + Sync>>,
 }
@@ -39,8 +39,8 @@ impl Pauses {
 
     /// Returns the total length of the pauses that were detected after `moment`.
     pub(crate) fn since(&self, moment: Duration) -> Duration {
-        let later = self.last.iter().filter(|it| it.seen_at > moment);
-        later.fold(Duration::ZERO, |sum, it| sum.saturating_add(it.length))
+        let later = self.last.iter().filter(|pause| pause.seen_at > moment);
+        later.fold(Duration::ZERO, |sum, pause| sum.saturating_add(pause.length))
     }
 }
 

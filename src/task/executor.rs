@@ -1,114 +1,174 @@
-//! A minimal executor for the crate's own background work. The host polls it in its turns.
+//! The executor of the crate's own background work. The host runs it in its turns.
 //!
-//! Tasks make calls like any handle, and must not block. They are dropped when the host stops.
+//! Tasks make calls like any handle, and must not block. They run in the order in which they were
+//! woken, and are dropped when the host stops.
 
 use std::{
     collections::BTreeMap,
-    fmt,
-    future::Future,
     mem,
-    pin::Pin,
-    task::{Context, Waker},
+    sync::{Arc, Weak},
+    task::Waker,
 };
 
+use async_task::Runnable;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use crate::task::guarded;
+use crate::task::{HostSignal, guarded};
 
-#[derive(Debug, Default)]
-pub(crate) struct Tasks {
-    state: Mutex<State>,
+/// A running task. Dropping this cancels it: the host drops its future in the next turn.
+pub(crate) type Task = async_task::Task<()>;
+
+#[derive(Debug)]
+pub(crate) struct Executor {
+    state: Mutex<ExecutorState>,
+    signal: Arc<HostSignal>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    /// All tasks except the one that is being polled.
-    waiting: BTreeMap<u64, Task>,
-    woken: Vec<u64>,
-    cancelled: Vec<u64>,
-    stopped: bool,
+struct ExecutorState {
+    woken: Vec<Runnable>,
+    /// The wakers of all unfinished tasks, through which they are dropped when the host stops.
+    unfinished: BTreeMap<u64, Waker>,
+    last_id: u64,
+    is_stopped: bool,
 }
 
-struct Task {
-    future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    waker: Waker,
+/// The entry of a task in [`ExecutorState::unfinished`]. Its future owns this.
+struct Entry {
+    executor: Weak<Executor>,
+    id: u64,
 }
 
-impl Tasks {
-    /// Adds a task, or drops it if the host has stopped.
-    pub(crate) fn insert(
-        &self,
-        id: u64,
-        future: Pin<Box<dyn Future<Output = ()> + Send>>,
-        waker: Waker,
-    ) {
+impl Executor {
+    pub(crate) fn new(signal: Arc<HostSignal>) -> Self {
+        Self { state: Mutex::default(), signal }
+    }
+
+    /// Starts a task, or drops `future` if the host has stopped.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> Task {
         let mut state = self.state.lock();
-        if !state.stopped {
-            state.waiting.insert(id, Task { future, waker });
-            state.woken.push(id);
-        }
-    }
-
-    /// Schedules a task to be polled. Returns `false` if the host has stopped.
-    pub(crate) fn wake(&self, id: u64) -> bool {
-        self.enqueue(id, |state| &mut state.woken)
-    }
-
-    /// Schedules a task to be dropped. Returns `false` if the host has stopped.
-    pub(crate) fn cancel(&self, id: u64) -> bool {
-        self.enqueue(id, |state| &mut state.cancelled)
-    }
-
-    fn enqueue(&self, id: u64, list: fn(&mut State) -> &mut Vec<u64>) -> bool {
-        let mut state = self.state.lock();
-        if !state.stopped {
-            list(&mut state).push(id);
-        }
-        !state.stopped
-    }
-
-    /// Drops cancelled tasks and polls woken ones. Returns whether there were any.
-    pub(crate) fn run(&self) -> bool {
-        let mut state = self.state.lock();
-        let woken = mem::take(&mut state.woken);
-        let cancelled = mem::take(&mut state.cancelled);
+        state.last_id += 1;
+        let id = state.last_id;
+        let entry = Entry { executor: Arc::downgrade(self), id };
+        let executor = Arc::downgrade(self);
+        let (runnable, task) = async_task::spawn(future.map(|()| drop(entry)), move |runnable| {
+            if let Some(executor) = executor.upgrade() {
+                executor.schedule(runnable);
+            }
+        });
+        state.unfinished.insert(id, runnable.waker());
         drop(state);
-        for &id in &cancelled {
-            drop(self.take(id));
-        }
-        for &id in &woken {
-            let Some(mut task) = self.take(id) else { continue };
-            let mut cx = Context::from_waker(&task.waker);
-            let mut is_pending = false;
-            guarded(|| is_pending = task.future.as_mut().poll(&mut cx).is_pending());
-            if is_pending {
-                self.state.lock().waiting.insert(id, task);
+        runnable.schedule();
+        task
+    }
+
+    /// Polls the tasks that were woken, and drops the cancelled ones. Returns whether there were
+    /// any.
+    pub(crate) fn run(&self) -> bool {
+        let woken = mem::take(&mut self.state.lock().woken);
+        let has_run = !woken.is_empty();
+        for runnable in woken {
+            if self.signal.is_simulated() {
+                // A failed assertion must fail the simulation.
+                runnable.run();
+            } else {
+                guarded(|| _ = runnable.run());
             }
         }
-        !(woken.is_empty() && cancelled.is_empty())
+        has_run
     }
 
     /// Drops all tasks, and accepts no more.
     pub(crate) fn stop(&self) {
+        // All are queued before any is dropped, so that none is dropped inside another's drop.
+        let unfinished = mem::take(&mut self.state.lock().unfinished);
+        unfinished.into_values().for_each(Waker::wake);
         let mut state = self.state.lock();
-        state.stopped = true;
-        let waiting = mem::take(&mut state.waiting);
+        state.is_stopped = true;
+        let woken = mem::take(&mut state.woken);
         drop(state);
-        drop(waiting);
+        drop(woken);
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.state.lock().waiting.len()
+        self.state.lock().unfinished.len()
     }
 
-    fn take(&self, id: u64) -> Option<Task> {
-        self.state.lock().waiting.remove(&id)
+    fn schedule(&self, runnable: Runnable) {
+        let mut state = self.state.lock();
+        if !state.is_stopped {
+            state.woken.push(runnable);
+            drop(state);
+            self.signal.request_turn();
+        }
     }
 }
 
-impl fmt::Debug for Task {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Task")
+impl Drop for Entry {
+    fn drop(&mut self) {
+        if let Some(executor) = self.executor.upgrade() {
+            let waker = executor.state.lock().unfinished.remove(&self.id);
+            // Outside the lock: dropping the last waker of a task schedules it.
+            drop(waker);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        future::pending,
+        panic::{AssertUnwindSafe, catch_unwind},
+    };
+
+    use super::*;
+
+    /// Starts a task that never ends. The returned count drops to 1 when its future is dropped.
+    fn spawn_endless(executor: &Arc<Executor>) -> (Task, Arc<()>) {
+        let owners = Arc::new(());
+        let owner = Arc::clone(&owners);
+        (executor.spawn(pending().map(|()| drop(owner))), owners)
+    }
+
+    #[test]
+    fn a_cancelled_task_is_dropped_by_the_host_in_its_next_turn() {
+        let executor = Arc::new(Executor::new(Arc::default()));
+        let (task, owners) = spawn_endless(&executor);
+        assert!(executor.run() && !executor.run());
+        executor.signal.poll_stopped();
+        drop(task);
+        assert_eq!(Arc::strong_count(&owners), 2);
+        assert!(executor.signal.has_work(true) && executor.run());
+        assert_eq!((Arc::strong_count(&owners), executor.len()), (1, 0));
+    }
+
+    #[test]
+    fn stopping_drops_waiting_queued_and_later_tasks() {
+        let executor = Arc::new(Executor::new(Arc::default()));
+        let waiting = spawn_endless(&executor);
+        executor.run();
+        let queued = spawn_endless(&executor);
+        executor.stop();
+        for (_task, owners) in [waiting, queued, spawn_endless(&executor)] {
+            assert_eq!(Arc::strong_count(&owners), 1);
+        }
+        assert_eq!(executor.len(), 0);
+    }
+
+    #[test]
+    fn a_panic_ends_only_its_task_except_in_a_simulation() {
+        let executor = Arc::new(Executor::new(Arc::default()));
+        executor.spawn(async { panic!("a bug") }).detach();
+        let next = executor.spawn(async {});
+        assert!(executor.run() && next.is_finished());
+        executor.signal.simulate();
+        executor.spawn(async { panic!("a bug") }).detach();
+        assert!(catch_unwind(AssertUnwindSafe(|| executor.run())).is_err());
+        assert_eq!(executor.len(), 0);
     }
 }

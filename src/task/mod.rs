@@ -4,16 +4,14 @@
 mod clock;
 mod executor;
 mod notify;
-mod parker;
 mod signal;
 mod timers;
-mod wake;
+mod wait;
 
 pub use clock::Clock;
 pub(crate) use clock::Pauses;
-pub(crate) use executor::Tasks;
-pub(crate) use notify::{Notify, Subscription, unless};
-pub(crate) use parker::Parker;
+pub(crate) use executor::{Executor, Task};
+pub(crate) use notify::{Notify, Subscription};
 pub(crate) use signal::{HostSignal, Work};
 pub(crate) use timers::{HOST_SLEEP_MAX, Timer, Timers};
-pub(crate) use wake::{guarded, refuse_to_wait, wake};
+pub(crate) use wait::{block_on, guarded, unless, wake};

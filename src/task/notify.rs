@@ -7,8 +7,10 @@ use std::{
     collections::BTreeMap,
     future::{Future, poll_fn},
     mem,
-    pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Poll, Wake, Waker},
 };
 
@@ -21,7 +23,11 @@ use crate::task::wake;
 pub(crate) struct Notify(Arc<Waiters>);
 
 #[derive(Debug, Default)]
-struct Waiters(Mutex<WakerMap>);
+struct Waiters {
+    map: Mutex<WakerMap>,
+    /// The last key that has been notified. A waiter reads it to find that it is still subscribed.
+    notified_key: AtomicU64,
+}
 
 #[derive(Debug, Default)]
 struct WakerMap {
@@ -47,7 +53,11 @@ impl Notify {
     ) -> impl Future<Output = T> {
         let mut subscription = Subscription::default();
         poll_fn(move |cx| {
-            subscription.reset(cx.waker());
+            // Most waits are over at once, or when they are woken, and then need no subscription.
+            if let Some(value) = check() {
+                return Poll::Ready(value);
+            }
+            subscription.set_waker(cx.waker());
             subscription.add(self);
             check().map_or(Poll::Pending, Poll::Ready)
         })
@@ -60,7 +70,10 @@ impl Wake for Waiters {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let wakers = mem::take(&mut self.0.lock().wakers);
+        let mut map = self.map.lock();
+        self.notified_key.store(map.last_key, Ordering::SeqCst);
+        let wakers = mem::take(&mut map.wakers);
+        drop(map);
         wakers.into_values().for_each(wake);
     }
 }
@@ -73,16 +86,27 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// Unsubscribes from everything, and sets the waker for later calls to [`add`](Self::add).
-    pub(crate) fn reset(&mut self, waker: &Waker) {
-        self.listeners.clear();
-        self.waker = Some(waker.clone());
+    /// Sets the task to wake. Call this at the start of each poll.
+    ///
+    /// A listener keeps its place if the waker changes. `will_wake` differs between builds, so the
+    /// order of wake-ups must not depend on it.
+    pub(crate) fn set_waker(&mut self, waker: &Waker) {
+        self.listeners.retain(Listener::is_waiting);
+        if !self.waker.as_ref().is_some_and(|current| current.will_wake(waker)) {
+            self.waker = Some(waker.clone());
+            self.listeners.retain(|listener| listener.replace_waker(waker));
+        }
     }
 
-    /// Subscribes to the next notification.
+    /// Subscribes to the next notification, unless it already is.
     pub(crate) fn add(&mut self, notify: &Notify) {
-        let Some(waker) = self.waker.clone() else { return };
-        let mut map = notify.0.0.lock();
+        let waker = self.waker.as_ref().expect("the waker is set first");
+        let is_same = |listener: &&Listener| Arc::ptr_eq(&listener.waiters, &notify.0);
+        if self.listeners.iter().filter(is_same).any(Listener::is_waiting) {
+            return;
+        }
+        let waker = waker.clone();
+        let mut map = notify.0.map.lock();
         map.last_key += 1;
         let key = map.last_key;
         map.wakers.insert(key, waker);
@@ -96,24 +120,62 @@ struct Listener {
     key: u64,
 }
 
-impl Drop for Listener {
-    fn drop(&mut self) {
-        let waker = self.waiters.0.lock().wakers.remove(&self.key);
-        // Outside the lock: the waker may own a task that has other listeners.
-        drop(waker);
+impl Listener {
+    fn is_waiting(&self) -> bool {
+        self.key > self.waiters.notified_key.load(Ordering::SeqCst)
+    }
+
+    /// Returns `false` if the listener has been notified.
+    fn replace_waker(&self, waker: &Waker) -> bool {
+        let mut waker = waker.clone();
+        let mut map = self.waiters.map.lock();
+        // The old waker is dropped after the lock.
+        map.wakers.get_mut(&self.key).map(|stored| mem::swap(stored, &mut waker)).is_some()
     }
 }
 
-/// Runs `work`, or returns the output of `interrupt` as an error if that completes first.
-pub(crate) async fn unless<T, E>(
-    interrupt: impl Future<Output = E>,
-    work: impl Future<Output = T>,
-) -> Result<T, E> {
-    let mut interrupt = pin!(interrupt);
-    let mut work = pin!(work);
-    poll_fn(|cx| match work.as_mut().poll(cx) {
-        Poll::Ready(output) => Poll::Ready(Ok(output)),
-        Poll::Pending => interrupt.as_mut().poll(cx).map(Err),
-    })
-    .await
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if self.is_waiting() {
+            let waker = self.waiters.map.lock().wakers.remove(&self.key);
+            // Outside the lock: the waker may own a task that has other listeners.
+            drop(waker);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Default)]
+    struct Counter(AtomicU64);
+
+    impl Wake for Counter {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn a_subscription_wakes_its_latest_task_once_for_each_renewal() {
+        let notify = Notify::default();
+        let [first, second] = [(); 2].map(|()| Arc::new(Counter::default()));
+        let wakes = || [&first, &second].map(|counter| counter.0.load(Ordering::SeqCst));
+        let mut subscription = Subscription::default();
+        let mut poll = |task: &Arc<Counter>| {
+            subscription.set_waker(&Arc::clone(task).into());
+            subscription.add(&notify);
+        };
+        [&first, &first, &second].into_iter().for_each(&mut poll);
+        notify.notify_all();
+        notify.notify_all();
+        assert_eq!(wakes(), [0, 1]);
+        poll(&second);
+        notify.notify_all();
+        assert_eq!(wakes(), [0, 2]);
+        poll(&second);
+        drop(subscription);
+        assert_eq!([&first, &second].map(Arc::strong_count), [1, 1]);
+    }
 }

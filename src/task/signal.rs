@@ -15,7 +15,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::net::LoopHandle;
+use crate::{net::LoopHandle, task::wake};
 
 #[derive(Debug, Default)]
 pub(crate) struct HostSignal {
@@ -60,7 +60,7 @@ impl HostSignal {
         let task = self.task.lock().take();
         self.woken.notify_one();
         if let Some(task) = task {
-            task.wake();
+            wake(task);
         }
         if let Some(event_loop) = self.event_loop.get() {
             event_loop.wake();

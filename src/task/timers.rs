@@ -4,22 +4,26 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, mem,
+    fmt,
+    future::poll_fn,
+    mem,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
-    task::Waker,
+    task::{Poll, Waker},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
-use crate::task::{Clock, Notify, wake};
+use crate::task::{Clock, HostSignal, Notify, wake};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Timers {
-    state: Mutex<State>,
+    state: Mutex<TimerState>,
+    pub(crate) clock: Clock,
+    signal: Arc<HostSignal>,
     /// Whether the host has stopped. No timer fires after that.
     stopped: AtomicBool,
     /// Notified when the host stops.
@@ -27,7 +31,8 @@ pub(crate) struct Timers {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct TimerState {
+    last_id: u64,
     pending: BTreeMap<Key, Waker>,
     /// The total length of the machine's pauses when it was last checked.
     paused: Duration,
@@ -41,15 +46,61 @@ struct Key {
 }
 
 impl Timers {
+    pub(crate) fn new(clock: Clock, signal: Arc<HostSignal>) -> Self {
+        let stopped = AtomicBool::new(false);
+        Self { state: Mutex::default(), clock, signal, stopped, on_stop: Notify::default() }
+    }
+
+    /// Waits until `duration` has passed or the host has stopped.
+    pub(crate) fn sleep(self: &Arc<Self>, duration: Duration) -> impl Future<Output = ()> + use<> {
+        let timers = Arc::clone(self);
+        let deadline = self.clock.now().saturating_add(duration);
+        let mut timer = None;
+        poll_fn(move |cx| {
+            if timers.clock.now() >= deadline {
+                return Poll::Ready(());
+            }
+            timers.set(&mut timer, deadline, cx.waker());
+            if timers.is_stopped() { Poll::Ready(()) } else { Poll::Pending }
+        })
+    }
+
+    /// Makes `timer` wake `waker` at `deadline` or earlier. No timer fires once the host
+    /// [has stopped](Self::is_stopped).
+    pub(crate) fn set(
+        self: &Arc<Self>,
+        timer: &mut Option<Timer>,
+        deadline: Duration,
+        waker: &Waker,
+    ) {
+        // Declared first, so that a waker that it replaces is dropped after the lock.
+        let mut waker = waker.clone();
+        let mut state = self.state.lock();
+        // A timer that fires early is cheaper than one that is moved in each poll.
+        let early = timer.as_ref().filter(|timer| timer.deadline() <= deadline);
+        if let Some(stored) = early.and_then(|timer| state.pending.get_mut(&timer.key)) {
+            return mem::swap(stored, &mut waker);
+        }
+        state.last_id += 1;
+        let key = Key { deadline, id: state.last_id };
+        state.pending.insert(key, waker);
+        let is_first = state.pending.keys().next() == Some(&key);
+        drop(state);
+        *timer = Some(Timer { timers: Arc::downgrade(self), key });
+        if is_first && deadline <= self.clock.now().saturating_add(HOST_SLEEP_MAX) {
+            self.signal.request_turn();
+        }
+    }
+
     /// Wakes the timers that are due, and returns whether there were any.
-    pub(crate) fn fire(&self, clock: &Clock) -> bool {
+    pub(crate) fn fire(&self) -> bool {
         let mut state = self.state.lock();
         if state.pending.is_empty() {
             return false;
         }
-        let now = clock.now();
+        let now = self.clock.now();
         // A pause shortens every lease, so all deadlines have to be computed again.
-        let limit = if state.detect_pause(clock, now) { Duration::MAX } else { now };
+        let limit = if state.detect_pause(&self.clock, now) { Duration::MAX } else { now };
         let mut due = Vec::new();
         while let Some(first) = state.pending.first_entry() {
             if first.key().deadline > limit {
@@ -86,7 +137,7 @@ impl Timers {
     }
 }
 
-impl State {
+impl TimerState {
     fn detect_pause(&mut self, clock: &Clock, now: Duration) -> bool {
         if now < self.next_pause_check {
             return false;
@@ -104,20 +155,6 @@ pub(crate) struct Timer {
 }
 
 impl Timer {
-    /// Adds a timer. Also returns whether it is the earliest one.
-    pub(crate) fn insert(
-        timers: &Arc<Timers>,
-        id: u64,
-        deadline: Duration,
-        waker: Waker,
-    ) -> (Self, bool) {
-        let key = Key { deadline, id };
-        let mut state = timers.state.lock();
-        state.pending.insert(key, waker);
-        let is_first = state.pending.keys().next() == Some(&key);
-        (Self { timers: Arc::downgrade(timers), key }, is_first)
-    }
-
     pub(crate) fn deadline(&self) -> Duration {
         self.key.deadline
     }

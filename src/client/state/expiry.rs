@@ -4,14 +4,17 @@
 //! therefore does not depend on how many locks the session holds.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
 use crate::{
-    task::{Clock, Notify, Timer},
+    task::{Clock, Notify, Subscription, Timer, Timers},
     time::as_micros,
 };
 
@@ -19,8 +22,8 @@ use crate::{
 pub(crate) struct Expiry {
     ttl: Duration,
     until_us: AtomicU64,
-    pub(in crate::client) changed: Notify,
-    pub(in crate::client) timer: Mutex<Option<Timer>>,
+    changed: Notify,
+    timer: Mutex<Option<Timer>>,
 }
 
 impl Expiry {
@@ -47,6 +50,23 @@ impl Expiry {
         });
         if !in_time {
             self.notify();
+        }
+    }
+
+    /// Subscribes to the lease being suspended, resumed or ended.
+    pub(in crate::client) fn subscribe(
+        &self,
+        timers: &Arc<Timers>,
+        subscription: &mut Subscription,
+    ) {
+        subscription.add(&self.changed);
+        let mut timer = self.timer.lock();
+        if !timer.as_ref().is_some_and(Timer::is_pending) {
+            *timer = None;
+            let until = self.until(&timers.clock);
+            if timers.clock.now() < until {
+                timers.set(&mut timer, until, &self.changed.waker());
+            }
         }
     }
 

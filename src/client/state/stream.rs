@@ -3,17 +3,18 @@
 use std::{
     collections::VecDeque,
     fmt,
+    future::poll_fn,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use crate::{
     client::Error,
     id::Zxid,
     op::Event,
-    task::{refuse_to_wait, wake},
+    task::{block_on, wake},
 };
 
 /// The events of one transaction.
@@ -32,7 +33,6 @@ pub struct Changes {
 /// credit, and an observation keeps only the latest item.
 pub(crate) struct Stream<T> {
     state: Mutex<StreamState<T>>,
-    changed: Condvar,
 }
 
 struct StreamState<T> {
@@ -52,7 +52,6 @@ impl<T> Stream<T> {
                 open: true,
                 waker: None,
             }),
-            changed: Condvar::new(),
         }
     }
 
@@ -87,7 +86,6 @@ impl<T> Stream<T> {
         change(&mut state);
         let waker = state.waker.take();
         drop(state);
-        self.changed.notify_all();
         if let Some(waker) = waker {
             wake(waker);
         }
@@ -98,18 +96,11 @@ impl<T> Stream<T> {
         timeout: Option<Duration>,
         is_simulated: bool,
     ) -> Option<Result<T, Error>> {
-        let mut state = self.state.lock();
-        let waits = |state: &mut StreamState<T>| state.items.is_empty() && state.open;
-        if timeout != Some(Duration::ZERO) && waits(&mut state) {
-            refuse_to_wait(is_simulated);
+        let next = self.state.lock().take();
+        if next.is_some() || timeout == Some(Duration::ZERO) {
+            return next;
         }
-        match timeout {
-            None => self.changed.wait_while(&mut state, waits),
-            Some(timeout) => {
-                self.changed.wait_while_for(&mut state, waits, timeout);
-            }
-        }
-        state.take()
+        block_on(is_simulated, timeout, poll_fn(|cx| self.poll_take(cx)))?
     }
 
     pub(in crate::client) fn poll_take(

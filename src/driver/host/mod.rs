@@ -434,7 +434,7 @@ impl Host {
 
     /// Returns whether a task ran, and so may have made calls.
     fn run_timers_and_tasks(&mut self) -> bool {
-        self.told |= self.shared.timers.fire(&self.shared.clock);
+        self.told |= self.shared.timers.fire();
         let ran = self.shared.tasks.run();
         self.told |= ran;
         ran

@@ -127,7 +127,8 @@ impl Probes {
     pub fn may_stop(&self) -> Result<(), String> {
         let timeout = self.client.call_timeout();
         // The request keeps its own deadline, unless the host is no longer turned.
-        let result = self.client.block_on(Some(timeout + RESPONSE_TIMEOUT), self.may_stop_async());
+        let result =
+            self.client.block_on_timeout(Some(timeout + RESPONSE_TIMEOUT), self.may_stop_async());
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
     }
 

@@ -390,7 +390,7 @@ fn health_has_typed_causes() {
 fn followed_values_watches_and_states_are_streams() -> Result<(), crate::Error> {
     fn next<S: futures_core::Stream + Unpin>(member: &Member, stream: &mut S) -> Option<S::Item> {
         let next = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *stream).poll_next(cx));
-        member.client().block_on(Some(Duration::from_secs(60)), next).expect("it is woken")
+        member.client().block_on_timeout(Some(Duration::from_secs(60)), next).expect("it is woken")
     }
     let world = World::new(&["127.0.0.1:0".to_owned()]);
     let member = world.start("data", "127.0.0.1:0");

@@ -191,8 +191,9 @@ impl Attempt {
 
     /// Joins the queue at `path`.
     fn join(&self, role: Role, path: &Path) -> Acquire<Held> {
-        let (layout, path, data) = (self.service.layout, path.clone(), self.data.clone());
-        self.session.contend(Start::Join { layout, role, path, data }, identity)
+        let layout = self.service.layout;
+        let start = Start::Join { layout, role, path: path.clone(), data: self.data.clone() };
+        self.session.contend(start, identity)
     }
 
     /// Returns a name that no other call in the cluster gets. Names sort by the age of the session.
@@ -233,10 +234,10 @@ impl Attempt {
 
 /// Returns `value` if it is from 1 to `max`.
 fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
-    match (1..=max).contains(&value) {
-        true => Ok(value),
-        false => Err(Error::invalid(name, value, format!("from 1 to {max}"))),
+    if !(1..=max).contains(&value) {
+        return Err(Error::invalid(name, value, format!("from 1 to {max}")));
     }
+    Ok(value)
 }
 
 const HOLDERS: Metric = Metric::new("quorate_recipe_holders", "calls that hold a claim");

@@ -72,7 +72,7 @@ impl Pipeline {
     pub(super) fn advance(&mut self, service: &Inner, arrivals: Vec<Entry>, cx: &mut Context<'_>) {
         let client = &service.client;
         let now = client.now();
-        self.subscription.reset(cx.waker());
+        self.subscription.set_waker(cx.waker());
         self.accept(arrivals, now.saturating_add(client.call_timeout()));
         loop {
             self.receive(service, now, cx);
@@ -276,10 +276,7 @@ impl Pipeline {
         else {
             return;
         };
-        // A timer that fires early is cheaper than one that is moved for every write.
-        if !self.timer.as_ref().is_some_and(|timer| timer.deadline() <= due && timer.is_pending()) {
-            self.timer = Some(Timer::new(client, due, waker.clone()));
-        }
+        client.shared().timers.set(&mut self.timer, due, waker);
     }
 }
 

@@ -10,8 +10,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use futures_util::{
-    StreamExt,
+    StreamExt, TryFutureExt,
     future::{BoxFuture, try_join},
     stream::FuturesUnordered,
 };
@@ -126,11 +127,10 @@ impl GroupMember {
         let plan = Followed::value(self.service.client(), self.paths.plan.clone());
         let mut ended = pin!(self.maintain(membership.term(), plan.clone()));
         loop {
-            let data = match unless(tasks.first_exit(), unless(&mut ended, plan.changed())).await? {
-                Ok(data) => data.map_err(Exit::Failed)?.unwrap_or_default(),
-                Err(ended) => return ended.map_err(Exit::Failed),
-            };
-            let share = share_of(&data, fence.path.name());
+            let next_plan = or(plan.changed().map_ok(Some), ended.as_mut().map_ok(|()| None));
+            let next_plan = unless(tasks.first_exit(), next_plan).await?.map_err(Exit::Failed)?;
+            let Some(data) = next_plan else { return Ok(()) };
+            let share = share_of(&data.unwrap_or_default(), fence.path.name());
             tasks.revoke(|partition| !share.contains(&partition));
             for partition in share {
                 if let Entry::Vacant(entry) = tasks.assigned.entry(partition) {
@@ -156,10 +156,8 @@ impl GroupMember {
             self.presence.maintain(service, term),
         );
         let planner = Planner { service, paths, options, term, plan, count, members };
-        let duties = async {
-            unless(probation, planner.run()).await.unwrap_or_else(|failed| failed.map(drop))
-        };
-        let must_leave = unless(term.states().lost(), service.inner.fitness.lost());
+        let duties = or(planner.run(), probation.map_ok(drop));
+        let must_leave = or(service.inner.fitness.lost(), term.states().lost());
         unless(must_leave, duties).await.unwrap_or(Ok(()))
     }
 

@@ -142,7 +142,7 @@ impl Service {
                     returned.await
                 }
             };
-            client.block_on(None, member.run(start)).unwrap_or(Err(Error::Taken))
+            client.block_on(member.run(start))
         })
     }
 

@@ -3,7 +3,8 @@
 use std::{future::pending, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{FutureExt, TryFutureExt, future::select_all};
+use futures_lite::FutureExt;
+use futures_util::TryFutureExt;
 
 use super::{
     Partitioning, Paths,
@@ -129,10 +130,10 @@ impl Planner<'_> {
 
     /// Waits for a change of the plan, the count or the members.
     async fn changed(&self) -> Result<(), Error> {
-        let plan = self.plan.changed().map_ok(drop).boxed();
-        let count = self.count.changed().map_ok(drop).boxed();
-        let members = self.members.changed().map_ok(drop).boxed();
-        select_all([plan, count, members]).await.0
+        let plan = self.plan.changed().map_ok(drop);
+        let count = self.count.changed().map_ok(drop);
+        let members = self.members.changed().map_ok(drop);
+        plan.or(count).or(members).await
     }
 
     fn groups(&self) -> &Groups {

@@ -18,6 +18,9 @@ use std::{
 use bytes::Bytes;
 
 use self::{candidates::Candidates, clock::Clock, leader::Leader};
+use futures_lite::future::or;
+use futures_util::FutureExt;
+
 use super::definition::Definition;
 use crate::{
     client::Error,
@@ -115,7 +118,7 @@ impl Service {
             job(due, term);
             ready(())
         });
-        self.client().block_on(None, run).unwrap_or(Err(Error::Taken))
+        self.client().block_on(run)
     }
 }
 
@@ -288,9 +291,7 @@ impl Scheduler {
     fn must_resign(&self) -> impl Future<Output = ()> + Send + use<> {
         let draining = self.service.inner.draining.clone();
         let unfit = self.service.inner.fitness.lost();
-        async move {
-            let _ = unless(unfit, draining.wait()).await;
-        }
+        async move { or(draining.wait().map(drop), unfit).await }
     }
 
     fn definition(&self) -> Definition {

@@ -12,6 +12,7 @@
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use parking_lot::Mutex;
 
 use super::{
@@ -220,7 +221,7 @@ impl Task {
             // An ACL can also hide a deletion, which only another listing reveals.
             let reload_at = self.client.now() + REPLICA_AGE_MAX;
             while self.client.now() < reload_at && doubt.get().is_none() {
-                let quiet = unless(doubt.wait(), self.client.sleep(RECHECK_INTERVAL));
+                let quiet = or(self.client.sleep(RECHECK_INTERVAL), doubt.wait());
                 let Ok(events) = unless(quiet, next_events(&mut watchers)).await else { break };
                 let Some(events) = events? else { return Ok(false) };
                 if !self.apply(&events, &mut cursor) {
