@@ -1,14 +1,14 @@
 //! The calls that handles send to the driver.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
     client::{
-        Error, Lease, Session, SessionKey, Watcher, Written,
-        answer::ReadPromise,
-        completion::{Adopt, Promise},
+        Lease, Session, SessionKey, Watcher,
+        answer::Reply,
+        completion::{Failure, Promise},
         local::LocalCall,
         ownership::Ownership,
         state::{
@@ -28,10 +28,10 @@ use crate::{
 /// A call from a handle. The driver fills every promise in it.
 #[derive(Debug)]
 pub(crate) enum Call {
-    Txn {
-        identities: Identities,
-        txn: Txn,
-        promise: Promise<Written>,
+    /// A transaction without a session, or a change of the cluster.
+    Submit {
+        request: Request,
+        reply: Reply,
     },
     SessionTxn {
         session: Arc<SessionCell>,
@@ -39,7 +39,7 @@ pub(crate) enum Call {
         generation: u64,
         txn: Txn,
         timeout: Timeout,
-        promise: Promise<Written>,
+        reply: Reply,
     },
     /// Grants the session a lease.
     Grant {
@@ -57,7 +57,7 @@ pub(crate) enum Call {
     },
     Read {
         read: Read,
-        promise: ReadPromise,
+        reply: Reply,
     },
     Watch {
         watch: Watch,
@@ -80,7 +80,7 @@ pub(crate) enum Call {
     },
     Close {
         session: Arc<SessionCell>,
-        promise: Option<Promise<()>>,
+        promise: Promise<()>,
     },
     /// Stops the keep-alives without closing the session.
     Leave(Arc<SessionCell>),
@@ -95,7 +95,7 @@ pub(crate) enum Call {
     /// Leaves a queue. Completes when the contender's znode has been deleted.
     Release {
         id: u64,
-        promise: Option<Promise<()>>,
+        promise: Promise<()>,
     },
     Observe {
         id: u64,
@@ -108,11 +108,6 @@ pub(crate) enum Call {
     /// Completes when the sessions of a remote client have no request in flight.
     #[cfg(feature = "tcp")]
     Flush(Promise<()>),
-    /// Changes the membership.
-    Change {
-        request: Request,
-        promise: Promise<()>,
-    },
     Local(LocalCall),
     /// Requests from a gateway's clients. The first call registers the gateway.
     Gateway {
@@ -145,14 +140,6 @@ pub(crate) enum Timeout {
     Session,
 }
 
-/// A call that timed out while the host was blocked.
-pub(crate) struct GivenUp {
-    /// The part that must still be executed later.
-    pub(crate) stays: Option<Call>,
-    /// The part that fails now. `None` if the call has no timeout.
-    pub(crate) answered: Option<Call>,
-}
-
 impl Call {
     /// Returns the number of requests in this call.
     pub(crate) fn requests(&self) -> usize {
@@ -163,26 +150,21 @@ impl Call {
         }
     }
 
-    /// Times the call out.
-    pub(crate) fn give_up(self) -> GivenUp {
-        let (stays, answered) = match self {
-            Self::Close { session, promise: promise @ Some(_) } => {
-                let silent = Self::Close { session: Arc::clone(&session), promise: None };
-                (Some(silent), Some(Self::Close { session, promise }))
-            }
-            Self::Release { id, promise: promise @ Some(_) } => {
-                let silent = Self::Release { id, promise: None };
-                (Some(silent), Some(Self::Release { id, promise }))
-            }
-            Self::Contend { .. }
-            | Self::Observe { .. }
-            | Self::Gateway { .. }
-            | Self::Remote { .. }
-            | Self::Progress(_) => (Some(self), None),
-            call if !call.is_bounded() => (Some(call), None),
-            call => (None, Some(call)),
-        };
-        GivenUp { stays, answered }
+    /// Returns whether the call is dropped if it waits for a blocked host for the request timeout.
+    pub(crate) fn times_out(&self) -> bool {
+        let waits = matches!(
+            self,
+            Self::Contend { .. } | Self::Observe { .. } | Self::Gateway { .. } | Self::Progress(_)
+        );
+        self.is_bounded() && !waits
+    }
+
+    /// Takes the promise of a call that releases something. The call still has its effect.
+    pub(crate) fn take_release_promise(&mut self) -> Option<Promise<()>> {
+        match self {
+            Self::Close { promise, .. } | Self::Release { promise, .. } => Some(mem::take(promise)),
+            _ => None,
+        }
     }
 
     /// Returns whether the call releases something that other clients may be waiting for.
@@ -217,40 +199,25 @@ impl Call {
         }
     }
 
-    /// Rejects the call. For a session's write, reading the result adopts the new generation.
-    pub(crate) fn refuse_adopting(self, error: Error, adopt: Option<Adopt>) {
+    /// Fails the call without executing it.
+    pub(crate) fn fail(self, failure: Failure<'_>) {
+        let error = |failure: Failure<'_>| failure.into_error(false).0;
         match self {
-            Self::SessionTxn { promise, .. } => promise.fill_adopting(Err(error), adopt),
-            Self::Grant { promise, .. } => promise.fill_adopting(Err(error), adopt),
-            call => call.refuse(error),
-        }
-    }
-
-    /// Rejects the call without executing it.
-    pub(crate) fn refuse(self, error: Error) {
-        match self {
-            Self::Txn { promise, .. } | Self::SessionTxn { promise, .. } => {
-                promise.fill(Err(error));
-            }
-            Self::Grant { promise, .. } | Self::KeepLease { promise, .. } => {
-                promise.fill(Err(error));
-            }
-            Self::Read { promise, .. } => promise.refuse(error),
-            Self::Watch { promise, .. } => promise.fill(Err(error)),
-            Self::Open { promise, .. } | Self::Attach { promise, .. } => promise.fill(Err(error)),
-            Self::Contend { promise, .. } => promise.fill(Err(error)),
-            Self::Observe { cell, .. } => cell.end(error),
-            Self::Change { promise, .. } => promise.fill(Err(error)),
+            Self::Submit { reply, .. }
+            | Self::SessionTxn { reply, .. }
+            | Self::Read { reply, .. } => reply.fail(failure),
+            Self::Grant { promise, .. } | Self::KeepLease { promise, .. } => promise.fail(failure),
+            Self::Watch { promise, .. } => promise.fail(failure),
+            Self::Open { promise, .. } | Self::Attach { promise, .. } => promise.fail(failure),
+            Self::Contend { promise, .. }
+            | Self::Close { promise, .. }
+            | Self::Release { promise, .. } => promise.fail(failure),
             #[cfg(feature = "tcp")]
-            Self::Flush(promise) => promise.fill(Err(error)),
-            Self::Close { promise, .. } | Self::Release { promise, .. } => {
-                if let Some(promise) = promise {
-                    promise.fill(Err(error));
-                }
-            }
-            Self::Local(call) => call.refuse(error),
+            Self::Flush(promise) => promise.fail(failure),
+            Self::Observe { cell, .. } => cell.end(error(failure)),
+            Self::Local(call) => call.refuse(error(failure)),
             // Some of the gateway's requests are lost, so later ones must not be answered.
-            Self::Gateway { gateway, .. } => gateway.end(error),
+            Self::Gateway { gateway, .. } => gateway.end(error(failure)),
             Self::Remote { remote_queue, .. } => remote_queue.outgoing.end(None),
             Self::Unfollow(_)
             | Self::Progress(_)

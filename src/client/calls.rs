@@ -13,8 +13,8 @@ macro_rules! calls {
             data: impl Into<Bytes>,
             mode: CreateMode,
         ) -> Completion<Written> {
-            let (path, data) = (path.clone().into(), data.into());
-            self.txn(Txn::new(Op::Create { path, data, mode, acl: None }))
+            let path = path.clone().into();
+            self.txn(Txn::new(Op::Create { path, data: data.into(), mode, acl: None }))
         }
 
         /// Creates a znode whose name is `prefix` (see [`Path::sequential_prefix`]) followed by the
@@ -28,8 +28,8 @@ macro_rules! calls {
             data: impl Into<Bytes>,
             mode: CreateMode,
         ) -> Completion<Written> {
-            let (path, data, mode) = (prefix, data.into(), mode.sequential());
-            self.txn(Txn::new(Op::Create { path, data, mode, acl: None }))
+            let mode = mode.sequential();
+            self.txn(Txn::new(Op::Create { path: prefix, data: data.into(), mode, acl: None }))
         }
 
         /// Replaces a znode's data. If `version` is given, the znode must have that version.
@@ -40,8 +40,7 @@ macro_rules! calls {
             data: impl Into<Bytes>,
             version: Option<u64>,
         ) -> Completion<Written> {
-            let (path, data) = (path.clone(), data.into());
-            self.txn(Txn::new(Op::Set { path, data, version }))
+            self.txn(Txn::new(Op::Set { path: path.clone(), data: data.into(), version }))
         }
 
         /// Deletes a znode that has no children. If `version` is given, the znode must have that
@@ -69,31 +68,33 @@ macro_rules! calls {
 
         /// Performs a read operation at the given consistency level.
         pub fn read(&self, op: ReadOp, consistency: Consistency) -> Completion<Answer> {
-            self.read_as(op, consistency, ReadPromise::Any)
+            self.read_as(op, consistency, Some)
         }
 
         /// Returns a znode's data and stat.
         #[doc(alias("getData", "get_data"))]
         pub fn get(&self, path: &Path, consistency: Consistency) -> Completion<(Bytes, Stat)> {
-            self.read_as(ReadOp::Get(path.clone()), consistency, ReadPromise::Get)
+            let op = ReadOp::Get(path.clone());
+            self.read_as(op, consistency, pick!(Node { data, stat } => (data, stat)))
         }
 
         /// Returns a znode's stat, or `None` if it does not exist.
         #[doc(alias = "checkExists")]
         pub fn exists(&self, path: &Path, consistency: Consistency) -> Completion<Option<Stat>> {
-            self.read_as(ReadOp::Exists(path.clone()), consistency, ReadPromise::Exists)
+            self.read_as(ReadOp::Exists(path.clone()), consistency, pick!(Exists(stat) => stat))
         }
 
         /// Returns one page of a znode's children, read at a single zxid.
         #[doc(alias("getChildren", "get_children", "ls", "range"))]
         pub fn list(&self, list: List, consistency: Consistency) -> Completion<Page> {
-            self.read_as(ReadOp::List(list), consistency, ReadPromise::List)
+            self.read_as(ReadOp::List(list), consistency, pick!(Listed(page) => page))
         }
 
         /// Returns a znode's ACL and stat. Password hashes are redacted unless the caller may
         /// change the ACL.
         pub fn get_acl(&self, path: &Path, consistency: Consistency) -> Completion<(Acl, Stat)> {
-            self.read_as(ReadOp::GetAcl(path.clone()), consistency, ReadPromise::Acl)
+            let op = ReadOp::GetAcl(path.clone());
+            self.read_as(op, consistency, pick!(Acl { acl, stat } => (acl, stat)))
         }
 
         /// Returns the quota that is set on this znode and its usage, or `None` if it has none.
@@ -102,7 +103,7 @@ macro_rules! calls {
             path: &Path,
             consistency: Consistency,
         ) -> Completion<Option<(Quota, Usage)>> {
-            self.read_as(ReadOp::Quota(path.clone()), consistency, ReadPromise::Quota)
+            self.read_as(ReadOp::Quota(path.clone()), consistency, pick!(Quota(quota) => quota))
         }
 
         /// Returns one page of a lease's ephemeral znodes, omitting those that the caller may not
@@ -118,7 +119,7 @@ macro_rules! calls {
             consistency: Consistency,
         ) -> Completion<Owned> {
             let op = ReadOp::Owned { lease, after: after.cloned() };
-            self.read_as(op, consistency, ReadPromise::Owned)
+            self.read_as(op, consistency, pick!(Owned(owned) => owned))
         }
 
         /// Returns the number of a znode's descendants, and whether there are more than
@@ -129,8 +130,8 @@ macro_rules! calls {
             path: &Path,
             consistency: Consistency,
         ) -> Completion<(u64, bool)> {
-            let (path, max) = (path.clone(), ReadOp::DESCENDANTS_MAX);
-            self.read_as(ReadOp::Descendants { path, max }, consistency, ReadPromise::Descendants)
+            let op = ReadOp::Descendants { path: path.clone(), max: ReadOp::DESCENDANTS_MAX };
+            self.read_as(op, consistency, pick!(Descendants { nodes, more } => (nodes, more)))
         }
 
         /// Watches for changes from now on, or after the transaction `from`, without a gap. Waits
@@ -151,7 +152,7 @@ macro_rules! calls {
         /// buffered events, and is replenished as they are consumed.
         pub fn watch_with(&self, watch: Watch) -> Completion<Watcher> {
             let watch = Watch { caller: self.caller(), ..watch };
-            self.request(|promise| Call::Watch { watch, promise })
+            self.request(identity, |promise| Call::Watch { watch, promise })
         }
 
         /// Returns the node's tree together with its state at every retained zxid.
@@ -167,22 +168,35 @@ macro_rules! calls {
         #[doc(alias("history", "revision"))]
         pub fn past(&self) -> Completion<Past> {
             let caller = self.caller();
-            self.request(|promise| Call::Local(LocalCall::Past(caller, promise)))
+            self.request(identity, |promise| Call::Local(LocalCall::past(caller, promise)))
         }
 
-        pub(super) fn read_as<T>(
+        pub(super) fn read_as<T: Send + 'static>(
             &self,
             op: ReadOp,
             consistency: Consistency,
-            wrap: impl FnOnce(Promise<T>) -> ReadPromise,
+            pick: fn(Answer) -> Option<T>,
         ) -> Completion<T> {
             let read = Read { caller: self.caller(), op, consistency };
-            self.request(|promise| Call::Read { read, promise: wrap(promise) })
+            let decode =
+                move |output| pick(found(output)?).ok_or_else(|| Error::unexpected_response(false));
+            self.request(decode, |reply| Call::Read { read, reply })
         }
     };
 }
 
-pub(super) use calls;
+/// Returns a function that takes one kind of [`ReadOutcome`](crate::request::ReadOutcome) from an
+/// answer.
+macro_rules! pick {
+    ($variant:ident $fields:tt => $value:expr) => {
+        |answer| match answer.outcome {
+            $crate::request::ReadOutcome::$variant $fields => Some($value),
+            _ => None,
+        }
+    };
+}
+
+pub(super) use {calls, pick};
 
 /// The default capacity of a watch's buffer, in events.
 pub(super) const WATCH_BUFFER: u32 = 1024;

@@ -4,6 +4,7 @@
 //! are woken through a waker, like tasks, so a host can fill many results before waking any.
 
 use std::{
+    convert::identity,
     fmt,
     future::{Future, poll_fn},
     pin::Pin,
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{Error, NodeGone},
+    request::RequestError,
     task::{Task, block_on, wake},
 };
 
@@ -46,28 +48,39 @@ use crate::{
 #[doc(alias = "Future")]
 #[must_use = "the request may have failed; check its result"]
 pub struct Completion<T> {
-    state: Inner<T>,
+    source: Source<T>,
     /// Set in a simulation, where blocking would deadlock.
     simulated: bool,
     _task: Option<Task>,
 }
 
-enum Inner<T> {
+enum Source<T> {
     Ready(Option<Result<T, Error>>),
     Pending(Arc<Slot<T>>),
 }
 
 impl<T> Completion<T> {
     pub(crate) fn ready(result: Result<T, Error>) -> Self {
-        Self { state: Inner::Ready(Some(result)), simulated: false, _task: None }
+        Self { source: Source::Ready(Some(result)), simulated: false, _task: None }
     }
 
     /// Returns a completion and the promise that fills it.
-    pub(crate) fn pair() -> (Self, Promise<T>) {
-        let slot = Arc::new(Slot { state: Mutex::new(State::Waiting(None)) });
-        let promise = Promise { slot: Some(Arc::clone(&slot)), submitted: false };
-        let state = Inner::Pending(slot);
-        (Self { state, simulated: false, _task: None }, promise)
+    pub(crate) fn pair() -> (Self, Promise<T>)
+    where
+        T: Send + 'static,
+    {
+        Self::decoding(identity)
+    }
+
+    /// Like [`pair`](Self::pair), but the promise takes any kind of result, which `decode` converts
+    /// on the thread that fills it.
+    pub(crate) fn decoding<R>(decode: impl Decode<R, T>) -> (Self, Promise<R>)
+    where
+        T: Send + 'static,
+    {
+        let slot = Arc::new(Slot { state: Mutex::new(SlotState::Waiting(None)), decode });
+        let promise = Promise { slot: Some(slot.clone()), submitted: false };
+        (Self { source: Source::Pending(slot), simulated: false, _task: None }, promise)
     }
 
     pub(crate) fn simulated(self, simulated: bool) -> Self {
@@ -108,24 +121,24 @@ impl<T> Completion<T> {
 
     /// Returns the result without blocking, or `None` if it is not ready or was already taken.
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
-        match &mut self.state {
-            Inner::Ready(result) => result.take(),
-            Inner::Pending(slot) => slot.state.lock().take(),
+        match &mut self.source {
+            Source::Ready(result) => result.take(),
+            Source::Pending(slot) => slot.state.lock().take(),
         }
     }
 
     /// Returns `true` if the result is ready or was already taken.
     pub fn is_done(&self) -> bool {
-        match &self.state {
-            Inner::Ready(_) => true,
-            Inner::Pending(slot) => !matches!(*slot.state.lock(), State::Waiting(_)),
+        match &self.source {
+            Source::Ready(_) => true,
+            Source::Pending(slot) => !matches!(*slot.state.lock(), SlotState::Waiting(_)),
         }
     }
 
     /// Returns `Ready` once the result is ready or was already taken.
     fn poll_done(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let Inner::Pending(slot) = &self.state else { return Poll::Ready(()) };
-        let State::Waiting(waker) = &mut *slot.state.lock() else { return Poll::Ready(()) };
+        let Source::Pending(slot) = &self.source else { return Poll::Ready(()) };
+        let SlotState::Waiting(waker) = &mut *slot.state.lock() else { return Poll::Ready(()) };
         if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             *waker = Some(cx.waker().clone());
         }
@@ -156,9 +169,22 @@ impl<T> fmt::Debug for Completion<T> {
     }
 }
 
+/// A conversion from the result that a host delivers to the one that a caller expects.
+pub(crate) trait Decode<R, T>:
+    Fn(Result<R, Error>) -> Result<T, Error> + Send + Sync + 'static
+{
+}
+
+impl<R, T, F> Decode<R, T> for F where
+    F: Fn(Result<R, Error>) -> Result<T, Error> + Send + Sync + 'static
+{
+}
+
 /// The sending side of a [`Completion`]. Dropping it unfilled reports that the node has stopped.
+///
+/// The default is a promise that has no completion, for a call whose result is not awaited.
 pub(crate) struct Promise<T> {
-    slot: Option<Arc<Slot<T>>>,
+    slot: Option<Arc<dyn Fill<T>>>,
     submitted: bool,
 }
 
@@ -168,35 +194,40 @@ impl<T> Promise<T> {
         self.submitted = true;
     }
 
-    pub(crate) fn fill(self, result: Result<T, Error>) {
-        self.fill_adopting(result, None);
-    }
-
-    /// Fails the request because the node has stopped.
-    pub(crate) fn close(self, gone: &NodeGone) {
-        let error = gone.error(self.submitted);
-        self.fill(Err(error));
-    }
-
-    /// Fills the promise. Reading or dropping the result adopts the generation.
-    pub(crate) fn fill_adopting(mut self, result: Result<T, Error>, adopt: Option<Adopt>) {
-        if let Some(waker) = self.slot.take().and_then(|slot| slot.fill(result, adopt)) {
-            wake(waker);
-        }
+    pub(crate) fn fill(mut self, result: Result<T, Error>) {
+        self.put(result, None).into_iter().for_each(wake);
     }
 
     /// Fills the promise, and adds its waker to `wakers` to be woken in a batch.
     pub(crate) fn fill_quietly(mut self, result: Result<T, Error>, wakers: &mut Vec<Waker>) {
-        wakers.extend(self.slot.take().and_then(|slot| slot.fill(result, None)));
+        wakers.extend(self.put(result, None));
+    }
+
+    /// Fails a request that gets no response.
+    pub(crate) fn fail(mut self, failure: Failure<'_>) {
+        let (error, adopt) = failure.into_error(self.submitted);
+        self.put(Err(error), adopt).into_iter().for_each(wake);
+    }
+
+    pub(crate) fn has_completion(&self) -> bool {
+        self.slot.is_some()
+    }
+
+    fn put(&mut self, result: Result<T, Error>, adopt: Option<Adopt>) -> Option<Waker> {
+        self.slot.take()?.fill(result, adopt)
+    }
+}
+
+impl<T> Default for Promise<T> {
+    fn default() -> Self {
+        Self { slot: None, submitted: false }
     }
 }
 
 impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
-        if let Some(slot) = self.slot.take() {
-            if let Some(waker) = slot.fill(Err(Error::stopped(self.submitted)), None) {
-                wake(waker);
-            }
+        if self.has_completion() {
+            self.put(Err(Error::stopped(self.submitted)), None).into_iter().for_each(wake);
         }
     }
 }
@@ -221,27 +252,61 @@ impl Drop for Adopt {
     }
 }
 
-struct Slot<T> {
-    state: Mutex<State<T>>,
+/// The reason why a request gets no response.
+#[derive(Debug)]
+pub(crate) enum Failure<'a> {
+    /// It had no effect. If it is a session's write, the application must see that.
+    Refused(Error, Option<Adopt>),
+    TimedOut,
+    Gone(&'a NodeGone),
 }
 
-enum State<T> {
+impl Failure<'_> {
+    pub(crate) fn into_error(self, submitted: bool) -> (Error, Option<Adopt>) {
+        match self {
+            Self::Refused(error, adopt) => (error, adopt),
+            Self::TimedOut if submitted => (Error::timed_out(), None),
+            Self::TimedOut => (RequestError::TimedOut.into(), None),
+            Self::Gone(gone) => (gone.error(submitted), None),
+        }
+    }
+}
+
+impl From<Error> for Failure<'_> {
+    fn from(error: Error) -> Self {
+        Self::Refused(error, None)
+    }
+}
+
+/// The one allocation of a request. The completion does not know its `decode`, and the promise
+/// does not know `T`.
+struct Slot<T, D: ?Sized = dyn Send + Sync> {
+    state: Mutex<SlotState<T>>,
+    decode: D,
+}
+
+enum SlotState<T> {
     Waiting(Option<Waker>),
     Done(Result<T, Error>, Option<Adopt>),
     Taken,
 }
 
-impl<T> Slot<T> {
-    fn fill(&self, result: Result<T, Error>, adopt: Option<Adopt>) -> Option<Waker> {
-        let mut state = self.state.lock();
-        match std::mem::replace(&mut *state, State::Done(result, adopt)) {
-            State::Waiting(waker) => waker,
-            State::Done(..) | State::Taken => unreachable!("a promise is filled once"),
+trait Fill<R>: Send + Sync {
+    /// Stores the result, and returns the waker of the task that waits for it.
+    fn fill(&self, result: Result<R, Error>, adopt: Option<Adopt>) -> Option<Waker>;
+}
+
+impl<R, T: Send, D: Decode<R, T>> Fill<R> for Slot<T, D> {
+    fn fill(&self, result: Result<R, Error>, adopt: Option<Adopt>) -> Option<Waker> {
+        let done = SlotState::Done((self.decode)(result), adopt);
+        match std::mem::replace(&mut *self.state.lock(), done) {
+            SlotState::Waiting(waker) => waker,
+            SlotState::Done(..) | SlotState::Taken => unreachable!("a promise is filled once"),
         }
     }
 }
 
-impl<T> State<T> {
+impl<T> SlotState<T> {
     fn take(&mut self) -> Option<Result<T, Error>> {
         if matches!(self, Self::Waiting(_)) {
             return None;
@@ -324,7 +389,7 @@ mod tests {
             let handle = Arc::new(AtomicU64::new(0));
             let (mut completion, promise) = Completion::<u64>::pair();
             let adopt = Adopt { handle: Arc::clone(&handle), generation: 3 };
-            promise.fill_adopting(Err(Error::Withheld), Some(adopt));
+            promise.fail(Failure::Refused(Error::Withheld, Some(adopt)));
             assert!(completion.is_done());
             assert_eq!(handle.load(Ordering::SeqCst), 0, "not seen yet");
             if look {

@@ -340,6 +340,11 @@ impl Error {
         Self::Closed { why: "the node was stopped".into(), submitted }
     }
 
+    /// Returns the error for a response of the wrong kind, which only a faulty member sends.
+    pub(crate) fn unexpected_response(submitted: bool) -> Self {
+        Self::Closed { why: "a member sent an unexpected response".into(), submitted }
+    }
+
     /// Returns the error of a request that timed out.
     pub(crate) fn timed_out() -> Self {
         Self::Request(RequestError::Unknown(Unknown::TimedOut))

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::{
     client::{
-        Client, Completion, Session, States, Written, answer::ReadPromise, state::expiry::Expiry,
+        Client, Completion, Session, States, Written, calls::pick, state::expiry::Expiry,
         states::Observable,
     },
     id::LeaseId,
@@ -138,8 +138,8 @@ impl Lease {
     /// Reads the lease's remaining time from the cluster, after the session's earlier writes.
     #[doc(alias = "time_to_live")]
     pub fn remaining(&self) -> Completion<LeaseStat> {
-        let (op, consistency) = (ReadOp::Lease(self.cell.id), Consistency::Linearizable);
-        self.cell.session.read_as(op, consistency, ReadPromise::Lease)
+        let op = ReadOp::Lease(self.cell.id);
+        self.cell.session.read_as(op, Consistency::Linearizable, pick!(Lease(stat) => stat))
     }
 
     /// Returns one page of the lease's znodes in path order. See [`Session::owned`].

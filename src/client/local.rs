@@ -1,74 +1,77 @@
 //! Calls that read or control the local member directly, without going through the log.
 
+use std::fmt;
+
 use crate::{
     client::{Error, completion::Promise},
     id::NodeId,
     namespace::{Past, View},
     node::{Image, Node, Status},
-    request::Caller,
+    remote::NO_VIEW,
+    request::{Caller, SubmitError},
 };
 
-/// A call that the member answers at once.
-#[derive(Debug)]
+/// A call that the member answers at once. A remote client forwards the first three kinds.
 pub(crate) enum LocalCall {
     Status(Promise<Status>),
-    View(Caller, Promise<View>),
-    Past(Caller, Promise<Past>),
     Image(Promise<Image>),
     TransferLeader(NodeId, Promise<()>),
-    /// Stops this member, whose cluster has a successor.
-    #[cfg(feature = "tcp")]
-    Succeed(NodeId, Promise<()>),
-    #[cfg(feature = "tcp")]
-    LongestTtl(Promise<std::time::Duration>),
-    /// Sets or clears a conflict with a peer.
-    #[cfg(feature = "tcp")]
-    SetConflict(Option<crate::node::Conflict>),
-    #[cfg(feature = "tcp")]
-    SetWarnings(Vec<String>),
+    OnNode {
+        /// The error for a remote client.
+        elsewhere: SubmitError,
+        run: NodeFn,
+    },
 }
 
+/// A function that is called with the node, or with the reason why the call is refused.
+type NodeFn = Box<dyn FnOnce(Result<&mut Node, Error>) + Send>;
+
 impl LocalCall {
+    pub(super) fn view(caller: Caller, promise: Promise<View>) -> Self {
+        Self::on_node(NO_VIEW, promise, move |node| Ok(node.view_of(&caller)?))
+    }
+
+    pub(super) fn past(caller: Caller, promise: Promise<Past>) -> Self {
+        Self::on_node(NO_HISTORY, promise, move |node| Ok(node.past_of(&caller)?))
+    }
+
+    pub(super) fn on_node<T: 'static>(
+        elsewhere: SubmitError,
+        promise: Promise<T>,
+        run: impl FnOnce(&mut Node) -> Result<T, Error> + Send + 'static,
+    ) -> Self {
+        Self::OnNode { elsewhere, run: Box::new(|node| promise.fill(node.and_then(run))) }
+    }
+
     pub(crate) fn answer(self, node: &mut Node) {
         match self {
             Self::Status(promise) => promise.fill(Ok(node.status())),
-            Self::View(caller, promise) => {
-                promise.fill(node.view_of(&caller).map_err(Error::from));
-            }
-            Self::Past(caller, promise) => {
-                promise.fill(node.past_of(&caller).map_err(Error::from));
-            }
             Self::Image(promise) => promise.fill(Ok(node.image())),
             Self::TransferLeader(to, promise) => {
                 promise.fill(node.transfer_leader(to).map_err(Error::from));
             }
-            #[cfg(feature = "tcp")]
-            Self::Succeed(id, promise) => {
-                node.succeeded(id);
-                promise.fill(Ok(()));
-            }
-            #[cfg(feature = "tcp")]
-            Self::LongestTtl(promise) => promise.fill(Ok(node.longest_ttl())),
-            #[cfg(feature = "tcp")]
-            Self::SetConflict(conflict) => node.set_conflict(conflict),
-            #[cfg(feature = "tcp")]
-            Self::SetWarnings(warnings) => node.set_warnings(warnings),
+            Self::OnNode { run, .. } => run(Ok(node)),
         }
     }
 
     pub(crate) fn refuse(self, error: Error) {
         match self {
             Self::Status(promise) => promise.fill(Err(error)),
-            Self::View(_, promise) => promise.fill(Err(error)),
-            Self::Past(_, promise) => promise.fill(Err(error)),
             Self::Image(promise) => promise.fill(Err(error)),
             Self::TransferLeader(_, promise) => promise.fill(Err(error)),
-            #[cfg(feature = "tcp")]
-            Self::Succeed(_, promise) => promise.fill(Err(error)),
-            #[cfg(feature = "tcp")]
-            Self::LongestTtl(promise) => promise.fill(Err(error)),
-            #[cfg(feature = "tcp")]
-            Self::SetConflict(_) | Self::SetWarnings(_) => {}
+            Self::OnNode { run, .. } => run(Err(error)),
         }
     }
 }
+
+impl fmt::Debug for LocalCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LocalCall")
+    }
+}
+
+pub(crate) const NO_MEMBER: SubmitError =
+    SubmitError::NotHere { what: "local member", instead: IN_A_MEMBER };
+const NO_HISTORY: SubmitError =
+    SubmitError::NotHere { what: "access to the history", instead: IN_A_MEMBER };
+const IN_A_MEMBER: &str = "call this in a member's process";

@@ -17,11 +17,12 @@ use parking_lot::Mutex;
 use crate::{
     client::{
         Error, NodeGone,
-        call::{Call, GivenUp},
-        completion::Adopt,
+        call::Call,
+        completion::{Failure, Promise},
         local::LocalCall,
     },
     id::SessionId,
+    node::Status,
     task::{HostSignal, Work},
     time::as_micros,
 };
@@ -56,12 +57,13 @@ struct State {
 /// Calls in order of arrival, each with its arrival time as of the host's last clock reading.
 pub(crate) type Calls = VecDeque<(Duration, Call)>;
 
-/// The calls that a blocked host can still answer.
-#[derive(Debug, Default)]
-pub(crate) struct Answerable {
-    pub(crate) status: Vec<LocalCall>,
-    /// The calls that have timed out.
-    pub(crate) late: Vec<(Call, Error, Option<Adopt>)>,
+/// The result of [`Mailbox::give_up`].
+#[derive(Debug)]
+pub(crate) struct GivenUp {
+    /// The status requests, which even a blocked host answers.
+    pub(crate) status: Vec<Promise<Status>>,
+    /// The number of calls that have failed.
+    pub(crate) failed: usize,
 }
 
 impl Mailbox {
@@ -97,8 +99,7 @@ impl Mailbox {
     pub(crate) fn call(&self, call: Call) {
         let mut state = self.state.lock();
         let (error, adopt) = if let Some(why) = self.closed.get() {
-            let (why, submitted) = (why.clone(), false);
-            (Error::Closed { why, submitted }, None)
+            (Error::Closed { why: why.clone(), submitted: false }, None)
         } else if call.session().is_some_and(|it| it.has_unseen_overflow()) {
             (Error::Withheld, None)
         } else if state.calls.len() >= self.calls_max && call.is_bounded() {
@@ -122,7 +123,7 @@ impl Mailbox {
             return;
         };
         drop(state);
-        call.refuse_adopting(error, adopt);
+        call.fail(Failure::Refused(error, adopt));
     }
 
     /// Returns and resets the number of calls that were rejected because the mailbox was full.
@@ -170,20 +171,23 @@ impl Mailbox {
         mem::swap(&mut state.calls, empty);
     }
 
-    /// See [`pick`].
-    pub(crate) fn pick(
-        &self,
-        late: Duration,
-        why: &Error,
-        holes: &mut BTreeSet<SessionId>,
-    ) -> Answerable {
+    /// Fails the calls that arrived before `late` with `why`, because the host takes none. `taken`
+    /// has the older calls that it has already taken.
+    pub(crate) fn give_up(&self, taken: &mut Calls, late: Duration, why: &Error) -> GivenUp {
+        let mut picked = Picked::default();
+        picked.pick(taken, late, why);
         let mut state = self.state.lock();
-        let picked = pick(&mut state.calls, late, why, holes);
+        picked.pick(&mut state.calls, late, why);
         self.signal.clear(Work::Status);
         if state.calls.is_empty() {
             self.signal.clear(Work::Calls);
         }
-        picked
+        // Filling a promise calls a waker, which may make another call.
+        drop(state);
+        let failed = picked.refused.len() + picked.releases.len();
+        picked.refused.into_iter().for_each(|(call, failure)| call.fail(failure));
+        picked.releases.into_iter().for_each(|promise| promise.fill(Err(Error::timed_out())));
+        GivenUp { status: picked.status, failed }
     }
 
     /// Returns whether a queued call releases something.
@@ -204,52 +208,51 @@ impl Mailbox {
         self.signal.clear(Work::Status);
         let calls = mem::take(&mut state.calls);
         drop(state);
-        calls.into_iter().for_each(|(_, call)| call.refuse(gone.error(false)));
+        calls.into_iter().for_each(|(_, call)| call.fail(Failure::Gone(gone)));
     }
 }
 
 /// A sentinel that no clock returns.
 const NO_TURN: u64 = u64::MAX;
 
-/// Removes the calls that a blocked host can answer: status requests, and calls that arrived
-/// before `late`, which fail with the given reason.
-///
-/// A session's write that times out would leave a gap in its sequence, so the session's later
-/// writes are withheld (docs/design/sessions.md, "Sequence numbers"). `holes` lists those
-/// sessions.
-pub(crate) fn pick(
-    calls: &mut Calls,
-    late: Duration,
-    why: &Error,
-    holes: &mut BTreeSet<SessionId>,
-) -> Answerable {
-    let mut picked = Answerable::default();
-    let is_status = |call: &Call| matches!(call, Call::Local(LocalCall::Status(_)));
-    let is_due = |it: &(Duration, Call)| it.0 < late || is_status(&it.1);
-    if holes.is_empty() && !calls.iter().any(is_due) {
-        return picked;
-    }
-    for (requested_at, call) in mem::take(calls) {
-        let session = call.session().map(|it| it.id);
-        match call {
-            Call::Local(status @ LocalCall::Status(_)) => picked.status.push(status),
-            call if session.is_some_and(|it| holes.contains(&it)) => {
-                picked.late.push((call, Error::Withheld, None));
+/// The calls that a blocked host has removed from its queues.
+#[derive(Default)]
+struct Picked {
+    status: Vec<Promise<Status>>,
+    refused: Vec<(Call, Failure<'static>)>,
+    /// The promises of releases that have timed out, and stay queued.
+    releases: Vec<Promise<()>>,
+    /// The sessions whose later writes are withheld, because one has timed out.
+    holes: BTreeSet<SessionId>,
+}
+
+impl Picked {
+    fn pick(&mut self, calls: &mut Calls, late: Duration, why: &Error) {
+        let is_due = |(requested_at, call): &(Duration, Call)| {
+            *requested_at < late || matches!(call, Call::Local(LocalCall::Status(_)))
+        };
+        if self.holes.is_empty() && !calls.iter().any(is_due) {
+            return;
+        }
+        for (requested_at, call) in mem::take(calls) {
+            let session = call.session().map(|session| session.id);
+            match call {
+                Call::Local(LocalCall::Status(promise)) => self.status.push(promise),
+                call if session.is_some_and(|session| self.holes.contains(&session)) => {
+                    self.refused.push((call, Error::Withheld.into()));
+                }
+                call if requested_at >= late => calls.push_back((requested_at, call)),
+                call if call.times_out() => {
+                    let adopt = call.session().map(|session| session.overflow());
+                    self.holes.extend(session);
+                    self.refused.push((call, Failure::Refused(why.clone(), adopt)));
+                }
+                mut call => {
+                    self.releases
+                        .extend(call.take_release_promise().filter(Promise::has_completion));
+                    calls.push_back((requested_at, call));
+                }
             }
-            call if requested_at < late => {
-                let GivenUp { stays, answered } = call.give_up();
-                picked.late.extend(answered.map(|call| {
-                    if stays.is_some() {
-                        return (call, Error::timed_out(), None);
-                    }
-                    let adopt = call.session().map(|it| it.overflow());
-                    holes.extend(session);
-                    (call, why.clone(), adopt)
-                }));
-                calls.extend(stays.map(|call| (requested_at, call)));
-            }
-            call => calls.push_back((requested_at, call)),
         }
     }
-    picked
 }

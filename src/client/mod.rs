@@ -35,6 +35,7 @@ pub(crate) mod streams;
 mod watcher;
 
 use std::{
+    convert::identity,
     fmt,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -45,10 +46,10 @@ use bytes::Bytes;
 use crate::{
     Limits,
     client::{
-        answer::ReadPromise,
+        answer::{done, found, written},
         call::Call,
-        calls::{WATCH_BUFFER, calls},
-        completion::Promise,
+        calls::{WATCH_BUFFER, calls, pick},
+        completion::{Decode, Promise},
         local::LocalCall,
         mailbox::Mailbox,
         state::stream::Stream,
@@ -136,7 +137,7 @@ impl Drop for HandleCount {
     fn drop(&mut self) {
         #[cfg(feature = "tcp")]
         exit::install();
-        if self.0.handles.as_ref().is_some_and(|it| it.fetch_sub(1, Ordering::AcqRel) == 1) {
+        if self.0.handles.as_ref().is_some_and(|count| count.fetch_sub(1, Ordering::AcqRel) == 1) {
             self.0.signal.request_turn();
         }
     }
@@ -181,8 +182,8 @@ impl Client {
     /// Submits a transaction without a session. Creating an ephemeral znode requires a [`Session`].
     #[doc(alias("multi", "transaction"))]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        let identities = self.who.clone();
-        self.request(|promise| Call::Txn { identities, txn, promise })
+        let request = Request::Txn { identities: self.who.clone(), txn };
+        self.request(written, |reply| Call::Submit { request, reply })
     }
 
     calls!();
@@ -191,7 +192,8 @@ impl Client {
     #[doc(alias = "getLeader")]
     pub fn observe(&self, path: &Path) -> Observation {
         let cell = Arc::new(Stream::new());
-        let (id, who) = (self.next_id(), self.who.clone());
+        let id = self.next_id();
+        let who = self.who.clone();
         self.call(Call::Observe { id, who, path: path.clone(), cell: Arc::clone(&cell) });
         Observation::new(id, cell, Arc::clone(&self.shared.mailbox))
     }
@@ -203,7 +205,7 @@ impl Client {
     /// default. [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
-        self.request(|promise| Call::Open { secret: None, ttl, identities, promise })
+        self.request(identity, |promise| Call::Open { secret: None, ttl, identities, promise })
     }
 
     /// Opens a session with the given secret, which must be 16 unpredictable random bytes.
@@ -215,7 +217,12 @@ impl Client {
     /// in that case.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
-        self.request(|promise| Call::Open { secret: Some(secret), ttl, identities, promise })
+        self.request(identity, |promise| Call::Open {
+            secret: Some(secret),
+            ttl,
+            identities,
+            promise,
+        })
     }
 
     /// Attaches a session that was detached with [`Session::leave`], or opened by another process.
@@ -236,7 +243,7 @@ impl Client {
     #[doc(alias = "resume_session")]
     pub fn attach(&self, key: SessionKey) -> Completion<Session> {
         let identities = self.who.clone();
-        self.request(|promise| Call::Attach { key, identities, promise })
+        self.request(identity, |promise| Call::Attach { key, identities, promise })
     }
 
     /// Returns an immutable view of the node's tree, subject to this handle's permissions.
@@ -249,21 +256,21 @@ impl Client {
             return Completion::ready(Ok(view.seen_by(self.who.clone())));
         }
         let caller = self.caller();
-        self.request(|promise| Call::Local(LocalCall::View(caller, promise)))
+        self.request(identity, |promise| Call::Local(LocalCall::view(caller, promise)))
     }
 
     /// Returns a snapshot of the node's whole applied state, for a backup or for comparison with
     /// other members. A remote client must be a superuser.
     #[doc(alias("snapshot", "backup"))]
     pub fn image(&self) -> Completion<Image> {
-        self.request(|promise| Call::Local(LocalCall::Image(promise)))
+        self.request(identity, |promise| Call::Local(LocalCall::Image(promise)))
     }
 
     /// Returns the status of the node and its cluster. A remote client gets the status of the
     /// member that it is connected to.
     #[doc(alias("member_list", "mntr"))]
     pub fn status(&self) -> Completion<Status> {
-        self.request(|promise| Call::Local(LocalCall::Status(promise)))
+        self.request(identity, |promise| Call::Local(LocalCall::Status(promise)))
     }
 
     /// Adds a learner, whose id must never have been used.
@@ -360,19 +367,19 @@ impl Client {
     /// A remote client must be a superuser, and be connected to a member of release 0.3 or later.
     #[doc(alias = "move_leader")]
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
-        self.request(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))
+        self.request(identity, |promise| Call::Local(LocalCall::TransferLeader(to, promise)))
     }
 
     /// Stops this member, because a successor has replaced its cluster.
     #[cfg(feature = "tcp")]
     pub(crate) fn succeed(&self, id: NodeId) -> Completion<()> {
-        self.request(|promise| Call::Local(LocalCall::Succeed(id, promise)))
+        self.on_node(move |node| node.succeeded(id))
     }
 
     /// Returns the longest TTL of any session or lease in this member's state and log.
     #[cfg(feature = "tcp")]
     pub(crate) fn longest_ttl(&self) -> Completion<Duration> {
-        self.request(|promise| Call::Local(LocalCall::LongestTtl(promise)))
+        self.on_node(|node| node.longest_ttl())
     }
 
     /// Sets or clears a conflict with a peer. While one is set and the node is the only voter, it
@@ -381,13 +388,13 @@ impl Client {
     /// The setting belongs to the current node. A node that replaces it starts without one.
     #[cfg(feature = "tcp")]
     pub(crate) fn set_conflict(&self, conflict: Option<crate::node::Conflict>) {
-        self.call(Call::Local(LocalCall::SetConflict(conflict)));
+        drop(self.on_node(|node| node.set_conflict(conflict)));
     }
 
     /// Sets the warnings in the status of the current node.
     #[cfg(feature = "tcp")]
     pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
-        self.call(Call::Local(LocalCall::SetWarnings(warnings)));
+        drop(self.on_node(|node| node.set_warnings(warnings)));
     }
 
     /// Returns the current time on the clock that measures sessions and guards. The clock advances
@@ -401,16 +408,28 @@ impl Client {
         self.shared.published.view()
     }
 
-    /// Sends a call, and returns the completion for its result.
-    pub(crate) fn request<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
-        let (completion, promise) = self.promise();
+    /// Sends a call, and returns the completion for its decoded result.
+    pub(crate) fn request<R, T: Send + 'static>(
+        &self,
+        decode: impl Decode<R, T>,
+        call: impl FnOnce(Promise<R>) -> Call,
+    ) -> Completion<T> {
+        let (completion, promise) = self.decoding(decode);
         self.call(call(promise));
         completion
     }
 
     /// Returns a completion and the promise that fills it.
-    pub(crate) fn promise<T>(&self) -> (Completion<T>, Promise<T>) {
-        let (completion, promise) = Completion::pair();
+    pub(crate) fn promise<T: Send + 'static>(&self) -> (Completion<T>, Promise<T>) {
+        self.decoding(identity)
+    }
+
+    /// See [`Completion::decoding`].
+    pub(crate) fn decoding<R, T: Send + 'static>(
+        &self,
+        decode: impl Decode<R, T>,
+    ) -> (Completion<T>, Promise<R>) {
+        let (completion, promise) = Completion::decoding(decode);
         (completion.simulated(self.shared.signal.is_simulated()), promise)
     }
 
@@ -447,8 +466,18 @@ impl Client {
         Caller::Plain(self.who.clone())
     }
 
+    /// Calls `run` with the member's node, in the host's next turn.
+    #[cfg(feature = "tcp")]
+    fn on_node<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut crate::node::Node) -> T + Send + 'static,
+    ) -> Completion<T> {
+        let call = |promise| LocalCall::on_node(local::NO_MEMBER, promise, |node| Ok(run(node)));
+        self.request(identity, |promise| Call::Local(call(promise)))
+    }
+
     fn change(&self, request: Request) -> Completion<()> {
-        self.request(|promise| Call::Change { request, promise })
+        self.request(done, |reply| Call::Submit { request, reply })
     }
 }
 

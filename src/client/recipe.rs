@@ -1,6 +1,7 @@
 //! Handles of the lock and the election.
 
 use std::{
+    convert::identity,
     fmt,
     future::{Future, pending},
     pin::Pin,
@@ -48,7 +49,7 @@ impl<T> Acquire<T> {
     pub(super) fn start(session: &Session, start: Start, guard: fn(Held) -> T) -> Self {
         let ownership = Arc::new(Ownership::new(session));
         let place = Held { ownership: Arc::clone(&ownership), session: session.clone() };
-        let granted = session.client().request(|promise| Call::Contend {
+        let granted = session.client().request(identity, |promise| Call::Contend {
             session: session.clone(),
             start,
             ownership,
@@ -294,17 +295,17 @@ impl Held {
     }
 
     /// Releases the lock, and fills `promise` when its znode has been deleted.
-    pub(crate) fn release(self, promise: Option<Promise<()>>) {
+    pub(crate) fn release(self, promise: Promise<()>) {
         self.leave(promise);
     }
 
     fn give_up(self) -> Completion<()> {
         let (released, promise) = self.session.client().promise();
-        self.release(Some(promise));
+        self.release(promise);
         released
     }
 
-    fn leave(&self, promise: Option<Promise<()>>) {
+    fn leave(&self, promise: Promise<()>) {
         if self.ownership.give_up() {
             self.session.client().call(Call::Release { id: self.ownership.id, promise });
         }
@@ -313,7 +314,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.leave(None);
+        self.leave(Promise::default());
     }
 }
 

@@ -1,6 +1,7 @@
 //! The session handle.
 
 use std::{
+    convert::identity,
     fmt,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -10,12 +11,12 @@ use bytes::Bytes;
 
 use crate::{
     client::{
-        Acquire, Answer, Client, Completion, Lease, LeaseState, SessionKey, States, Watcher,
+        Acquire, Answer, Client, Completion, Error, Lease, LeaseState, SessionKey, States, Watcher,
         Written,
-        answer::ReadPromise,
+        answer::{found, written},
         call::{Call, Start, Timeout},
-        calls::{WATCH_BUFFER, calls},
-        completion::Promise,
+        calls::{WATCH_BUFFER, calls, pick},
+        completion::{Decode, Promise},
         local::LocalCall,
         recipe::{Held, LeaderGuard, LockGuard},
         state::session::SessionCell,
@@ -87,27 +88,27 @@ impl Session {
     pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
         let session = self.clone();
         let generation = session.cell().generation.load(Ordering::Acquire);
-        self.client().request(|promise| Call::Grant { session, generation, ttl, promise })
+        self.client().request(identity, |promise| Call::Grant { session, generation, ttl, promise })
     }
 
     /// Returns a handle to a lease that was granted before the session was attached here. The lease
     /// is not known to be held until its first renewal; see [`Lease::state`].
     pub fn lease(&self, lease: LeaseId) -> Completion<Lease> {
         let session = self.clone();
-        self.client().request(|promise| Call::KeepLease { session, lease, promise })
+        self.client().request(identity, |promise| Call::KeepLease { session, lease, promise })
     }
 
     /// Returns an immutable view of the node's tree, at most one turn old and subject to the
     /// session's permissions. Does not wait for the session's pending writes. See [`Client::view`].
     pub fn view(&self) -> Completion<View> {
-        let (id, epoch) = (self.id(), self.handle.cell.epoch.load(Ordering::Acquire));
+        let epoch = self.handle.cell.epoch.load(Ordering::Acquire);
         let published = self.client().published_view();
         // A view that predates the attachment does not have its identities.
-        match published.and_then(|view| view.seen_by_session(id, epoch).ok()) {
+        match published.and_then(|view| view.seen_by_session(self.id(), epoch).ok()) {
             Some(view) => Completion::ready(Ok(view)),
             None => {
                 let caller = self.caller();
-                self.request(|promise| Call::Local(LocalCall::View(caller, promise)))
+                self.request(identity, |promise| Call::Local(LocalCall::view(caller, promise)))
             }
         }
     }
@@ -129,7 +130,8 @@ impl Session {
         path: &Path,
         data: impl Into<Bytes>,
     ) -> Acquire<LockGuard> {
-        let (path, data) = (path.clone(), data.into());
+        let path = path.clone();
+        let data = data.into();
         self.contend(Start::Join { layout, role: Role::Lock, path, data }, LockGuard::new)
     }
 
@@ -150,7 +152,8 @@ impl Session {
         path: &Path,
         proposal: impl Into<Bytes>,
     ) -> Acquire<LeaderGuard> {
-        let (path, data) = (path.clone(), proposal.into());
+        let path = path.clone();
+        let data = proposal.into();
         self.contend(Start::Join { layout, role: Role::Candidate, path, data }, LeaderGuard::new)
     }
 
@@ -161,7 +164,7 @@ impl Session {
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
         session.begin_closing();
-        self.client().request(|promise| Call::Close { session, promise: Some(promise) })
+        self.client().request(identity, |promise| Call::Close { session, promise })
     }
 
     /// Stops sending keep-alives without closing the session. Attach it elsewhere with the returned
@@ -235,10 +238,14 @@ impl Session {
         Caller::Session(self.id())
     }
 
-    fn request<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
+    fn request<R, T: Send + 'static>(
+        &self,
+        decode: impl Decode<R, T>,
+        call: impl FnOnce(Promise<R>) -> Call,
+    ) -> Completion<T> {
         match self.cell().over_error() {
             Some(over) => Completion::ready(Err(over)),
-            None => self.client().request(call),
+            None => self.client().request(decode, call),
         }
     }
 
@@ -263,8 +270,7 @@ impl Drop for SessionHandle {
     fn drop(&mut self) {
         if self.cell.begin_closing() && self.cell.over().is_none() {
             let session = Arc::clone(&self.cell);
-            let promise = None;
-            self.client.call(Call::Close { session, promise });
+            self.client.call(Call::Close { session, promise: Promise::default() });
         }
     }
 }
@@ -304,6 +310,6 @@ impl Client {
     ) -> Completion<Written> {
         let session = Arc::clone(session);
         let generation = session.generation.load(Ordering::Acquire);
-        self.request(|promise| Call::SessionTxn { session, generation, txn, timeout, promise })
+        self.request(written, |reply| Call::SessionTxn { session, generation, txn, timeout, reply })
     }
 }

@@ -12,10 +12,9 @@ use foldhash::fast::FixedState;
 
 use crate::{
     client::{
-        Changes, Error, Lease, NodeGone, Session, Watcher, Written,
-        answer::ReadPromise,
-        call::Timeout,
-        completion::{Adopt, Promise},
+        Changes, Lease, NodeGone, Session, Watcher,
+        answer::Reply,
+        completion::{Failure, Promise},
         state::{followed::FollowedCell, stream::Stream},
     },
     dispatch::{
@@ -25,9 +24,7 @@ use crate::{
     id::{LeaseId, Secret, SessionId, Zxid},
     namespace::outcome_bytes,
     op::Identities,
-    request::{
-        Detach, Endpoint, Output, RequestError, SubmitError, Ticket, Watch, WatchEnd, WatchId,
-    },
+    request::{Detach, Endpoint, Output, Read, SubmitError, Ticket, Watch, WatchEnd, WatchId},
 };
 
 #[derive(Default)]
@@ -54,17 +51,15 @@ struct Expected {
 
 /// The recipient of a response.
 pub(crate) enum Waiter {
-    Written(Promise<Written>, Timeout),
+    /// A caller that takes the output as it is. The other kinds change the state of the dispatcher.
+    Reply(Reply),
+    /// The same, without a timeout.
+    Untimed(Reply),
     /// Followers that wait for the tree to catch up.
     Barrier,
-    Answer(ReadPromise),
     /// A call that opens or attaches a session.
     Session(Promise<Session>, Secret, Identities),
-    Done(Promise<()>),
-    /// The closing of a session, which may or may not be awaited.
-    Closed(Option<Promise<()>>),
-    /// The waiter has timed out.
-    Nobody,
+    Closed(Promise<()>),
     /// A lease grant, with the time at which it was requested.
     Granted(Promise<Lease>, Session, Duration),
     KeptLease(Promise<Lease>, Session),
@@ -109,6 +104,20 @@ impl Routes {
         debug_assert!(before.is_none(), "{ticket:?} has two recipients");
     }
 
+    /// Submits a handle's read, and registers its waiter.
+    pub(super) fn read<T>(
+        &mut self,
+        read: Read,
+        promise: Promise<T>,
+        waiter: impl FnOnce(Promise<T>) -> Waiter,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match endpoint.read(read) {
+            Ok(ticket) => self.expect(ticket, None, waiter(promise)),
+            Err(error) => promise.fill(Err(error.into())),
+        }
+    }
+
     /// Times out the waiters of requests made before `late`. The requests stay in flight.
     pub(super) fn give_up(&mut self, late: Duration) {
         if self.oldest_request >= late {
@@ -117,9 +126,10 @@ impl Routes {
         self.oldest_request = self.now;
         let mut tickets = Vec::new();
         for (&ticket, expected) in &self.requests {
-            match expected.requested_at < late {
-                true => tickets.push(ticket),
-                false => self.oldest_request = self.oldest_request.min(expected.requested_at),
+            if expected.requested_at < late {
+                tickets.push(ticket);
+            } else {
+                self.oldest_request = self.oldest_request.min(expected.requested_at);
             }
         }
         tickets.sort_unstable();
@@ -132,7 +142,7 @@ impl Routes {
 
     /// Returns whether a session is being closed.
     pub(super) fn closes(&self) -> bool {
-        self.requests.values().any(|it| matches!(it.waiter, Waiter::Closed(_)))
+        self.requests.values().any(|expected| matches!(expected.waiter, Waiter::Closed(_)))
     }
 
     /// Takes the recipient of a response, and the time that it has waited. The session acknowledges
@@ -194,14 +204,14 @@ impl Routes {
         let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
         requests.sort_by_key(|(ticket, _)| *ticket);
         for (_, expected) in requests {
-            expected.waiter.close(gone);
+            expected.waiter.fail(Failure::Gone(gone));
         }
         let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
         watches.sort_by_key(|(watch, _)| *watch);
         for (_, watching) in watches {
             match watching {
                 Watching::Handle(stream, _) => stream.end(gone.error(false)),
-                Watching::Arming(promise, _) => promise.close(gone),
+                Watching::Arming(promise, _) => promise.fail(Failure::Gone(gone)),
                 Watching::Follower(_) | Watching::Recipe(_) | Watching::Connection(..) => {}
             }
         }
@@ -210,66 +220,35 @@ impl Routes {
 }
 
 impl Waiter {
-    /// Fails the waiter with a timeout, if it is of a kind that times out.
+    /// Fails the caller with a timeout, if it has one. The response is then discarded.
     fn give_up(&mut self) {
-        let late = || Error::Request(RequestError::TimedOut);
-        match mem::replace(self, Self::Nobody) {
-            Self::Written(promise, Timeout::Request) => promise.fill(Err(Error::timed_out())),
-            Self::Session(promise, ..) => promise.fill(Err(Error::timed_out())),
-            Self::Done(promise) => promise.fill(Err(Error::timed_out())),
-            Self::Granted(promise, ..) => promise.fill(Err(Error::timed_out())),
-            Self::Answer(promise) => promise.refuse(late()),
-            Self::KeptLease(promise, _) => promise.fill(Err(late())),
-            Self::Watch(_, promise) => promise.fill(Err(late())),
-            Self::Closed(promise) => {
-                *self = Self::Closed(None);
-                if let Some(promise) = promise {
-                    promise.fill(Err(Error::timed_out()));
-                }
-            }
+        let discard = match self {
             // These wait indefinitely by design, or handle timeouts themselves.
-            waiter @ (Self::Written(_, Timeout::Session)
-            | Self::Recipe(..)
-            | Self::Connection(..)
-            | Self::Barrier
-            | Self::Nobody) => *self = waiter,
-        }
+            Self::Untimed(_) | Self::Recipe(..) | Self::Connection(..) | Self::Barrier => return,
+            // A stopping host still waits for it.
+            Self::Closed(_) => Self::Closed(Promise::default()),
+            _ => Self::Reply(Reply::default()),
+        };
+        mem::replace(self, discard).fail(Failure::TimedOut);
     }
 
-    /// Fails the waiter of a refused request. Reading a write's error applies `adopt`.
-    pub(super) fn refuse(self, error: Error, adopt: Option<Adopt>) {
+    /// Fails the caller, if the waiter is one.
+    pub(super) fn fail(self, failure: Failure<'_>) {
         match self {
-            Self::Written(promise, _) => promise.fill_adopting(Err(error), adopt),
-            Self::Granted(promise, ..) => promise.fill_adopting(Err(error), adopt),
-            Self::Answer(promise) => promise.refuse(error),
-            Self::Session(promise, ..) => promise.fill(Err(error)),
-            Self::Done(promise) | Self::Closed(Some(promise)) => promise.fill(Err(error)),
-            Self::KeptLease(promise, _) => promise.fill(Err(error)),
-            Self::Watch(_, promise) => promise.fill(Err(error)),
-            Self::Closed(None)
-            | Self::Recipe(..)
-            | Self::Connection(..)
-            | Self::Barrier
-            | Self::Nobody => {}
+            Self::Reply(reply) | Self::Untimed(reply) => reply.fail(failure),
+            Self::Session(promise, ..) => promise.fail(failure),
+            Self::Closed(promise) => promise.fail(failure),
+            Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.fail(failure),
+            Self::Watch(_, promise) => promise.fail(failure),
+            Self::Recipe(..) | Self::Connection(..) | Self::Barrier => {}
         }
     }
 
     /// Returns whether the application reads the result of this write.
     pub(super) fn is_looked_at(&self) -> bool {
-        matches!(self, Self::Written(..) | Self::Granted(..))
-    }
-
-    /// Fails the waiter, because the endpoint has stopped.
-    fn close(self, gone: &NodeGone) {
         match self {
-            Self::Written(promise, _) => promise.close(gone),
-            Self::Answer(promise) => promise.close(gone),
-            Self::Session(promise, ..) => promise.close(gone),
-            Self::Done(promise) => promise.close(gone),
-            Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.close(gone),
-            Self::Watch(_, promise) => promise.close(gone),
-            Self::Closed(promise) => promise.into_iter().for_each(|it| it.close(gone)),
-            Self::Recipe(..) | Self::Connection(..) | Self::Barrier | Self::Nobody => {}
+            Self::Reply(reply) | Self::Untimed(reply) => reply.has_completion(),
+            waiter => matches!(waiter, Self::Granted(..)),
         }
     }
 }

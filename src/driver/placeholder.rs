@@ -1,12 +1,12 @@
 //! The stand-in for a member that currently has no node. It reports the reason in the status, and
 //! leaves requests queued until there is a node.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Error, local::LocalCall, mailbox::Answerable},
+    client::{Error, mailbox::Calls},
     config::Config,
     driver::HostContext,
     id::{Boot, StoreId},
@@ -41,15 +41,11 @@ impl PlaceholderEndpoint {
         inbox.take_all();
         let late = now.mono.saturating_sub(self.request_timeout);
         let why = Error::Request(RequestError::NoLeader);
-        let Answerable { status, late } = mailbox.pick(late, &why, &mut BTreeSet::new());
-        for call in status {
-            if let LocalCall::Status(promise) = call {
-                let mut status = self.node.status();
-                status.waiting = Some(Waiting::Cluster(self.why.lock().clone()));
-                promise.fill(Ok(status));
-            }
+        for promise in mailbox.give_up(&mut Calls::new(), late, &why).status {
+            let mut status = self.node.status();
+            status.waiting = Some(Waiting::Cluster(self.why.lock().clone()));
+            promise.fill(Ok(status));
         }
-        late.into_iter().for_each(|(call, why, adopt)| call.refuse_adopting(why, adopt));
         *shared.request_timeout.lock() = self.request_timeout;
         shared.timers.fire();
         shared.tasks.run();

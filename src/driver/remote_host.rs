@@ -88,10 +88,10 @@ impl RemoteHost {
         for (_, call) in self.calls.drain(..) {
             match call {
                 Call::Local(call) => match call.admin() {
-                    Some(what) => {
+                    Ok(what) => {
                         drop(self.admin_requests.insert(self.link.admin_request(what), call))
                     }
-                    None => call.refuse_elsewhere(),
+                    Err(error) => call.refuse(error.into()),
                 },
                 #[cfg(feature = "tcp")]
                 Call::Flush(promise) => self.flushes.push(promise),
@@ -168,22 +168,19 @@ impl RemoteHost {
 }
 
 impl LocalCall {
-    /// Returns the equivalent request to a remote member, if there is one.
-    fn admin(&self) -> Option<AdminRequest> {
+    /// Returns the equivalent request to a remote member, or the reason why there is none.
+    fn admin(&self) -> Result<AdminRequest, SubmitError> {
         match self {
-            Self::Status(_) => Some(AdminRequest::Status),
-            Self::Image(_) => Some(AdminRequest::Image),
-            Self::TransferLeader(to, _) => Some(AdminRequest::TransferLeader(*to)),
-            _ => None,
+            Self::Status(_) => Ok(AdminRequest::Status),
+            Self::Image(_) => Ok(AdminRequest::Image),
+            Self::TransferLeader(to, _) => Ok(AdminRequest::TransferLeader(*to)),
+            Self::OnNode { elsewhere, .. } => Err(elsewhere.clone()),
         }
     }
 
     /// Completes the call with a remote member's response.
     fn learn(self, learned: Result<Vec<Bytes>, Error>) {
-        let odd = || Error::Closed {
-            why: "a member sent an unexpected response".into(),
-            submitted: false,
-        };
+        let odd = || Error::unexpected_response(false);
         match (self, learned) {
             (Self::Status(promise), Ok(chunks)) => {
                 promise.fill(Status::from_pieces(chunks).ok_or_else(odd));
@@ -195,17 +192,6 @@ impl LocalCall {
             (call, Ok(_)) => call.refuse(odd()),
             (call, Err(error)) => call.refuse(error),
         }
-    }
-
-    /// Rejects the call, naming the alternative for remote clients.
-    fn refuse_elsewhere(self) {
-        let not_here = |what, instead| SubmitError::NotHere { what, instead };
-        let error = match &self {
-            Self::View(..) => NO_VIEW,
-            Self::Past(..) => not_here("access to the history", "call this in a member's process"),
-            _ => not_here("local member", "call this in a member's process"),
-        };
-        self.refuse(Error::Submit(error));
     }
 }
 

@@ -20,8 +20,16 @@ pub(crate) mod protocol;
 pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
 pub(crate) use channel::{Channel, ClientChannels, Packet};
 pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
-pub(crate) use link::{Link, LinkEvent, LinkOptions, NO_VIEW};
+pub(crate) use link::{Link, LinkEvent, LinkOptions};
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     ZnodeEntry,
+};
+
+use crate::request::SubmitError;
+
+/// The error for a remote client that requests a view.
+pub(crate) const NO_VIEW: SubmitError = SubmitError::NotHere {
+    what: "view of the tree",
+    instead: "read znodes, list their children, or follow them",
 };

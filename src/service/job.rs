@@ -1,6 +1,6 @@
 //! The rules for every job, whatever recipe it runs under (docs/design/service.md, "Jobs").
 
-use std::{future::poll_fn, pin::pin, sync::Arc, time::Duration};
+use std::{future::poll_fn, mem, pin::pin, sync::Arc, time::Duration};
 
 use super::{
     Term,
@@ -32,7 +32,7 @@ pub(super) struct JobGuard {
     term: Term,
     /// `None` for a [nested](Self::nested) job.
     claim: Option<Claim>,
-    released: Option<Promise<()>>,
+    released: Promise<()>,
     /// The task that gives notice.
     notice: Option<Task>,
 }
@@ -64,7 +64,13 @@ impl JobGuard {
             return Ok(None);
         }
         service.begin_job()?;
-        Ok(Some(Self { service: service.monitored(), term, claim, released: None, notice: None }))
+        Ok(Some(Self {
+            service: service.monitored(),
+            term,
+            claim,
+            released: Promise::default(),
+            notice: None,
+        }))
     }
 
     /// Asks the job to stop when `cause` completes, and ends its term `notice` later.
@@ -100,7 +106,7 @@ impl JobGuard {
     pub(super) fn released(&mut self) -> Completion<()> {
         assert!(self.claim.is_some(), "a nested job releases nothing");
         let (released, promise) = self.service.client.promise();
-        self.released = Some(promise);
+        self.released = promise;
         released
     }
 
@@ -114,7 +120,7 @@ impl Drop for JobGuard {
         self.term.end();
         if let Some(claim) = self.claim.take() {
             // The next holder must see the job's writes, including those that it did not await.
-            let released = self.released.take();
+            let released = mem::take(&mut self.released);
             self.service.after_writes(|| claim.release(released));
         }
         self.service.end_job();

@@ -1,7 +1,7 @@
 //! Results that a node usually returns at once, but that a remote client receives later.
 
 use crate::{
-    client::Error,
+    client::{Error, completion::Failure},
     dispatch::{
         Dispatcher,
         routes::{Routed, Waiter, Watching},
@@ -23,7 +23,7 @@ impl Dispatcher {
             waiter => {
                 let write = write.filter(|_| waiter.is_looked_at());
                 let adopt = write.and_then(|write| self.routes.sessions.report_gap(write));
-                waiter.refuse(Error::Withheld, adopt);
+                waiter.fail(Failure::Refused(Error::Withheld, adopt));
             }
         }
     }
@@ -63,7 +63,7 @@ impl Dispatcher {
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Refused(number, error));
             }
-            waiter => waiter.refuse(error.into(), adopt),
+            waiter => waiter.fail(Failure::Refused(error.into(), adopt)),
         }
     }
 

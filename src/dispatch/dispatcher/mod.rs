@@ -11,10 +11,12 @@ use std::{sync::Arc, task::Waker, time::Duration};
 
 use crate::{
     client::{
-        Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Written,
+        Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared,
+        answer::{done, found, written},
         call::{Call, Start, Timeout},
-        completion::Promise,
+        completion::{Failure, Promise},
         lease::LeaseCell,
+        local::NO_MEMBER,
         ownership::Ownership,
         state::session::SessionCell,
     },
@@ -76,27 +78,21 @@ impl Dispatcher {
     /// Handles a call from a client handle.
     pub(crate) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
         match call {
-            Call::Txn { identities, txn, promise } => {
-                let request = Request::Txn { identities, txn };
-                let waiter = |promise| Waiter::Written(promise, Timeout::Request);
-                self.submit(request, promise, waiter, endpoint);
+            Call::Submit { request, reply } => {
+                self.submit(request, reply, Waiter::Reply, endpoint);
             }
-            Call::SessionTxn { session, generation, txn, timeout, promise } => {
-                let waiter = |promise| Waiter::Written(promise, timeout);
-                let ticket = self.write(&session, generation, txn, promise, waiter, endpoint);
+            Call::SessionTxn { session, generation, txn, timeout, reply } => {
+                let waiter =
+                    if timeout == Timeout::Request { Waiter::Reply } else { Waiter::Untimed };
+                let ticket = self.write(&session, generation, txn, reply, waiter, endpoint);
                 if let (Some(ticket), Timeout::Session) = (ticket, timeout) {
                     endpoint.disable_timeout(session.id, ticket);
                 }
             }
-            Call::Read { read, promise } => match endpoint.read(read) {
-                Ok(ticket) => self.routes.expect(ticket, None, Waiter::Answer(promise)),
-                Err(error) => promise.refuse(error.into()),
-            },
-            Call::Change { request, promise } => {
-                self.submit(request, promise, Waiter::Done, endpoint);
-            }
+            Call::Read { read, reply } => self.routes.read(read, reply, Waiter::Reply, endpoint),
             Call::Grant { session, generation, ttl, promise } => {
-                let (cell, requested_at) = (Arc::clone(session.cell()), self.now);
+                let cell = Arc::clone(session.cell());
+                let requested_at = self.now;
                 let waiter = |promise| Waiter::Granted(promise, session, requested_at);
                 let txn = Txn::new(Op::Grant { ttl });
                 self.write(&cell, generation, txn, promise, waiter, endpoint);
@@ -148,7 +144,8 @@ impl Dispatcher {
                 self.recipes.observe(id, Observer::new(path), who, cell);
             }
             Call::Unobserve(id) => self.recipes.remove(id, endpoint, &mut self.routes),
-            call => call.refuse(Error::Taken),
+            // The host of a member handles all other calls itself.
+            call => call.fail(Error::from(NO_MEMBER).into()),
         }
     }
 
@@ -218,7 +215,8 @@ impl Dispatcher {
 
     /// Sets the time with which new requests are stamped.
     pub(crate) fn begin_turn(&mut self, now: Duration) {
-        (self.now, self.routes.now) = (now, now);
+        self.now = now;
+        self.routes.now = now;
     }
 
     /// Runs the timers of recipes, followers and sessions.
@@ -306,7 +304,7 @@ impl Dispatcher {
                 Some(ticket)
             }
             Err(refusal) => {
-                promise.fill_adopting(Err(refusal.error), refusal.adopt);
+                promise.fail(Failure::Refused(refusal.error, refusal.adopt));
                 None
             }
         }
@@ -315,21 +313,19 @@ impl Dispatcher {
     fn close(
         &mut self,
         session: &Arc<SessionCell>,
-        promise: Option<Promise<()>>,
+        mut promise: Promise<()>,
         endpoint: &mut dyn Endpoint,
     ) {
-        let closed = self.routes.sessions.close(endpoint, session);
-        match (closed, promise) {
-            (Ok((ticket, write)), mut promise) => {
-                promise.iter_mut().for_each(Promise::submitted);
+        match self.routes.sessions.close(endpoint, session) {
+            Ok((ticket, write)) => {
+                promise.submitted();
                 self.routes.expect(ticket, Some(write), Waiter::Closed(promise));
             }
-            (Err(error), Some(promise)) => promise.fill(Err(error)),
-            (Err(_), None) => {}
+            Err(error) => promise.fill(Err(error)),
         }
     }
 
-    /// Enqueues a contender at `path`. `prefix` derives the start of its name from random bytes.
+    /// Starts a contender.
     fn contend(
         &mut self,
         start: Start,
@@ -369,20 +365,15 @@ impl Dispatcher {
         let wakers = &mut self.wakers;
         match waiter {
             Waiter::Barrier => {
-                let result = found(output).map(drop);
+                let result = found(Ok(output)).map(drop);
                 self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
             }
-            Waiter::Written(promise, _) => promise.fill_quietly(written(output), wakers),
-            Waiter::Answer(promise) => promise.fill_quietly(found(output), wakers),
+            Waiter::Reply(reply) | Waiter::Untimed(reply) => reply.fill_quietly(Ok(output), wakers),
             Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Answer(number, output));
             }
-            Waiter::Done(promise) | Waiter::Closed(Some(promise)) => promise.fill(match output {
-                Output::Reply { result, .. } => result.map(drop).map_err(Error::from),
-                _ => Err(Error::Taken),
-            }),
-            Waiter::Closed(None) | Waiter::Nobody => {}
+            Waiter::Closed(promise) => promise.fill(done(Ok(output))),
             Waiter::Session(promise, secret, who) => {
                 promise.fill(match output {
                     Output::Session { result: Ok(attachment), .. } => {
@@ -392,29 +383,29 @@ impl Dispatcher {
                     _ => Err(Error::session_ended()),
                 });
             }
-            Waiter::Watch(watch, promise) => match found(output) {
+            Waiter::Watch(watch, promise) => match found(Ok(output)) {
                 Ok(_) => self.watch(*watch, promise, endpoint),
                 Err(error) => promise.fill(Err(error)),
             },
             Waiter::Granted(promise, session, requested_at) => {
-                promise.fill(written(output).and_then(|written| match written.outcome {
+                promise.fill(written(Ok(output)).and_then(|written| match written.outcome {
                     Outcome::Granted { lease, ttl } => {
                         let until = endpoint.earliest_end(requested_at, ttl);
                         let cell = LeaseCell::new(lease, ttl, session, until);
                         Ok(self.keep(cell, first_keep_alive(until, ttl)))
                     }
-                    _ => Err(Error::Taken),
+                    _ => Err(Error::unexpected_response(true)),
                 }));
             }
             Waiter::KeptLease(promise, session) => {
-                promise.fill(found(output).and_then(|answer| match answer.outcome {
+                promise.fill(found(Ok(output)).and_then(|answer| match answer.outcome {
                     ReadOutcome::Lease(stat) => {
                         // The lease is not guaranteed until a keep-alive commits, so send one now.
                         let until = Duration::ZERO;
                         let cell = LeaseCell::new(stat.lease, stat.ttl, session, until);
                         Ok(self.keep(cell, self.now))
                     }
-                    _ => Err(Error::Taken),
+                    _ => Err(Error::unexpected_response(false)),
                 }));
             }
         }
@@ -480,13 +471,9 @@ impl Dispatcher {
         if let Some(cell) = self.routes.sessions.lease(session.id(), lease) {
             return promise.fill(Ok(Lease::new(cell)));
         }
-        let (caller, op) = (Caller::Session(session.id()), ReadOp::Lease(lease));
-        match endpoint.read(Read { caller, op, consistency: Consistency::Local }) {
-            Ok(ticket) => {
-                self.routes.expect(ticket, None, Waiter::KeptLease(promise, session));
-            }
-            Err(error) => promise.fill(Err(error.into())),
-        }
+        let caller = Caller::Session(session.id());
+        let read = Read { caller, op: ReadOp::Lease(lease), consistency: Consistency::Local };
+        self.routes.read(read, promise, |promise| Waiter::KeptLease(promise, session), endpoint);
     }
 
     /// Sends keep-alives for a lease from `first` on, while the handle or a clone of it exists.
@@ -495,22 +482,5 @@ impl Dispatcher {
         let lease = Lease::new(Arc::clone(&cell));
         self.routes.sessions.keep_lease(&cell, lease.session().id(), first);
         lease
-    }
-}
-
-fn written(output: Output) -> Result<Written, Error> {
-    match output {
-        Output::Reply { zxid, result, .. } => match result? {
-            Some(outcome) => Ok(Written { zxid, outcome }),
-            None => Err(Error::Taken),
-        },
-        _ => Err(Error::Taken),
-    }
-}
-
-fn found(output: Output) -> Result<Answer, Error> {
-    match output {
-        Output::Read { zxid, result, .. } => Ok(Answer { zxid, outcome: result? }),
-        _ => Err(Error::Taken),
     }
 }

@@ -25,17 +25,14 @@ impl Dispatcher {
         promise: Promise<Watcher>,
         endpoint: &mut dyn Endpoint,
     ) {
-        let (caller, buffer) = (watch.caller.clone(), watch.credit);
+        let buffer = watch.credit;
         match endpoint.arm(watch.clone(), false) {
             Err(SubmitError::Behind { from, .. }) => {
-                let (op, consistency) = (ReadOp::Barrier, Consistency::AtLeast(from));
-                match endpoint.read(Read { caller, op, consistency }) {
-                    Ok(ticket) => {
-                        let waiter = Waiter::Watch(Box::new(watch), promise);
-                        self.routes.expect(ticket, None, waiter);
-                    }
-                    Err(error) => promise.fill(Err(error.into())),
-                }
+                let caller = watch.caller.clone();
+                let read =
+                    Read { caller, op: ReadOp::Barrier, consistency: Consistency::AtLeast(from) };
+                let waiter = |promise| Waiter::Watch(Box::new(watch), promise);
+                self.routes.read(read, promise, waiter, endpoint);
             }
             Err(error) => promise.fill(Err(error.into())),
             Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),

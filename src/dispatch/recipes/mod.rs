@@ -130,17 +130,14 @@ impl Recipes {
     }
 
     /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
-    pub(super) fn release(&mut self, id: u64, promise: Option<Promise<()>>, now: Duration) {
+    pub(super) fn release(&mut self, id: u64, promise: Promise<()>, now: Duration) {
         let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
         let Some(Machine::Contender(contention)) = machine else {
             // The contender and its znode are already gone.
-            if let Some(promise) = promise {
-                promise.fill(Ok(()));
-            }
-            return;
+            return promise.fill(Ok(()));
         };
         contention.grant = None;
-        if let Some(promise) = promise {
+        if promise.has_completion() {
             contention.released.push(promise);
             self.releasing.push_back((now, id));
         }

@@ -11,7 +11,6 @@ mod open;
 mod ticks;
 
 use std::{
-    collections::BTreeSet,
     fmt, io,
     sync::{Arc, OnceLock},
     thread,
@@ -24,7 +23,8 @@ use crate::{
     client::{
         Client, Error, NodeGone, Shared,
         call::Call,
-        mailbox::{Answerable, Calls, pick},
+        completion::Failure,
+        mailbox::{Calls, GivenUp},
     },
     dispatch::Dispatcher,
     driver::{
@@ -326,15 +326,10 @@ impl Host {
         }
         let refusal = self.node.blocked_error();
         let why = Error::Submit(refusal.clone());
-        let mut holes = BTreeSet::new();
-        let first = pick(&mut self.calls, late, &why, &mut holes);
-        let then = self.shared.mailbox.pick(late, &why, &mut holes);
-        for Answerable { status, late } in [first, then] {
-            self.told |= !(status.is_empty() && late.is_empty());
-            self.meter.gave_up(&refusal, late.len());
-            status.into_iter().for_each(|call| call.answer(&mut self.node));
-            late.into_iter().for_each(|(call, why, adopt)| call.refuse_adopting(why, adopt));
-        }
+        let GivenUp { status, failed } = self.shared.mailbox.give_up(&mut self.calls, late, &why);
+        self.told |= failed > 0 || !status.is_empty();
+        self.meter.gave_up(&refusal, failed);
+        status.into_iter().for_each(|promise| promise.fill(Ok(self.node.status())));
     }
 
     /// Takes a bounded amount of input. Returns whether more remains.
@@ -470,7 +465,7 @@ impl Host {
         self.shared.published.publish(None);
         self.inbox.take_all();
         self.arrivals = Arrivals::default();
-        self.calls.drain(..).for_each(|(_, call)| call.refuse(gone.error(false)));
+        self.calls.drain(..).for_each(|(_, call)| call.fail(Failure::Gone(&gone)));
         self.dispatcher.end(&gone);
         self.server.end(&gone, &mut *self.transport);
         if is_last {

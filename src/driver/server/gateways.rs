@@ -163,7 +163,8 @@ impl Gateways {
     fn answer(&mut self, id: ConnectionId, output: Output, node: &mut Node, routes: &mut Routes) {
         let answer = match output {
             Output::Reply { zxid, result, .. } => {
-                let outcome = |outcome: Option<_>| outcome.ok_or(Error::Taken);
+                let outcome =
+                    |outcome: Option<_>| outcome.ok_or_else(|| Error::unexpected_response(true));
                 let result = result.map_err(Error::from).and_then(outcome);
                 GatewayAnswer::Reply { zxid, result }
             }

@@ -42,8 +42,8 @@ use crate::{
     namespace::View,
     op::Identities,
     remote::{
-        ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
-        ZnodeEntry, protocol::ProtocolError,
+        ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, ServerMessage,
+        ServerPayload, ZnodeEntry, protocol::ProtocolError,
     },
     request::{
         Caller, Consistency, Endpoint, Output, Read, ReadOp, Request, RequestError, SubmitError,
@@ -679,8 +679,3 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const DRAIN_MIN: Duration = Duration::from_millis(300);
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 const LEADERLESS: &str = "it has no leader";
-/// The error for a remote client that requests a view.
-pub(crate) const NO_VIEW: SubmitError = SubmitError::NotHere {
-    what: "view of the tree",
-    instead: "read znodes, list their children, or follow them",
-};

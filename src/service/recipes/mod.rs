@@ -133,7 +133,7 @@ impl Claim {
     }
 
     /// Deletes the znodes, and then fills `promise`.
-    pub(super) fn release(self, promise: Option<Promise<()>>) {
+    pub(super) fn release(self, promise: Promise<()>) {
         drop(self.holder);
         drop(self.others);
         self.fence.release(promise);

@@ -19,10 +19,7 @@ use std::{
 use parking_lot::Mutex;
 
 pub(super) use self::{creation::Creation, plan::Plan, write::Origin};
-use self::{
-    pipeline::Pipeline,
-    write::{Reply, Write},
-};
+use self::{pipeline::Pipeline, write::Write};
 use super::inner::Inner;
 use crate::{
     client::{Completion, Error, Written},
@@ -63,15 +60,15 @@ impl WriteQueue {
 impl Inner {
     /// Queues a write.
     pub(super) fn write(self: &Arc<Self>, origin: Origin, plan: Plan) -> Completion<()> {
-        let (completion, promise) = self.client.promise();
-        self.push_write(Write::new(origin, plan, Reply::Unit(promise)));
+        let (completion, promise) = self.client.decoding(|result: Result<_, _>| result.map(drop));
+        self.push_write(Write::new(origin, plan, promise));
         completion
     }
 
     /// Queues a transaction.
     pub(super) fn txn(self: &Arc<Self>, origin: Origin, txn: Txn) -> Completion<Written> {
         let (completion, promise) = self.client.promise();
-        self.push_write(Write::new(origin, Plan::Txn(txn), Reply::Written(promise)));
+        self.push_write(Write::new(origin, Plan::Txn(txn), promise));
         completion
     }
 

@@ -19,7 +19,7 @@ pub(super) struct Write {
     pub(super) is_in_flight: bool,
     /// Whether the fence was added as the first operation, rather than as a guard.
     has_fence_op: bool,
-    reply: Reply,
+    promise: Promise<Written>,
 }
 
 /// The session that a write belongs to.
@@ -34,14 +34,9 @@ pub(in crate::service) enum Origin {
     Term(Term),
 }
 
-pub(super) enum Reply {
-    Unit(Promise<()>),
-    Written(Promise<Written>),
-}
-
 impl Write {
-    pub(super) fn new(origin: Origin, plan: Plan, reply: Reply) -> Self {
-        Self { origin, plan, is_in_flight: false, has_fence_op: false, reply }
+    pub(super) fn new(origin: Origin, plan: Plan, promise: Promise<Written>) -> Self {
+        Self { origin, plan, is_in_flight: false, has_fence_op: false, promise }
     }
 
     pub(super) fn term(&self) -> Option<&Term> {
@@ -54,10 +49,7 @@ impl Write {
     /// Marks the write as in flight, and returns the transaction to send.
     pub(super) fn begin_attempt(&mut self) -> Txn {
         self.is_in_flight = true;
-        match &mut self.reply {
-            Reply::Unit(promise) => promise.submitted(),
-            Reply::Written(promise) => promise.submitted(),
-        }
+        self.promise.submitted();
         let txn = self.plan.txn();
         let Some(term) = self.term() else { return txn };
         let (txn, has_fence_op) = txn.fenced(term.fence());
@@ -82,10 +74,7 @@ impl Write {
         if let Some(term) = self.term() {
             result = result.map_err(|error| term.explain(error));
         }
-        match self.reply {
-            Reply::Unit(promise) => promise.fill_quietly(result.map(drop), wakers),
-            Reply::Written(promise) => promise.fill_quietly(result, wakers),
-        }
+        self.promise.fill_quietly(result, wakers);
     }
 
     pub(super) fn refuse(self, error: Error) {

@@ -17,6 +17,7 @@ mod strategy;
 use std::{fmt, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub(in crate::service) use self::groups::Groups;
 pub use self::{
@@ -130,16 +131,21 @@ impl Service {
         let job = &job;
         thread::scope(|scope| {
             let start = move |partition, run: Arc<Run>| {
+                // The output may borrow from the caller, which the result of a promise cannot.
+                let output = Arc::new(Mutex::new(None));
+                let slot = Arc::clone(&output);
                 let (returned, promise) = client.promise();
                 let thread = thread::Builder::new().name(format!("partition-{partition}"));
                 let spawned = thread.spawn_scoped(scope, move || {
-                    promise.fill(Ok(run.catch(|| job(partition, run.term()))));
+                    let result = run.catch(|| job(partition, run.term()));
+                    *slot.lock() = result;
+                    promise.fill(Ok(()));
                 });
                 let spawned =
                     spawned.map(drop).map_err(|error| Error::NoThread { why: error.to_string() });
                 async move {
                     spawned?;
-                    returned.await
+                    returned.await.map(|()| output.lock().take())
                 }
             };
             client.block_on(member.run(start))
