@@ -12,6 +12,7 @@ use crate::{
         local::LocalCall,
         ownership::Ownership,
         state::{
+            gate::Seen,
             gateway::{GatewayCell, GatewayRequest},
             remote_queue::{ConnectionEvent, RemoteQueue},
             session::SessionCell,
@@ -35,17 +36,14 @@ pub(crate) enum Call {
     },
     SessionTxn {
         session: Arc<SessionCell>,
-        /// The handle's generation at submission.
-        generation: u64,
+        seen: Seen,
         txn: Txn,
-        timeout: Timeout,
         reply: Reply,
     },
     /// Grants the session a lease.
     Grant {
         session: Session,
-        /// The handle's generation at submission.
-        generation: u64,
+        seen: Seen,
         ttl: Duration,
         promise: Promise<Lease>,
     },
@@ -131,15 +129,6 @@ pub(crate) enum Start {
     Adopt(OwnZnode),
 }
 
-/// The time that a session's write waits for its response.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Timeout {
-    /// The request timeout.
-    Request,
-    /// Until the session ends. The caller enforces its own deadline.
-    Session,
-}
-
 impl Call {
     /// Returns the number of requests in this call.
     pub(crate) fn requests(&self) -> usize {
@@ -190,11 +179,11 @@ impl Call {
         )
     }
 
-    /// Returns the session, if this is a write in a session's sequence.
-    pub(crate) fn session(&self) -> Option<&SessionCell> {
+    /// Returns the session and the refusals that were seen, if this is a session's write.
+    pub(crate) fn session_write(&self) -> Option<(&SessionCell, Seen)> {
         match self {
-            Self::SessionTxn { session, .. } => Some(session),
-            Self::Grant { session, .. } => Some(session.cell()),
+            Self::SessionTxn { session, seen, .. } => Some((session, *seen)),
+            Self::Grant { session, seen, .. } => Some((session.cell(), *seen)),
             _ => None,
         }
     }

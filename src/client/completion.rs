@@ -8,10 +8,7 @@ use std::{
     fmt,
     future::{Future, poll_fn},
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -19,7 +16,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Error, NodeGone},
+    client::{Error, NodeGone, state::gate::UnreadRefusal},
     request::RequestError,
     task::{Task, block_on, wake},
 };
@@ -205,16 +202,16 @@ impl<T> Promise<T> {
 
     /// Fails a request that gets no response.
     pub(crate) fn fail(mut self, failure: Failure<'_>) {
-        let (error, adopt) = failure.into_error(self.submitted);
-        self.put(Err(error), adopt).into_iter().for_each(wake);
+        let (error, unread) = failure.into_error(self.submitted);
+        self.put(Err(error), unread).into_iter().for_each(wake);
     }
 
     pub(crate) fn has_completion(&self) -> bool {
         self.slot.is_some()
     }
 
-    fn put(&mut self, result: Result<T, Error>, adopt: Option<Adopt>) -> Option<Waker> {
-        self.slot.take()?.fill(result, adopt)
+    fn put(&mut self, result: Result<T, Error>, unread: Option<UnreadRefusal>) -> Option<Waker> {
+        self.slot.take()?.fill(result, unread)
     }
 }
 
@@ -238,33 +235,19 @@ impl<T> fmt::Debug for Promise<T> {
     }
 }
 
-/// Advances a session's handle to this generation when dropped, which records that the application
-/// has seen a rejection (docs/design/sessions.md, "Sequence numbers").
-#[derive(Debug)]
-pub(crate) struct Adopt {
-    pub(crate) handle: Arc<AtomicU64>,
-    pub(crate) generation: u64,
-}
-
-impl Drop for Adopt {
-    fn drop(&mut self) {
-        self.handle.fetch_max(self.generation, Ordering::AcqRel);
-    }
-}
-
 /// The reason why a request gets no response.
 #[derive(Debug)]
 pub(crate) enum Failure<'a> {
     /// It had no effect. If it is a session's write, the application must see that.
-    Refused(Error, Option<Adopt>),
+    Refused(Error, Option<UnreadRefusal>),
     TimedOut,
     Gone(&'a NodeGone),
 }
 
 impl Failure<'_> {
-    pub(crate) fn into_error(self, submitted: bool) -> (Error, Option<Adopt>) {
+    pub(crate) fn into_error(self, submitted: bool) -> (Error, Option<UnreadRefusal>) {
         match self {
-            Self::Refused(error, adopt) => (error, adopt),
+            Self::Refused(error, unread) => (error, unread),
             Self::TimedOut if submitted => (Error::timed_out(), None),
             Self::TimedOut => (RequestError::TimedOut.into(), None),
             Self::Gone(gone) => (gone.error(submitted), None),
@@ -287,18 +270,18 @@ struct Slot<T, D: ?Sized = dyn Send + Sync> {
 
 enum SlotState<T> {
     Waiting(Option<Waker>),
-    Done(Result<T, Error>, Option<Adopt>),
+    Done(Result<T, Error>, Option<UnreadRefusal>),
     Taken,
 }
 
 trait Fill<R>: Send + Sync {
     /// Stores the result, and returns the waker of the task that waits for it.
-    fn fill(&self, result: Result<R, Error>, adopt: Option<Adopt>) -> Option<Waker>;
+    fn fill(&self, result: Result<R, Error>, unread: Option<UnreadRefusal>) -> Option<Waker>;
 }
 
 impl<R, T: Send, D: Decode<R, T>> Fill<R> for Slot<T, D> {
-    fn fill(&self, result: Result<R, Error>, adopt: Option<Adopt>) -> Option<Waker> {
-        let done = SlotState::Done((self.decode)(result), adopt);
+    fn fill(&self, result: Result<R, Error>, unread: Option<UnreadRefusal>) -> Option<Waker> {
+        let done = SlotState::Done((self.decode)(result), unread);
         match std::mem::replace(&mut *self.state.lock(), done) {
             SlotState::Waiting(waker) => waker,
             SlotState::Done(..) | SlotState::Taken => unreachable!("a promise is filled once"),
@@ -312,7 +295,7 @@ impl<T> SlotState<T> {
             return None;
         }
         match std::mem::replace(self, Self::Taken) {
-            Self::Done(result, _adopted) => Some(result),
+            Self::Done(result, _now_read) => Some(result),
             Self::Waiting(_) | Self::Taken => None,
         }
     }
@@ -320,9 +303,14 @@ impl<T> SlotState<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::atomic::AtomicUsize, task::Wake, thread};
+    use std::{
+        sync::atomic::{AtomicUsize, Ordering},
+        task::Wake,
+        thread,
+    };
 
     use super::*;
+    use crate::client::state::gate::RefusalGate;
 
     struct Counter(AtomicUsize);
 
@@ -384,20 +372,19 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_adopted_when_the_application_looks_at_it_or_drops_it() {
+    fn a_refusal_is_seen_when_the_application_looks_at_it_or_drops_it() {
         for look in [true, false] {
-            let handle = Arc::new(AtomicU64::new(0));
+            let gate = RefusalGate::default();
             let (mut completion, promise) = Completion::<u64>::pair();
-            let adopt = Adopt { handle: Arc::clone(&handle), generation: 3 };
-            promise.fail(Failure::Refused(Error::Withheld, Some(adopt)));
+            promise.fail(Failure::Refused(Error::Withheld, Some(gate.refuse())));
             assert!(completion.is_done());
-            assert_eq!(handle.load(Ordering::SeqCst), 0, "not seen yet");
+            assert!(!gate.admits(gate.seen()), "not seen yet");
             if look {
                 assert_eq!(completion.try_take(), Some(Err(Error::Withheld)));
             } else {
                 drop(completion);
             }
-            assert_eq!(handle.load(Ordering::SeqCst), 3);
+            assert!(gate.admits(gate.seen()));
         }
     }
 }

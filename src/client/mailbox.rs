@@ -3,7 +3,7 @@
 //! Invariant: a closed mailbox is empty, so no promise is leaked.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::VecDeque,
     mem,
     sync::{
         Arc, OnceLock,
@@ -20,8 +20,8 @@ use crate::{
         call::Call,
         completion::{Failure, Promise},
         local::LocalCall,
+        state::gate::RefusalGate,
     },
-    id::SessionId,
     node::Status,
     task::{HostSignal, Work},
     time::as_micros,
@@ -98,9 +98,10 @@ impl Mailbox {
     /// seen the rejection (docs/design/sessions.md, "Sequence numbers").
     pub(crate) fn call(&self, call: Call) {
         let mut state = self.state.lock();
-        let (error, adopt) = if let Some(why) = self.closed.get() {
+        let gate = call.session_write().map(|(session, _)| &session.mailbox_gate);
+        let (error, unread) = if let Some(why) = self.closed.get() {
             (Error::Closed { why: why.clone(), submitted: false }, None)
-        } else if call.session().is_some_and(|it| it.has_unseen_overflow()) {
+        } else if gate.is_some_and(|gate| !gate.admits(gate.seen())) {
             (Error::Withheld, None)
         } else if state.calls.len() >= self.calls_max && call.is_bounded() {
             let max = self.calls_max;
@@ -109,7 +110,7 @@ impl Mailbox {
                 state.overflows += 1;
             }
             // Recorded under the lock, so that the next call sees it.
-            (Error::Full { max }, call.session().map(|it| it.overflow()))
+            (Error::Full { max }, gate.map(RefusalGate::refuse))
         } else {
             let is_status = matches!(call, Call::Local(LocalCall::Status(_)));
             let must_wake =
@@ -123,7 +124,7 @@ impl Mailbox {
             return;
         };
         drop(state);
-        call.fail(Failure::Refused(error, adopt));
+        call.fail(Failure::Refused(error, unread));
     }
 
     /// Returns and resets the number of calls that were rejected because the mailbox was full.
@@ -222,30 +223,32 @@ struct Picked {
     refused: Vec<(Call, Failure<'static>)>,
     /// The promises of releases that have timed out, and stay queued.
     releases: Vec<Promise<()>>,
-    /// The sessions whose later writes are withheld, because one has timed out.
-    holes: BTreeSet<SessionId>,
 }
 
 impl Picked {
     fn pick(&mut self, calls: &mut Calls, late: Duration, why: &Error) {
-        let is_due = |(requested_at, call): &(Duration, Call)| {
-            *requested_at < late || matches!(call, Call::Local(LocalCall::Status(_)))
+        let is_withheld = |call: &Call| {
+            call.session_write().is_some_and(|(session, seen)| session.withholds(seen))
         };
-        if self.holes.is_empty() && !calls.iter().any(is_due) {
+        let is_due = |(requested_at, call): &(Duration, Call)| {
+            *requested_at < late
+                || matches!(call, Call::Local(LocalCall::Status(_)))
+                || is_withheld(call)
+        };
+        if !calls.iter().any(is_due) {
             return;
         }
         for (requested_at, call) in mem::take(calls) {
-            let session = call.session().map(|session| session.id);
             match call {
                 Call::Local(LocalCall::Status(promise)) => self.status.push(promise),
-                call if session.is_some_and(|session| self.holes.contains(&session)) => {
+                call if is_withheld(&call) => {
                     self.refused.push((call, Error::Withheld.into()));
                 }
                 call if requested_at >= late => calls.push_back((requested_at, call)),
                 call if call.times_out() => {
-                    let adopt = call.session().map(|session| session.overflow());
-                    self.holes.extend(session);
-                    self.refused.push((call, Failure::Refused(why.clone(), adopt)));
+                    let unread =
+                        call.session_write().map(|(session, _)| session.host_gate.refuse());
+                    self.refused.push((call, Failure::Refused(why.clone(), unread)));
                 }
                 mut call => {
                     self.releases

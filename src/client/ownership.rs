@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Session, States, Written, call::Timeout,
+        Client, Completion, Error, LeaseState, Session, States, Written, answer::written,
         state::session::SessionCell, states::Observable,
     },
     id::Zxid,
@@ -94,8 +94,9 @@ impl Ownership {
 
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
         let (txn, has_fence_op) = txn.fenced(self.fence());
-        let done = self.client.txn_of(&self.session, txn, Timeout::Request);
-        if has_fence_op { self.client.run(async move { without_fence(done.await) }) } else { done }
+        self.client.txn_of(&self.session, txn, move |output| {
+            if has_fence_op { without_fence(written(output)) } else { written(output) }
+        })
     }
 
     /// Waits until another contender is known to be ahead of this one.

@@ -14,7 +14,7 @@ use crate::{
         Acquire, Answer, Client, Completion, Error, Lease, LeaseState, SessionKey, States, Watcher,
         Written,
         answer::{found, written},
-        call::{Call, Start, Timeout},
+        call::{Call, Start},
         calls::{WATCH_BUFFER, calls, pick},
         completion::{Decode, Promise},
         local::LocalCall,
@@ -27,7 +27,7 @@ use crate::{
     op::{Acl, CreateMode, Filter, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
     recipes::{Layout, layout::Role},
-    request::{Caller, Consistency, Detach, Read, ReadOp, Watch},
+    request::{Caller, Consistency, Detach, Output, Read, ReadOp, Watch},
     task::Subscription,
 };
 
@@ -75,7 +75,7 @@ impl Session {
     /// subject to the session's permissions.
     #[doc(alias("multi", "transaction"))]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.client().txn_of(&self.handle.cell, txn, Timeout::Request)
+        self.client().txn_of(&self.handle.cell, txn, written)
     }
 
     calls!();
@@ -87,8 +87,8 @@ impl Session {
     #[doc(alias = "lease_grant")]
     pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
         let session = self.clone();
-        let generation = session.cell().generation.load(Ordering::Acquire);
-        self.client().request(identity, |promise| Call::Grant { session, generation, ttl, promise })
+        let seen = session.cell().host_gate.seen();
+        self.client().request(identity, |promise| Call::Grant { session, seen, ttl, promise })
     }
 
     /// Returns a handle to a lease that was granted before the session was attached here. The lease
@@ -302,14 +302,14 @@ impl Observable for Arc<SessionCell> {
 
 impl Client {
     /// Submits a transaction of a session that this client has attached, without keeping it open.
-    pub(crate) fn txn_of(
+    pub(super) fn txn_of<T: Send + 'static>(
         &self,
         session: &Arc<SessionCell>,
         txn: Txn,
-        timeout: Timeout,
-    ) -> Completion<Written> {
+        decode: impl Decode<Output, T>,
+    ) -> Completion<T> {
         let session = Arc::clone(session);
-        let generation = session.generation.load(Ordering::Acquire);
-        self.request(written, |reply| Call::SessionTxn { session, generation, txn, timeout, reply })
+        let seen = session.host_gate.seen();
+        self.request(decode, |reply| Call::SessionTxn { session, seen, txn, reply })
     }
 }

@@ -20,6 +20,7 @@ use crate::{
             followed::FollowedCell,
             latency::WriteLatency,
             services::{CLOSE_WAIT, Services},
+            writes::WriteQueues,
         },
     },
     id::Zxid,
@@ -36,6 +37,7 @@ pub(crate) struct Shared {
     pub(crate) timers: Arc<Timers>,
     pub(crate) services: Services,
     pub(crate) tasks: Arc<Executor>,
+    pub(crate) writes: WriteQueues,
     /// Followers that no node has adopted yet.
     pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
     /// The time after which a request fails. Set by the host.
@@ -52,6 +54,7 @@ impl Shared {
         Self {
             timers: Arc::new(Timers::new(clock.clone(), Arc::clone(signal))),
             tasks: Arc::new(Executor::new(Arc::clone(signal))),
+            writes: WriteQueues::new(Arc::clone(signal)),
             signal: Arc::clone(signal),
             mailbox,
             clock,
@@ -93,6 +96,7 @@ impl Shared {
         self.mailbox.detach_host(&gone);
         let followed = mem::take(&mut *self.followed.lock());
         followed.into_values().for_each(|cell| cell.end(gone.error(false)));
+        self.writes.stop(&gone);
         self.timers.stop();
         // Lets the tasks that were just woken report the reason.
         self.tasks.run();

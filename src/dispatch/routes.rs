@@ -15,7 +15,7 @@ use crate::{
         Changes, Lease, NodeGone, Session, Watcher,
         answer::Reply,
         completion::{Failure, Promise},
-        state::{followed::FollowedCell, stream::Stream},
+        state::{followed::FollowedCell, stream::Stream, writes::QueuedWrite},
     },
     dispatch::{
         ids::{ConnectionId, RecipeRequest},
@@ -25,6 +25,7 @@ use crate::{
     namespace::outcome_bytes,
     op::Identities,
     request::{Detach, Endpoint, Output, Read, SubmitError, Ticket, Watch, WatchEnd, WatchId},
+    task::wake,
 };
 
 #[derive(Default)]
@@ -53,8 +54,8 @@ struct Expected {
 pub(crate) enum Waiter {
     /// A caller that takes the output as it is. The other kinds change the state of the dispatcher.
     Reply(Reply),
-    /// The same, without a timeout.
-    Untimed(Reply),
+    /// The write queue of a service.
+    Queued(QueuedWrite),
     /// Followers that wait for the tree to catch up.
     Barrier,
     /// A call that opens or attaches a session.
@@ -224,7 +225,7 @@ impl Waiter {
     fn give_up(&mut self) {
         let discard = match self {
             // These wait indefinitely by design, or handle timeouts themselves.
-            Self::Untimed(_) | Self::Recipe(..) | Self::Connection(..) | Self::Barrier => return,
+            Self::Queued(_) | Self::Recipe(..) | Self::Connection(..) | Self::Barrier => return,
             // A stopping host still waits for it.
             Self::Closed(_) => Self::Closed(Promise::default()),
             _ => Self::Reply(Reply::default()),
@@ -235,7 +236,12 @@ impl Waiter {
     /// Fails the caller, if the waiter is one.
     pub(super) fn fail(self, failure: Failure<'_>) {
         match self {
-            Self::Reply(reply) | Self::Untimed(reply) => reply.fail(failure),
+            Self::Reply(reply) => reply.fail(failure),
+            Self::Queued(write) => {
+                let mut wakers = Vec::new();
+                write.respond(Err(failure.into_error(true).0), &mut wakers);
+                wakers.into_iter().for_each(wake);
+            }
             Self::Session(promise, ..) => promise.fail(failure),
             Self::Closed(promise) => promise.fail(failure),
             Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.fail(failure),
@@ -247,7 +253,7 @@ impl Waiter {
     /// Returns whether the application reads the result of this write.
     pub(super) fn is_looked_at(&self) -> bool {
         match self {
-            Self::Reply(reply) | Self::Untimed(reply) => reply.has_completion(),
+            Self::Reply(reply) => reply.has_completion(),
             waiter => matches!(waiter, Self::Granted(..)),
         }
     }

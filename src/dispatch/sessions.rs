@@ -1,10 +1,8 @@
 //! The sessions that are attached here, with their sequence numbers and owners.
-//!
-//! Invariant (docs/design/sessions.md, "Sequence numbers"): after a session's write is refused
-//! here, none of its writes that were submitted before the application saw the refusal is sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    mem,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -12,10 +10,15 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, state::session::SessionCell},
+    client::{
+        Error, NodeGone,
+        lease::LeaseCell,
+        state::{gate::UnreadRefusal, session::SessionCell},
+    },
     dispatch::ids::ConnectionId,
     id::{LeaseId, SessionId},
     mutant::Mutant,
+    op::Txn,
     request::{Attachment, Detach, Endpoint, Request, Seq, SubmitError, Ticket},
 };
 
@@ -55,8 +58,6 @@ pub(super) enum Owner {
 #[derive(Debug)]
 pub(super) struct HandleSession {
     pub(super) cell: Arc<SessionCell>,
-    /// The number of refused writes.
-    generation: u64,
     /// Whether a write was refused and no result for the application reports that yet.
     has_unreported_gap: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
@@ -76,13 +77,6 @@ pub(crate) struct SessionWrite {
     seq: u64,
 }
 
-/// The error of a handle's refused write, and the generation that its reader adopts.
-#[derive(Debug)]
-pub(super) struct Refusal {
-    pub(super) error: Error,
-    pub(super) adopt: Option<Adopt>,
-}
-
 impl Sessions {
     /// Registers a session that a handle has attached. Returns the previous local owner.
     pub(super) fn attach_handle(
@@ -92,7 +86,7 @@ impl Sessions {
     ) -> Option<Owner> {
         let keep_alive_at = first_keep_alive(attachment.until, cell.ttl);
         let leases = BTreeMap::new();
-        let handle = HandleSession { cell, generation: 0, has_unreported_gap: false, leases };
+        let handle = HandleSession { cell, has_unreported_gap: false, leases };
         let before = self.attach(attachment, Owner::Handle(handle));
         self.schedule_keep_alive(attachment.session, Some(keep_alive_at));
         before
@@ -162,36 +156,17 @@ impl Sessions {
         session.submit(endpoint, request)
     }
 
-    /// Submits a handle's write, unless the application has not yet seen an earlier refusal.
-    /// `generation` counts the refusals that it has seen.
+    /// Like [`submit`](Self::submit), if this handle still owns the session.
     pub(super) fn submit_of_handle(
         &mut self,
         endpoint: &mut dyn Endpoint,
         cell: &Arc<SessionCell>,
-        generation: u64,
-        request: impl FnOnce(Seq) -> Request,
-    ) -> Result<(Ticket, SessionWrite), Refusal> {
+        txn: Txn,
+    ) -> Result<(Ticket, SessionWrite), Error> {
         if !self.is_of_handle(cell) {
-            return Err(Refusal { error: over(cell), adopt: None });
+            return Err(over(cell));
         }
-        let refused = |error| Refusal { error, adopt: None };
-        let session = self.attached.get_mut(&cell.id).ok_or_else(|| refused(over(cell)))?;
-        debug_assert!(
-            session.handle().is_some_and(|handle| generation <= handle.generation),
-            "a handle has seen a refusal that did not happen"
-        );
-        let seen = session.handle().is_none_or(|handle| generation >= handle.generation);
-        if !seen && !Mutant::LaterTaken.active() {
-            // Only a caller that has read the refusal knows of the gap in its writes.
-            return Err(refused(Error::Withheld));
-        }
-        session.submit(endpoint, request).map_err(|error| {
-            let adopt = session.handle_mut().map(|handle| {
-                handle.generation += 1;
-                Adopt { handle: Arc::clone(&cell.generation), generation: handle.generation }
-            });
-            Refusal { error: error.into(), adopt }
-        })
+        Ok(self.submit(endpoint, cell.id, |seq| Request::SessionTxn { seq, txn })?)
     }
 
     /// Closes a handle's session.
@@ -203,10 +178,9 @@ impl Sessions {
         if !self.is_of_handle(cell) {
             return Err(over(cell));
         }
-        let session = self.attached.get_mut(&cell.id).ok_or_else(|| over(cell))?;
         // Stop the keep-alives whether or not the close succeeds.
-        session.forget_keep_alives(&mut self.keep_alives);
-        Ok(session.submit(endpoint, |seq| Request::CloseSession { seq })?)
+        self.attached[&cell.id].forget_keep_alives(&mut self.keep_alives);
+        Ok(self.submit(endpoint, cell.id, |seq| Request::CloseSession { seq })?)
     }
 
     /// Frees the sequence numbers of a write that the member refused, and of all later ones.
@@ -220,14 +194,9 @@ impl Sessions {
 
     /// Withholds further writes until the result of `write` is read, if it is the application's
     /// first one that was taken back. The refused write itself may have been a recipe's.
-    pub(super) fn report_gap(&mut self, write: SessionWrite) -> Option<Adopt> {
+    pub(super) fn report_gap(&mut self, write: SessionWrite) -> Option<UnreadRefusal> {
         let handle = self.attached.get_mut(&write.session)?.handle_mut()?;
-        if !std::mem::take(&mut handle.has_unreported_gap) {
-            return None;
-        }
-        handle.generation += 1;
-        let generation = handle.generation;
-        Some(Adopt { handle: Arc::clone(&handle.cell.generation), generation })
+        mem::take(&mut handle.has_unreported_gap).then(|| handle.cell.host_gate.refuse())
     }
 
     /// Records that the reply to a write has reached its client. It has `bytes` of results.
@@ -259,7 +228,7 @@ impl Sessions {
 
     fn schedule_keep_alive(&mut self, id: SessionId, at: Option<Duration>) {
         let Some(session) = self.attached.get_mut(&id) else { return };
-        if let Some(before) = std::mem::replace(&mut session.keep_alive_at, at) {
+        if let Some(before) = mem::replace(&mut session.keep_alive_at, at) {
             self.keep_alives.remove(&(before, id, None));
         }
         self.keep_alives.extend(at.map(|at| (at, id, None)));
@@ -324,8 +293,8 @@ impl Sessions {
         });
         for handle in handles.filter(|_| matches!(gone, NodeGone::Replaced)) {
             handle.cell.end(Detach::NodeEnded);
-            let leases = handle.leases.values().filter_map(|it| it.cell.upgrade());
-            leases.for_each(|it| it.end());
+            let leases = handle.leases.values().filter_map(|kept| kept.cell.upgrade());
+            leases.for_each(|lease| lease.end());
         }
     }
 }

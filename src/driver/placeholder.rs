@@ -47,6 +47,7 @@ impl PlaceholderEndpoint {
             promise.fill(Ok(status));
         }
         *shared.request_timeout.lock() = self.request_timeout;
+        shared.writes.give_up(&why);
         shared.timers.fire();
         shared.tasks.run();
         shared.timers.next_deadline(now.mono + TURN)

@@ -84,6 +84,8 @@ impl RemoteHost {
         }
         // Process rejections first: the next write must reuse a sequence number that they free.
         let more = self.answer();
+        let queues = self.shared.writes.accept();
+        let has_writes = !queues.is_empty();
         self.shared.mailbox.take(&mut self.calls);
         for (_, call) in self.calls.drain(..) {
             match call {
@@ -99,14 +101,16 @@ impl RemoteHost {
                 call => self.dispatcher.call(call, &mut self.link),
             }
         }
-        let more = self.answer() || more;
+        self.dispatcher.send_writes(queues, &mut self.link);
+        // A queue may have made calls, for example to open a session.
+        let more = self.answer() || more || (has_writes && self.shared.signal.has_work(false));
         // Avoid needless wake-ups: thousands of idle clients may share a machine.
         let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
         let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
         self.next_tick = self.ticked.saturating_add(rest).min(keep_alive);
         self.dispatcher.wake();
         self.shared.timers.fire();
-        let more = self.shared.tasks.run() || more;
+        let more = self.shared.tasks.run() || more || self.shared.writes.has_woken();
         let is_flushed = || !more && !self.shared.signal.has_work(false) && self.link.is_flushed();
         if !self.flushes.is_empty() && is_flushed() {
             self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));

@@ -15,7 +15,7 @@ use super::{
     registry::Registry,
     session::SessionSlot,
     turns::LocalQueue,
-    writes::WriteQueue,
+    writes::Writes,
 };
 use crate::{
     client::{
@@ -30,7 +30,7 @@ pub(super) struct Inner {
     pub(super) id: u64,
     pub(super) client: Client,
     pub(super) session: SessionSlot,
-    pub(super) writes: WriteQueue,
+    pub(super) writes: Writes,
     /// The semaphores at which calls wait, by the path of their mutex.
     pub(super) semaphores: Registry<Monitor>,
     pub(super) updates: Registry<Mutex<LocalQueue>>,
@@ -57,7 +57,7 @@ impl Inner {
             id: client.next_id(),
             client,
             session: SessionSlot::new(ttl),
-            writes: WriteQueue::default(),
+            writes: Writes::default(),
             semaphores: Registry::default(),
             updates: Registry::default(),
             fitness: Fitness::default(),

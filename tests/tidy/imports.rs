@@ -44,7 +44,7 @@ const FORBIDDEN_IMPORTS: [(&str, &[&str]); 4] = [
 ];
 
 /// The parts of `client` that `client::state` may import.
-const BELOW_HANDLES: [&str; 5] = ["state", "completion", "Completion", "Changes", "Error"];
+const BELOW_HANDLES: [&str; 5] = ["state", "error", "Completion", "Changes", "Error"];
 
 /// The defining module of each name at the crate root.
 #[derive(Debug)]

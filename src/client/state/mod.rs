@@ -4,6 +4,7 @@
 
 pub(super) mod expiry;
 pub(crate) mod followed;
+pub(crate) mod gate;
 pub(crate) mod gateway;
 pub(crate) mod latency;
 pub(crate) mod outgoing;
@@ -11,4 +12,5 @@ pub(crate) mod remote_queue;
 pub(crate) mod services;
 pub(crate) mod session;
 pub(crate) mod stream;
+pub(crate) mod writes;
 pub(super) mod written;

@@ -2,16 +2,20 @@
 
 use std::{
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     time::Duration,
 };
 
 use crate::{
-    client::{Error, completion::Adopt, state::expiry::Expiry},
+    client::{
+        Error,
+        state::{
+            expiry::Expiry,
+            gate::{RefusalGate, Seen},
+        },
+    },
     id::{Secret, SessionId},
+    mutant::Mutant,
     request::Detach,
 };
 
@@ -40,16 +44,16 @@ pub(crate) struct SessionCell {
     pub(crate) secret: Secret,
     pub(crate) ttl: Duration,
     pub(crate) epoch: AtomicU64,
-    /// The generation of the last rejection by the host that the application has seen.
-    pub(crate) generation: Arc<AtomicU64>,
-    /// Writes that the inbox refused, and how many of these refusals the application has seen.
-    overflows: AtomicU64,
-    overflows_seen: Arc<AtomicU64>,
+    /// Closed by a write that the host refuses. It withholds the queued writes behind that one.
+    pub(crate) host_gate: RefusalGate,
+    /// Closed by a write that a full mailbox refuses. The queued writes are earlier, so this is
+    /// checked on arrival.
+    pub(crate) mailbox_gate: RefusalGate,
     pub(crate) expiry: Expiry,
     /// The encoded reason why the session ended, or 0.
     over: AtomicU8,
-    /// 1 once a handle has closed or left it.
-    closing: AtomicU8,
+    /// Whether a handle has closed or left it.
+    closing: AtomicBool,
 }
 
 impl SessionCell {
@@ -59,43 +63,36 @@ impl SessionCell {
             secret: key.secret,
             ttl,
             epoch: AtomicU64::new(key.epoch),
-            generation: Arc::default(),
-            overflows: AtomicU64::new(0),
-            overflows_seen: Arc::default(),
+            host_gate: RefusalGate::default(),
+            mailbox_gate: RefusalGate::default(),
             expiry: Expiry::new(ttl, until),
             over: AtomicU8::new(0),
-            closing: AtomicU8::new(0),
+            closing: AtomicBool::new(false),
         }
     }
 
-    /// Records that the inbox rejected a write. The caller must hold the inbox's lock.
-    pub(crate) fn overflow(&self) -> Adopt {
-        let generation = self.overflows.fetch_add(1, Ordering::AcqRel) + 1;
-        Adopt { handle: Arc::clone(&self.overflows_seen), generation }
-    }
-
-    /// Returns whether writes are withheld because the application has not seen an inbox overflow.
-    pub(crate) fn has_unseen_overflow(&self) -> bool {
-        self.overflows_seen.load(Ordering::Acquire) < self.overflows.load(Ordering::Acquire)
+    /// Returns whether a queued write must be withheld. Only a caller that has read a refusal knows
+    /// of the gap in its writes.
+    pub(crate) fn withholds(&self, seen: Seen) -> bool {
+        !self.host_gate.admits(seen) && !Mutant::LaterTaken.active()
     }
 
     /// Returns the number of rejections that the application has seen, and so knows to have
     /// withheld later writes.
     #[cfg(feature = "sim")]
     pub(crate) fn refusals_seen(&self) -> u64 {
-        let overflows = self.overflows_seen.load(Ordering::Acquire);
-        self.generation.load(Ordering::Acquire) + overflows
+        self.host_gate.seen().0 + self.mailbox_gate.seen().0
     }
 
     /// Returns whether the session's locks may have new holders. A session that a handle has closed
     /// or left may end elsewhere before this member learns of it.
     pub(crate) fn is_lost(&self) -> bool {
-        self.over().is_some() || self.closing.load(Ordering::Acquire) != 0
+        self.over().is_some() || self.closing.load(Ordering::Acquire)
     }
 
     /// Marks the session as closed or left. Returns `false` if it already was.
     pub(in crate::client) fn begin_closing(&self) -> bool {
-        let was_open = self.closing.swap(1, Ordering::AcqRel) == 0;
+        let was_open = !self.closing.swap(true, Ordering::AcqRel);
         self.expiry.notify();
         was_open
     }

@@ -22,8 +22,8 @@ impl Dispatcher {
             }
             waiter => {
                 let write = write.filter(|_| waiter.is_looked_at());
-                let adopt = write.and_then(|write| self.routes.sessions.report_gap(write));
-                waiter.fail(Failure::Refused(Error::Withheld, adopt));
+                let unread = write.and_then(|write| self.routes.sessions.report_gap(write));
+                waiter.fail(Failure::Refused(Error::Withheld, unread));
             }
         }
     }
@@ -54,7 +54,7 @@ impl Dispatcher {
         let Some((waiter, write)) = self.routes.refused(ticket) else { return };
         write.into_iter().for_each(|write| self.routes.sessions.take_back(write));
         let write = write.filter(|_| waiter.is_looked_at());
-        let adopt = write.and_then(|write| self.routes.sessions.report_gap(write));
+        let unread = write.and_then(|write| self.routes.sessions.report_gap(write));
         match waiter {
             Waiter::Barrier => {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
@@ -63,7 +63,7 @@ impl Dispatcher {
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Refused(number, error));
             }
-            waiter => waiter.fail(Failure::Refused(error.into(), adopt)),
+            waiter => waiter.fail(Failure::Refused(error.into(), unread)),
         }
     }
 

@@ -13,12 +13,16 @@ use crate::{
     client::{
         Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared,
         answer::{done, found, written},
-        call::{Call, Start, Timeout},
+        call::{Call, Start},
         completion::{Failure, Promise},
         lease::LeaseCell,
         local::NO_MEMBER,
         ownership::Ownership,
-        state::session::SessionCell,
+        state::{
+            gate::Seen,
+            session::SessionCell,
+            writes::{Outlet, WriteQueue},
+        },
     },
     dispatch::{
         follows::Follows,
@@ -81,21 +85,16 @@ impl Dispatcher {
             Call::Submit { request, reply } => {
                 self.submit(request, reply, Waiter::Reply, endpoint);
             }
-            Call::SessionTxn { session, generation, txn, timeout, reply } => {
-                let waiter =
-                    if timeout == Timeout::Request { Waiter::Reply } else { Waiter::Untimed };
-                let ticket = self.write(&session, generation, txn, reply, waiter, endpoint);
-                if let (Some(ticket), Timeout::Session) = (ticket, timeout) {
-                    endpoint.disable_timeout(session.id, ticket);
-                }
+            Call::SessionTxn { session, seen, txn, reply } => {
+                self.write(&session, seen, txn, reply, Waiter::Reply, endpoint);
             }
             Call::Read { read, reply } => self.routes.read(read, reply, Waiter::Reply, endpoint),
-            Call::Grant { session, generation, ttl, promise } => {
+            Call::Grant { session, seen, ttl, promise } => {
                 let cell = Arc::clone(session.cell());
                 let requested_at = self.now;
                 let waiter = |promise| Waiter::Granted(promise, session, requested_at);
                 let txn = Txn::new(Op::Grant { ttl });
-                self.write(&cell, generation, txn, promise, waiter, endpoint);
+                self.write(&cell, seen, txn, promise, waiter, endpoint);
             }
             Call::KeepLease { session, lease, promise } => {
                 self.keep_lease(session, lease, promise, endpoint);
@@ -147,6 +146,32 @@ impl Dispatcher {
             // The host of a member handles all other calls itself.
             call => call.fail(Error::from(NO_MEMBER).into()),
         }
+    }
+
+    /// Advances the write queues that the host has accepted. Returns the number of writes sent.
+    pub(crate) fn send_writes(
+        &mut self,
+        queues: Vec<Arc<dyn WriteQueue>>,
+        endpoint: &mut dyn Endpoint,
+    ) -> usize {
+        if queues.is_empty() {
+            return 0;
+        }
+        // The deletes of earlier releases go first.
+        self.recipes.pump(endpoint, &mut self.routes);
+        let mut sent = 0;
+        let mut submit = |session: &Arc<SessionCell>, txn, queued| {
+            let (ticket, write) = self.routes.sessions.submit_of_handle(endpoint, session, txn)?;
+            // The queue has deadlines of its own, and must learn each outcome in the end.
+            endpoint.disable_timeout(session.id, ticket);
+            self.routes.expect(ticket, Some(write), Waiter::Queued(queued));
+            sent += 1;
+            Ok(())
+        };
+        for queue in queues {
+            queue.advance(Outlet::Open(&mut submit));
+        }
+        sent
     }
 
     /// Routes an output to its owner.
@@ -284,29 +309,26 @@ impl Dispatcher {
         }
     }
 
-    /// Submits a transaction of a session. `generation` counts the refusals that the handle has
-    /// seen.
+    /// Submits a transaction of a session's handle, unless it would overtake a refused one.
     fn write<T>(
         &mut self,
         session: &Arc<SessionCell>,
-        generation: u64,
+        seen: Seen,
         txn: Txn,
         mut promise: Promise<T>,
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
-    ) -> Option<Ticket> {
-        let request = |seq| Request::SessionTxn { seq, txn };
-        let sessions = &mut self.routes.sessions;
-        match sessions.submit_of_handle(endpoint, session, generation, request) {
+    ) {
+        if session.withholds(seen) && self.routes.sessions.is_of_handle(session) {
+            return promise.fill(Err(Error::Withheld));
+        }
+        match self.routes.sessions.submit_of_handle(endpoint, session, txn) {
             Ok((ticket, write)) => {
                 promise.submitted();
                 self.routes.expect(ticket, Some(write), waiter(promise));
-                Some(ticket)
             }
-            Err(refusal) => {
-                promise.fail(Failure::Refused(refusal.error, refusal.adopt));
-                None
-            }
+            Err(error @ Error::SessionOver { .. }) => promise.fill(Err(error)),
+            Err(error) => promise.fail(Failure::Refused(error, Some(session.host_gate.refuse()))),
         }
     }
 
@@ -368,7 +390,8 @@ impl Dispatcher {
                 let result = found(Ok(output)).map(drop);
                 self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
             }
-            Waiter::Reply(reply) | Waiter::Untimed(reply) => reply.fill_quietly(Ok(output), wakers),
+            Waiter::Queued(write) => write.respond(written(Ok(output)), wakers),
+            Waiter::Reply(reply) => reply.fill_quietly(Ok(output), wakers),
             Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Answer(number, output));

@@ -327,8 +327,8 @@ impl Host {
         let refusal = self.node.blocked_error();
         let why = Error::Submit(refusal.clone());
         let GivenUp { status, failed } = self.shared.mailbox.give_up(&mut self.calls, late, &why);
-        self.told |= failed > 0 || !status.is_empty();
-        self.meter.gave_up(&refusal, failed);
+        self.told |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
+        self.meter.gave_up(&refusal, failed + self.shared.writes.give_up(&why));
         status.into_iter().for_each(|promise| promise.fill(Ok(self.node.status())));
     }
 
@@ -337,6 +337,7 @@ impl Host {
         if self.node.is_blocked() {
             return false;
         }
+        let queues = self.shared.writes.accept();
         if self.arrivals.frames.is_empty() && self.calls.is_empty() {
             self.inbox.take(&mut self.arrivals);
             self.shared.mailbox.take(&mut self.calls);
@@ -346,8 +347,9 @@ impl Host {
         self.disk.count_inputs(packets.len());
         self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
         let calls = self.calls.len().min(CALLS_PER_TURN);
-        self.told |= calls > 0;
-        if calls > 0 {
+        let has_writes = !queues.is_empty();
+        if calls > 0 || has_writes {
+            self.told = true;
             self.renew_view();
         }
         self.disk.count_inputs(frames);
@@ -363,7 +365,10 @@ impl Host {
                 }
             }
         }
-        !(self.arrivals.frames.is_empty() && self.calls.is_empty())
+        self.disk.count_inputs(self.dispatcher.send_writes(queues, &mut self.node));
+        // A queue may have made calls, for example to open a session.
+        let has_new_calls = has_writes && self.shared.signal.has_work(false);
+        has_new_calls || !(self.arrivals.frames.is_empty() && self.calls.is_empty())
     }
 
     /// Takes a bounded number of frames, and returns that number.
@@ -427,12 +432,13 @@ impl Host {
         self.disk.give(Job::Scrub);
     }
 
-    /// Returns whether a task ran, and so may have made calls.
+    /// Returns whether a task ran, and so may have made calls, or a write queue has work.
     fn run_timers_and_tasks(&mut self) -> bool {
         self.told |= self.shared.timers.fire();
         let ran = self.shared.tasks.run();
         self.told |= ran;
-        ran
+        let takes_input = !self.node.is_blocked() && self.node.ended().is_none();
+        ran || (takes_input && self.shared.writes.has_woken())
     }
 
     fn measure(&mut self, now: Duration) {

@@ -1,8 +1,8 @@
 //! The queue through which all writes of a service pass, in call order (docs/design/service.md,
 //! "Writes").
 //!
-//! Callers append to the queue. A task on the host runs the [`Pipeline`], and exists only while a
-//! write is unresolved, so that an idle queue does not keep its service alive.
+//! Callers append to the queue, and the host runs the [`Pipeline`] in its turns. The host lists the
+//! queue only while a write is unresolved, so that an idle one does not keep its service alive.
 
 mod creation;
 mod pipeline;
@@ -11,34 +11,40 @@ mod write;
 
 use std::{
     mem,
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Wake, Waker},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) use self::{creation::Creation, plan::Plan, write::Origin};
 use self::{pipeline::Pipeline, write::Write};
 use super::inner::Inner;
 use crate::{
-    client::{Completion, Error, Written},
+    client::{
+        Completion, Error, NodeGone, Written,
+        state::writes::{Outlet, WriteQueue},
+    },
     mutant::Mutant,
     op::Txn,
+    task::wake,
 };
 
 #[derive(Default)]
-pub(super) struct WriteQueue(Mutex<State>);
+pub(super) struct Writes {
+    intake: Mutex<Intake>,
+    /// Locked by the host alone, and before `intake`.
+    pipeline: Mutex<Pipeline>,
+}
 
+/// The callers' side of the queue.
 #[derive(Default)]
-struct State {
+struct Intake {
     arrivals: Vec<Entry>,
-    /// The number of entries in the pipeline.
+    /// The number of writes in the pipeline.
     accepted: usize,
-    is_running: bool,
-    waker: Option<Waker>,
-    /// The pipeline, while no task runs it.
-    parked: Option<Box<Pipeline>>,
+    /// Whether the host lists the queue.
+    is_busy: bool,
 }
 
 enum Entry {
@@ -49,11 +55,16 @@ enum Entry {
 
 type Callback = Box<dyn FnOnce() + Send>;
 
-impl WriteQueue {
+impl Writes {
     /// Returns the number of unresolved writes.
     pub(super) fn len(&self) -> usize {
-        let state = self.0.lock();
-        state.accepted + state.arrivals.len()
+        self.intake.lock().len()
+    }
+}
+
+impl Intake {
+    fn len(&self) -> usize {
+        self.accepted + self.arrivals.len()
     }
 }
 
@@ -72,86 +83,112 @@ impl Inner {
         completion
     }
 
-    /// Calls `callback` once all earlier writes are resolved. It is dropped if the host stops.
-    pub(super) fn after_writes(self: &Arc<Self>, callback: impl FnOnce() + Send + 'static) {
-        let is_running = self.writes.0.lock().is_running;
-        if is_running {
-            self.push(Entry::Callback(Box::new(callback)));
+    /// Calls `callback` once all earlier writes are resolved.
+    pub(super) fn after_writes(&self, callback: impl FnOnce() + Send + 'static) {
+        let intake = self.writes.intake.lock();
+        if intake.is_busy {
+            self.push(intake, Entry::Callback(Box::new(callback)));
         } else {
+            drop(intake);
             callback();
         }
     }
 
     /// Completes once all earlier writes are resolved.
-    pub(super) fn flush(self: &Arc<Self>) -> Completion<()> {
+    pub(super) fn flush(&self) -> Completion<()> {
         let (flushed, promise) = self.client.promise();
         self.after_writes(|| promise.fill(Ok(())));
         flushed
     }
 
     fn push_write(self: &Arc<Self>, write: Write) {
-        match self.check_open() {
+        let write = Box::new(write);
+        let mut intake = self.writes.intake.lock();
+        let admitted = match self.check_open() {
             // A job may save its progress while the shutdown waits for it.
-            Err(closed) if write.term().is_none() => write.refuse(closed),
-            _ if self.writes.len() >= QUEUED_MAX => write.refuse(Error::Full { max: QUEUED_MAX }),
-            _ => self.push(Entry::Write(Box::new(write))),
+            Err(closed) if write.term().is_none() => Err(closed),
+            _ if intake.len() >= QUEUED_MAX => Err(Error::Full { max: QUEUED_MAX }),
+            _ if intake.is_busy => Ok(()),
+            _ => self.client.shared().writes.insert(self.id, self.clone()),
+        };
+        if let Err(error) = admitted {
+            drop(intake);
+            // The caller does not have the completion yet, so there is no task to wake.
+            return write.resolve(Err(error), &mut Vec::new());
+        }
+        intake.is_busy = true;
+        self.push(intake, Entry::Write(write));
+    }
+
+    fn push(&self, mut intake: MutexGuard<'_, Intake>, entry: Entry) {
+        intake.arrivals.push(entry);
+        let is_first = intake.arrivals.len() == 1;
+        drop(intake);
+        if is_first {
+            self.wake_writes();
         }
     }
 
-    fn push(self: &Arc<Self>, entry: Entry) {
-        let mut state = self.writes.0.lock();
-        state.arrivals.push(entry);
-        if mem::replace(&mut state.is_running, true) {
-            let waker = state.waker.take();
-            drop(state);
-            waker.into_iter().for_each(Waker::wake);
-        } else {
-            let pipeline = Some(state.parked.take().unwrap_or_default());
-            drop(state);
-            self.client.spawn(WriteTask { service: Arc::clone(self), pipeline });
+    fn wake_writes(&self) {
+        self.client.shared().writes.wake(self.id);
+    }
+
+    /// Calls the callbacks that are due, and publishes the length of the pipeline to the callers.
+    fn settle(&self, pipeline: &mut Pipeline) {
+        pipeline.call_back();
+        let mut intake = self.writes.intake.lock();
+        intake.accepted = pipeline.len();
+        if intake.len() == 0 && mem::take(&mut intake.is_busy) {
+            self.client.shared().writes.remove(self.id);
         }
     }
 }
 
-/// Runs the pipeline until all writes are resolved.
-struct WriteTask {
-    service: Arc<Inner>,
-    /// `None` once it is parked.
-    pipeline: Option<Box<Pipeline>>,
-}
-
-impl Future for WriteTask {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let Self { service, pipeline: slot } = &mut *self;
-        let Some(pipeline) = slot else { return Poll::Ready(()) };
-        let mut state = service.writes.0.lock();
-        state.waker = Some(cx.waker().clone());
-        let mut arrivals = mem::take(&mut state.arrivals);
-        state.accepted += arrivals.len();
-        drop(state);
+impl WriteQueue for Inner {
+    fn accept(&self) {
+        let mut pipeline = self.writes.pipeline.lock();
+        let mut intake = self.writes.intake.lock();
+        let mut arrivals = mem::take(&mut intake.arrivals);
+        intake.accepted += arrivals.len();
+        drop(intake);
         if Mutant::WritesOvertake.active() {
             arrivals.reverse();
         }
-        pipeline.advance(service, arrivals, cx);
-        let mut state = service.writes.0.lock();
-        state.accepted = pipeline.len();
-        if state.accepted > 0 || !state.arrivals.is_empty() {
-            return Poll::Pending;
+        pipeline.accept(arrivals, &self.client);
+    }
+
+    fn advance(self: Arc<Self>, outlet: Outlet<'_>) -> usize {
+        let mut wakers = Vec::new();
+        let mut pipeline = self.writes.pipeline.lock();
+        let failed = pipeline.advance(&self, outlet, &mut wakers);
+        self.settle(&mut pipeline);
+        drop(pipeline);
+        wakers.into_iter().for_each(wake);
+        failed
+    }
+
+    fn respond(&self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
+        let mut pipeline = self.writes.pipeline.lock();
+        pipeline.respond(self, position, result, wakers);
+        // A lone write needs no further turn. A callback does, for the call that it makes.
+        if pipeline.has_work() {
+            self.wake_writes();
         }
-        *state = State { parked: slot.take(), ..State::default() };
-        Poll::Ready(())
+        self.settle(&mut pipeline);
+    }
+
+    fn end(&self, gone: &NodeGone) {
+        let Intake { arrivals, .. } = mem::take(&mut *self.writes.intake.lock());
+        let mut pipeline = mem::take(&mut *self.writes.pipeline.lock());
+        pipeline.accept(arrivals, &self.client);
+        pipeline.end(gone);
     }
 }
 
-impl Drop for WriteTask {
-    fn drop(&mut self) {
-        if self.pipeline.is_some() {
-            // The host has stopped. Dropping the queued writes, outside the lock, fails them.
-            let state = mem::take(&mut *self.service.writes.0.lock());
-            drop(state);
-        }
+/// A service is the waker of its pipeline's timer and subscription.
+impl Wake for Inner {
+    fn wake(self: Arc<Self>) {
+        self.wake_writes();
     }
 }
 

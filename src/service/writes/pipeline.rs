@@ -1,23 +1,28 @@
-//! Sends queued writes in order, retries refused ones, and enforces their deadlines.
+//! The owner of the order of a service's writes. It sends them, retries refused ones, and enforces
+//! their deadlines.
 //!
-//! After a refusal, the session withholds all later writes until that result is read. The pipeline
-//! is the only reader, and reads in order. It then sends nothing until no write is in flight, and
-//! starts again from the oldest unresolved one. So a retried write is never overtaken.
+//! After a refusal it sends nothing until no write is in flight, and starts again from the oldest
+//! unresolved one. So a retried write is never overtaken. A remote client learns of a refusal late,
+//! and its link then takes back the writes that were sent behind it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::Waker,
     time::Duration,
 };
 
 use super::{Callback, Entry, Origin, write::Write};
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Written, call::Timeout, state::session::SessionCell,
+        Client, Error, LeaseState, NodeGone, Written,
+        state::{
+            session::SessionCell,
+            writes::{Outlet, QueuedWrite},
+        },
         states::Observable,
     },
+    mutant::Mutant,
     request::{RequestError, SubmitError},
     service::{RETRY_DELAY, inner::Inner},
     task::{Subscription, Timer, wake},
@@ -33,7 +38,8 @@ pub(super) struct Pipeline {
     fenced: BTreeSet<u64>,
     callbacks: BTreeMap<u64, Callback>,
     last_position: u64,
-    /// The attempts without a response, including those whose write has timed out.
+    /// The attempts whose result is not handled yet, including those whose write has timed out.
+    /// Their positions grow.
     in_flight: VecDeque<Attempt>,
     in_flight_bytes: usize,
     /// Whether sending is suspended until no attempt is in flight.
@@ -44,10 +50,11 @@ pub(super) struct Pipeline {
     retry_at: Duration,
     /// The reason why writes are waiting, which is reported if they time out unsent.
     obstacle: Option<Error>,
+    /// The time since which writes have waited for a host that takes no input.
+    blocked_since: Option<Duration>,
+    /// This and the timer own the service, so they exist only while a write is unresolved.
     subscription: Subscription,
     timer: Option<Timer>,
-    /// The callers of resolved writes, which are woken together.
-    wakers: Vec<Waker>,
 }
 
 #[derive(Clone, Copy)]
@@ -59,41 +66,17 @@ struct Deadline {
 struct Attempt {
     position: u64,
     bytes: usize,
-    response: Completion<Written>,
+    /// Results are handled in order, and a refusal can arrive before those of earlier attempts.
+    result: Option<Result<Written, Error>>,
 }
 
 impl Pipeline {
-    /// Returns the number of unresolved writes.
-    pub(super) fn len(&self) -> usize {
-        self.writes.len()
-    }
-
-    /// Accepts new entries, and makes all progress that is possible now.
-    pub(super) fn advance(&mut self, service: &Inner, arrivals: Vec<Entry>, cx: &mut Context<'_>) {
-        let client = &service.client;
-        let now = client.now();
-        self.subscription.set_waker(cx.waker());
-        self.accept(arrivals, now.saturating_add(client.call_timeout()));
-        loop {
-            self.receive(service, now, cx);
-            self.time_out(now);
-            self.fail_lost_terms(client);
-            if !self.send(service, now) {
-                break;
-            }
+    /// Appends new entries.
+    pub(super) fn accept(&mut self, arrivals: Vec<Entry>, client: &Client) {
+        if arrivals.is_empty() {
+            return;
         }
-        // Callbacks do not wait for claims, which have no timeout.
-        let bounded =
-            self.deadlines.front().map(|it| &it.position).into_iter().chain(self.fenced.first());
-        let oldest = bounded.min().copied().unwrap_or(u64::MAX);
-        while let Some(first) = self.callbacks.first_entry().filter(|first| *first.key() < oldest) {
-            first.remove()();
-        }
-        self.set_timer(client, now, cx.waker());
-        self.wakers.drain(..).for_each(wake);
-    }
-
-    fn accept(&mut self, arrivals: Vec<Entry>, deadline: Duration) {
+        let deadline = client.now().saturating_add(client.call_timeout());
         for entry in arrivals {
             self.last_position += 1;
             let position = self.last_position;
@@ -117,79 +100,176 @@ impl Pipeline {
         }
     }
 
-    fn receive(&mut self, service: &Inner, now: Duration, cx: &mut Context<'_>) {
-        while let Some(attempt) = self.in_flight.front_mut() {
-            let Poll::Ready(result) = Pin::new(&mut attempt.response).poll(cx) else { return };
-            let position = attempt.position;
-            self.in_flight_bytes -= attempt.bytes;
-            self.in_flight.pop_front();
-            if matches!(result, Err(Error::Submit(SubmitError::DiskFull))) {
-                service.fitness.report_full_disk();
+    /// Makes all progress that is possible now. Returns the number of writes that have failed.
+    pub(super) fn advance(
+        &mut self,
+        service: &Arc<Inner>,
+        mut outlet: Outlet<'_>,
+        wakers: &mut Vec<Waker>,
+    ) -> usize {
+        let client = &service.client;
+        let now = client.now();
+        let unresolved = self.writes.len();
+        let waker = Waker::from(Arc::clone(service));
+        self.subscription.set_waker(&waker);
+        let blocked = match outlet {
+            Outlet::Open(_) => None,
+            Outlet::Blocked(why) => Some(why),
+        };
+        self.blocked_since = blocked.map(|_| self.blocked_since.unwrap_or(now));
+        // A host is often blocked for a moment. Like any call, a write is refused only after the
+        // request timeout.
+        let waits_for_host = self.blocked_since.is_some_and(|since| {
+            now.saturating_sub(since) < *client.shared().request_timeout.lock()
+        });
+        self.time_out(now, blocked, wakers);
+        loop {
+            self.fail_lost_terms(client, wakers);
+            if waits_for_host || !self.send(service, &mut outlet, now, wakers) {
+                break;
             }
-            self.handle_response(position, result, now);
+        }
+        let retry = Some(self.retry_at).filter(|at| *at > now && !self.writes.is_empty());
+        if let Some(due) =
+            self.deadlines.front().map(|first| first.at).into_iter().chain(retry).min()
+        {
+            client.shared().timers.set(&mut self.timer, due, &waker);
+        }
+        unresolved - self.writes.len()
+    }
+
+    /// Records the result of an attempt, and handles those that are now the oldest.
+    pub(super) fn respond(
+        &mut self,
+        service: &Inner,
+        position: u64,
+        result: Result<Written, Error>,
+        wakers: &mut Vec<Waker>,
+    ) {
+        let found = self.in_flight.binary_search_by_key(&position, |attempt| attempt.position);
+        // A queue that has ended has forgotten its attempts.
+        let Ok(index) = found else { return };
+        if is_refusal(&result) {
+            self.is_draining |= !Mutant::LaterTaken.active();
+            // It may time out before its result is handled, and must then report the same outcome.
+            if let Some(write) = self.writes.get_mut(&position) {
+                write.is_in_flight = result.as_ref().is_err_and(Error::outcome_unknown);
+            }
+        }
+        let before = self.in_flight[index].result.replace(result);
+        debug_assert!(before.is_none(), "write {position} has two results");
+        while let Some(oldest) = self.in_flight.front_mut() {
+            let Some(result) = oldest.result.take() else { return };
+            let position = oldest.position;
+            self.in_flight_bytes -= oldest.bytes;
+            self.in_flight.pop_front();
+            self.handle_result(service, position, result, wakers);
         }
         debug_assert_eq!(self.in_flight_bytes, 0, "the window has leaked");
         self.is_draining = false;
     }
 
-    fn handle_response(&mut self, position: u64, result: Result<Written, Error>, now: Duration) {
-        match &result {
-            Err(error) if error.op().is_none() || error.is_session_lost() => {
-                self.is_draining = true;
-                self.throttle = WINDOW.ilog2();
-            }
-            _ => {
-                debug_assert!(
-                    self.writes.keys().next().is_none_or(|&oldest| oldest >= position),
-                    "write {position} overtook one that waits for a retry"
-                );
-                self.throttle = self.throttle.saturating_sub(1);
-                self.obstacle = None;
-            }
+    /// Calls the callbacks whose earlier writes are resolved, and stops waiting if all are.
+    pub(super) fn call_back(&mut self) {
+        // Callbacks do not wait for claims, which have no timeout.
+        let timed = self.deadlines.front().map(|first| first.position);
+        let oldest =
+            timed.into_iter().chain(self.fenced.first().copied()).min().unwrap_or(u64::MAX);
+        while let Some(first) = self.callbacks.first_entry().filter(|first| *first.key() < oldest) {
+            first.remove()();
         }
-        let Some(write) = self.writes.get_mut(&position) else { return };
-        write.is_in_flight = false;
-        if write.plan.advance(&result) {
-            return;
-        }
-        match result {
-            Err(Error::Withheld) => {}
-            Err(error) if write.can_retry(&error) => self.pause(error, now),
-            result => self.resolve(position, result),
+        if self.writes.is_empty() {
+            debug_assert!(self.deadlines.is_empty() && self.fenced.is_empty());
+            self.blocked_since = None;
+            self.timer = None;
+            self.subscription = Subscription::default();
         }
     }
 
-    fn time_out(&mut self, now: Duration) {
+    /// Fails all writes, because no host follows.
+    pub(super) fn end(mut self, gone: &NodeGone) {
+        let mut wakers = Vec::new();
+        while let Some((&position, write)) = self.writes.first_key_value() {
+            self.resolve(position, Err(gone.error(write.is_in_flight)), &mut wakers);
+        }
+        self.call_back();
+        wakers.into_iter().for_each(wake);
+    }
+
+    /// Returns the number of unresolved writes.
+    pub(super) fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Returns whether anything remains that a result may have made possible.
+    pub(super) fn has_work(&self) -> bool {
+        !(self.writes.is_empty() && self.callbacks.is_empty())
+    }
+
+    fn handle_result(
+        &mut self,
+        service: &Inner,
+        position: u64,
+        result: Result<Written, Error>,
+        wakers: &mut Vec<Waker>,
+    ) {
+        if matches!(result, Err(Error::Submit(SubmitError::DiskFull))) {
+            service.fitness.report_full_disk();
+        }
+        if is_refusal(&result) {
+            self.throttle = WINDOW.ilog2();
+        } else {
+            debug_assert!(
+                self.writes.keys().next().is_none_or(|&oldest| oldest >= position),
+                "write {position} overtook one that waits for a retry"
+            );
+            self.throttle = self.throttle.saturating_sub(1);
+            self.obstacle = None;
+        }
+        let Some(write) = self.writes.get_mut(&position) else { return };
+        write.is_in_flight = false;
+        if !write.plan.advance(&result) {
+            self.retry_or_resolve(position, result, &service.client, wakers);
+        }
+    }
+
+    fn time_out(&mut self, now: Duration, blocked: Option<&Error>, wakers: &mut Vec<Waker>) {
         while let Some(&Deadline { position, .. }) =
-            self.deadlines.front().filter(|it| it.at <= now)
+            self.deadlines.front().filter(|first| first.at <= now)
         {
-            let error = if self.writes.get(&position).is_some_and(|write| write.is_in_flight) {
+            let error = if self.writes[&position].is_in_flight {
                 Error::timed_out()
             } else {
-                self.obstacle.clone().unwrap_or(RequestError::NoLeader.into())
+                blocked.or(self.obstacle.as_ref()).cloned().unwrap_or(RequestError::NoLeader.into())
             };
-            self.resolve(position, Err(error));
+            self.resolve(position, Err(error), wakers);
         }
     }
 
     /// Fails the writes of terms whose lease has run out. It is enough to watch the oldest one,
     /// because later writes have the same session or a newer one.
-    fn fail_lost_terms(&mut self, client: &Client) {
+    fn fail_lost_terms(&mut self, client: &Client, wakers: &mut Vec<Waker>) {
         while let Some(&position) = self.fenced.first() {
-            let Some(write) = self.writes.get(&position) else { return };
-            let Some(term) = write.term() else { return };
+            let write = &self.writes[&position];
+            let term = write.term().expect("a fenced write has a term");
             term.session().subscribe(client, &mut self.subscription);
             if matches!(term.session().state(client), LeaseState::Held { .. }) {
                 return;
             }
             let error = term.lost(write.is_in_flight, None);
-            self.resolve(position, Err(error));
+            self.resolve(position, Err(error), wakers);
         }
     }
 
-    /// Sends as many writes as the window allows. Returns whether any was sent or resolved.
-    fn send(&mut self, service: &Inner, now: Duration) -> bool {
-        let mut progressed = false;
+    /// Sends as many writes as the window allows. Returns `true` if it has stopped at a refusal,
+    /// and must be called again.
+    fn send(
+        &mut self,
+        service: &Arc<Inner>,
+        outlet: &mut Outlet<'_>,
+        now: Duration,
+        wakers: &mut Vec<Waker>,
+    ) -> bool {
         while now >= self.retry_at {
             let next = self.in_flight.back().map_or(0, |attempt| attempt.position + 1);
             let Some((&position, write)) = self.writes.range(next..).next() else { break };
@@ -209,23 +289,42 @@ impl Pipeline {
             };
             match session {
                 None => break,
-                Some(Ok(session)) => self.send_one(position, &session, &service.client),
-                Some(Err(error)) => self.handle_open_error(position, error, now),
+                Some(Ok(session)) => {
+                    let Err(error) = self.send_one(position, &session, service, outlet) else {
+                        continue;
+                    };
+                    self.respond(service, position, Err(error), wakers);
+                }
+                Some(Err(error)) => {
+                    self.retry_or_resolve(position, Err(unsent(error)), &service.client, wakers)
+                }
             }
-            progressed = true;
+            return true;
         }
-        progressed
+        false
     }
 
-    fn send_one(&mut self, position: u64, session: &Arc<SessionCell>, client: &Client) {
-        let Some(write) = self.writes.get_mut(&position) else { return };
+    fn send_one(
+        &mut self,
+        position: u64,
+        session: &Arc<SessionCell>,
+        service: &Arc<Inner>,
+        outlet: &mut Outlet<'_>,
+    ) -> Result<(), Error> {
+        let write = self.writes.get_mut(&position).expect("it is unresolved");
         debug_assert!(!write.is_in_flight, "write {position} is sent twice");
         self.is_draining = write.plan.is_multi_step();
         let txn = write.begin_attempt();
         let bytes = txn.bytes();
-        let response = client.txn_of(session, txn, Timeout::Session);
         self.in_flight_bytes += bytes;
-        self.in_flight.push_back(Attempt { position, bytes, response });
+        self.in_flight.push_back(Attempt { position, bytes, result: None });
+        match outlet {
+            Outlet::Open(submit) => {
+                let queue = Arc::downgrade(service);
+                submit(session, txn, QueuedWrite { queue, position })
+            }
+            Outlet::Blocked(why) => Err((*why).clone()),
+        }
     }
 
     fn current_session(&mut self, service: &Inner) -> Option<Result<Arc<SessionCell>, Error>> {
@@ -236,47 +335,50 @@ impl Pipeline {
         Some(session.map(|session| Arc::clone(session.cell())))
     }
 
-    fn handle_open_error(&mut self, position: u64, error: Error, now: Duration) {
-        // Whatever became of the request to open a session, the write was not sent.
-        let error = match error {
-            Error::Closed { why, .. } => Error::Closed { why, submitted: false },
-            error if error.outcome_unknown() => RequestError::NoLeader.into(),
-            error => error,
-        };
-        if self.writes.get(&position).is_some_and(|write| write.can_retry(&error)) {
-            self.pause(error, now);
-        } else {
-            self.resolve(position, Err(error));
+    fn retry_or_resolve(
+        &mut self,
+        position: u64,
+        result: Result<Written, Error>,
+        client: &Client,
+        wakers: &mut Vec<Waker>,
+    ) {
+        match result {
+            // An earlier refusal has decided when to go on.
+            Err(Error::Withheld) => {}
+            Err(error) if self.writes[&position].can_retry(&error) => {
+                // Without a delay, the write would be refused again and again in this turn.
+                let delay =
+                    error.retry_after().unwrap_or(RETRY_DELAY).max(Duration::from_micros(1));
+                self.retry_at = client.now().saturating_add(delay);
+                self.obstacle = Some(error);
+            }
+            result => self.resolve(position, result, wakers),
         }
     }
 
-    fn pause(&mut self, error: Error, now: Duration) {
-        self.retry_at = now.saturating_add(error.retry_after().unwrap_or(RETRY_DELAY));
-        self.obstacle = Some(error);
-    }
-
-    fn resolve(&mut self, position: u64, result: Result<Written, Error>) {
-        if let Ok(index) = self.deadlines.binary_search_by_key(&position, |it| it.position) {
+    fn resolve(&mut self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
+        if let Ok(index) =
+            self.deadlines.binary_search_by_key(&position, |deadline| deadline.position)
+        {
             self.deadlines.remove(index);
         }
         self.fenced.remove(&position);
-        if let Some(write) = self.writes.remove(&position) {
-            write.resolve(result, &mut self.wakers);
-        }
+        self.writes.remove(&position).expect("a write has one result").resolve(result, wakers);
     }
+}
 
-    fn set_timer(&mut self, client: &Client, now: Duration, waker: &Waker) {
-        if self.writes.is_empty() {
-            self.timer = None;
-            self.subscription = Subscription::default();
-            return;
-        }
-        let retry = Some(self.retry_at).filter(|at| *at > now);
-        let Some(due) = self.deadlines.front().map(|it| it.at).into_iter().chain(retry).min()
-        else {
-            return;
-        };
-        client.shared().timers.set(&mut self.timer, due, waker);
+/// Returns whether the state machine has not decided the attempt in its session.
+fn is_refusal(result: &Result<Written, Error>) -> bool {
+    result.as_ref().is_err_and(|error| error.op().is_none() || error.is_session_lost())
+}
+
+/// Converts the failure to open a session to the error of a write that has waited for it. Whatever
+/// became of that request, the write was not sent.
+fn unsent(error: Error) -> Error {
+    match error {
+        Error::Closed { why, .. } => Error::Closed { why, submitted: false },
+        error if error.outcome_unknown() => RequestError::NoLeader.into(),
+        error => error,
     }
 }
 

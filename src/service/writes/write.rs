@@ -10,7 +10,6 @@ use crate::{
     op::Txn,
     request::SubmitError,
     service::Term,
-    task::wake,
 };
 
 pub(super) struct Write {
@@ -49,7 +48,6 @@ impl Write {
     /// Marks the write as in flight, and returns the transaction to send.
     pub(super) fn begin_attempt(&mut self) -> Txn {
         self.is_in_flight = true;
-        self.promise.submitted();
         let txn = self.plan.txn();
         let Some(term) = self.term() else { return txn };
         let (txn, has_fence_op) = txn.fenced(term.fence());
@@ -75,11 +73,5 @@ impl Write {
             result = result.map_err(|error| term.explain(error));
         }
         self.promise.fill_quietly(result, wakers);
-    }
-
-    pub(super) fn refuse(self, error: Error) {
-        let mut wakers = Vec::new();
-        self.resolve(Err(error), &mut wakers);
-        wakers.into_iter().for_each(wake);
     }
 }

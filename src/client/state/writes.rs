@@ -1,0 +1,163 @@
+//! The write queues of services, which the host drains itself (docs/design/service.md, "Writes").
+//!
+//! They are listed here, and not in the dispatcher, because they outlive a replaced node.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{Arc, Weak},
+    task::Waker,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    client::{
+        Error,
+        error::NodeGone,
+        state::{session::SessionCell, written::Written},
+    },
+    op::Txn,
+    task::HostSignal,
+};
+
+/// A service's queue of writes, as its host sees it. The queue alone decides their order.
+pub(crate) trait WriteQueue: Send + Sync {
+    /// Takes in the writes that have arrived, so that the next `advance` may send them.
+    fn accept(&self);
+
+    /// Sends the writes that may be sent now, and fails those that have waited for too long.
+    /// Returns the number that have failed.
+    fn advance(self: Arc<Self>, outlet: Outlet<'_>) -> usize;
+
+    /// Handles the result of a write that was sent, and adds the callers to wake to `wakers`.
+    fn respond(&self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>);
+
+    /// Fails all writes, because no host follows.
+    fn end(&self, gone: &NodeGone);
+}
+
+/// The destination of a queue's writes in one turn.
+pub(crate) enum Outlet<'a> {
+    Open(Submit<'a>),
+    /// The host takes no input, for this reason.
+    Blocked(&'a Error),
+}
+
+/// A function that submits a write, or returns its refusal.
+type Submit<'a> = &'a mut dyn FnMut(&Arc<SessionCell>, Txn, QueuedWrite) -> Result<(), Error>;
+
+/// The recipient of a write's result.
+pub(crate) struct QueuedWrite {
+    /// Weak, so that a write that has timed out does not keep its service's session open.
+    pub(crate) queue: Weak<dyn WriteQueue>,
+    pub(crate) position: u64,
+}
+
+impl QueuedWrite {
+    pub(crate) fn respond(self, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
+        if let Some(queue) = self.queue.upgrade() {
+            queue.respond(self.position, result, wakers);
+        }
+    }
+}
+
+/// The queues that have unresolved writes. Being listed keeps a service alive.
+pub(crate) struct WriteQueues {
+    state: Mutex<QueuesState>,
+    signal: Arc<HostSignal>,
+}
+
+#[derive(Default)]
+struct QueuesState {
+    /// By the id of the service, each with whether it is in `woken`.
+    busy: BTreeMap<u64, (Arc<dyn WriteQueue>, bool)>,
+    /// The queues that must be advanced, in the order in which they were woken. Some may have been
+    /// removed since.
+    woken: Vec<u64>,
+    gone: Option<NodeGone>,
+}
+
+impl WriteQueues {
+    pub(crate) fn new(signal: Arc<HostSignal>) -> Self {
+        Self { state: Mutex::default(), signal }
+    }
+
+    /// Lists a queue. Fails if the host has stopped.
+    pub(crate) fn insert(&self, id: u64, queue: Arc<dyn WriteQueue>) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        if let Some(gone) = &state.gone {
+            return Err(gone.error(false));
+        }
+        let before = state.busy.insert(id, (queue, false));
+        debug_assert!(before.is_none(), "a queue is listed once");
+        Ok(())
+    }
+
+    /// Removes a queue that has become idle. The caller must hold a reference to it.
+    pub(crate) fn remove(&self, id: u64) {
+        self.state.lock().busy.remove(&id);
+    }
+
+    /// Makes the host advance a queue in its next turn.
+    pub(crate) fn wake(&self, id: u64) {
+        let mut state = self.state.lock();
+        let Some((_, is_woken)) = state.busy.get_mut(&id) else { return };
+        if !mem::replace(is_woken, true) {
+            state.woken.push(id);
+        }
+        drop(state);
+        self.signal.request_turn();
+    }
+
+    pub(crate) fn has_woken(&self) -> bool {
+        !self.state.lock().woken.is_empty()
+    }
+
+    /// Returns the woken queues, which the host must advance in this turn.
+    ///
+    /// The host calls this before it empties its mailbox, and advances the queues afterwards. So no
+    /// write overtakes an earlier call, such as the release of a permit.
+    pub(crate) fn accept(&self) -> Vec<Arc<dyn WriteQueue>> {
+        let mut state = self.state.lock();
+        let QueuesState { busy, woken, .. } = &mut *state;
+        let take = |id| {
+            let (queue, is_woken) = busy.get_mut(&id)?;
+            mem::take(is_woken).then(|| Arc::clone(queue))
+        };
+        let queues: Vec<_> = woken.drain(..).filter_map(take).collect();
+        drop(state);
+        queues.iter().for_each(|queue| queue.accept());
+        queues
+    }
+
+    /// Enforces the deadlines of the woken queues while the host takes no input. They stay woken.
+    /// Returns the number of writes that have failed.
+    pub(crate) fn give_up(&self, why: &Error) -> usize {
+        let mut state = self.state.lock();
+        let QueuesState { busy, woken, .. } = &mut *state;
+        // The list must not grow while nothing drains it.
+        woken.retain(|id| busy.contains_key(id));
+        woken.sort_unstable();
+        woken.dedup();
+        let queues: Vec<_> = woken.iter().map(|id| Arc::clone(&busy[id].0)).collect();
+        drop(state);
+        queues.iter().for_each(|queue| queue.accept());
+        queues.into_iter().map(|queue| queue.advance(Outlet::Blocked(why))).sum()
+    }
+
+    /// Fails all writes, and accepts no more.
+    pub(crate) fn stop(&self, gone: &NodeGone) {
+        let mut state = self.state.lock();
+        state.gone.get_or_insert_with(|| gone.clone());
+        state.woken.clear();
+        let busy = mem::take(&mut state.busy);
+        drop(state);
+        busy.into_values().for_each(|(queue, _)| queue.end(gone));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.state.lock().busy.len()
+    }
+}
