@@ -29,10 +29,9 @@ impl Client {
     /// Creates a gateway to this node. `wake` is called on the node's thread when events become
     /// available to [`take`](Gateway::take) after there were none.
     pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
-        let cell = GatewayCell::new(self.next_id(), wake);
-        let (client, cell) = (self.clone(), Arc::new(cell));
-        client.call(Call::Gateway { gateway: Arc::clone(&cell), requests: Vec::new() });
-        Gateway { client, cell }
+        let cell = Arc::new(GatewayCell::new(self.next_id(), wake));
+        self.call(Call::Gateway { gateway: Arc::clone(&cell), requests: Vec::new() });
+        Gateway { client: self.clone(), cell }
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
 
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    state: Mutex<State>,
+    state: Mutex<MailboxState>,
     signal: Arc<HostSignal>,
     calls_max: usize,
     /// The reason why the mailbox was closed. It is set under the lock of `state`.
@@ -39,7 +39,7 @@ pub(crate) struct Mailbox {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct MailboxState {
     calls: Calls,
     /// Whether a host is attached.
     occupied: bool,
@@ -88,6 +88,7 @@ impl Mailbox {
     /// Sets the arrival time that is recorded for later calls.
     pub(crate) fn begin_turn(&self, now: Duration) {
         if self.now_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
+            // The clock may have any origin, so earlier calls count from the first turn.
             self.state.lock().calls.iter_mut().for_each(|(requested_at, _)| *requested_at = now);
         }
     }

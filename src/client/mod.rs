@@ -51,7 +51,6 @@ use crate::{
         calls::{WATCH_BUFFER, calls, pick},
         completion::{Decode, Promise},
         local::LocalCall,
-        mailbox::Mailbox,
         state::stream::Stream,
     },
     id::{LeaseId, NodeId, Secret, Zxid},
@@ -454,7 +453,8 @@ impl Client {
         self.shared.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn mailbox(&self) -> &mailbox::Mailbox {
         &self.shared.mailbox
     }
 

@@ -45,7 +45,8 @@ impl Service {
         &self,
         path: impl AsRef<str>,
     ) -> Operation<'static, Option<T>> {
-        let (service, path) = (Arc::clone(&self.inner), parse_path(path));
+        let service = Arc::clone(&self.inner);
+        let path = parse_path(path);
         Operation::new(self.client(), async move {
             let path = path?;
             let data = service.read(path.clone()).await?.map(|(data, _)| data);
@@ -70,7 +71,8 @@ impl Service {
         path: impl AsRef<str>,
         mut change: impl FnMut(Option<T>) -> T + Send + 'a,
     ) -> Operation<'a, T> {
-        let (service, path) = (Arc::clone(&self.inner), parse_path(path));
+        let service = Arc::clone(&self.inner);
+        let path = parse_path(path);
         Operation::new(self.client(), async move {
             let path = path?;
             let change = |old| {

@@ -17,7 +17,7 @@ use crate::{
 
 pub(super) struct SessionSlot {
     ttl: Duration,
-    state: Mutex<State>,
+    state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
     pub(super) changed: Notify,
     /// Called with each new session, before it is used.
@@ -33,7 +33,7 @@ impl super::Service {
     }
 }
 
-enum State {
+enum SlotState {
     Empty,
     Opening(Completion<Session>),
     Open(Session),
@@ -49,7 +49,7 @@ impl SessionSlot {
     pub(super) fn new(ttl: Duration) -> Self {
         Self {
             ttl,
-            state: Mutex::new(State::Empty),
+            state: Mutex::new(SlotState::Empty),
             changed: Notify::default(),
             observer: OnceLock::new(),
         }
@@ -62,29 +62,31 @@ impl SessionSlot {
         let mut state = self.state.lock();
         loop {
             let next = match &mut *state {
-                State::Open(session) if session.over().is_none() => {
+                SlotState::Open(session) if session.over().is_none() => {
                     return Some(Ok(session.clone()));
                 }
-                State::Failed { error, retry_at } if client.now() < *retry_at => {
+                SlotState::Failed { error, retry_at } if client.now() < *retry_at => {
                     return Some(Err(error.clone()));
                 }
-                State::Closed => return Some(Err(Error::ServiceClosed)),
-                State::Opening(opening) => {
+                SlotState::Closed => return Some(Err(Error::ServiceClosed)),
+                SlotState::Opening(opening) => {
                     let waker = self.changed.waker();
                     match Pin::new(opening).poll(&mut Context::from_waker(&waker)) {
                         Poll::Pending => return None,
                         Poll::Ready(Ok(session)) => {
-                            self.observer.get().into_iter().for_each(|it| it(session.key()));
-                            State::Open(session)
+                            if let Some(observer) = self.observer.get() {
+                                observer(session.key());
+                            }
+                            SlotState::Open(session)
                         }
                         Poll::Ready(Err(error)) => {
                             let retry_at = client.now().saturating_add(super::RETRY_DELAY);
-                            *state = State::Failed { error: error.clone(), retry_at };
+                            *state = SlotState::Failed { error: error.clone(), retry_at };
                             return Some(Err(error));
                         }
                     }
                 }
-                _ => State::Opening(client.open_session(self.ttl)),
+                _ => SlotState::Opening(client.open_session(self.ttl)),
             };
             outdated.push(std::mem::replace(&mut *state, next));
         }
@@ -93,25 +95,25 @@ impl SessionSlot {
     /// Returns whether there is a session whose lease may have run out.
     pub(super) fn is_suspended(&self) -> bool {
         let state = self.state.lock();
-        matches!(&*state, State::Open(session) if session.state() == LeaseState::Suspended)
+        matches!(&*state, SlotState::Open(session) if session.state() == LeaseState::Suspended)
     }
 
     /// Lets the current session expire. The next call opens another.
     pub(super) fn abandon(&self) {
         let mut state = self.state.lock();
-        let State::Open(session) = &*state else { return };
+        let SlotState::Open(session) = &*state else { return };
         let session = session.clone();
-        *state = State::Empty;
+        *state = SlotState::Empty;
         drop(state);
         session.leave();
     }
 
     /// Takes the session if it is live, and opens no other.
     pub(super) fn take(&self) -> Option<Session> {
-        let state = std::mem::replace(&mut *self.state.lock(), State::Closed);
+        let state = std::mem::replace(&mut *self.state.lock(), SlotState::Closed);
         self.changed.notify_all();
         match state {
-            State::Open(session) if session.over().is_none() => Some(session),
+            SlotState::Open(session) if session.over().is_none() => Some(session),
             _ => None,
         }
     }
@@ -120,8 +122,8 @@ impl SessionSlot {
 impl fmt::Debug for SessionSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.state.lock() {
-            State::Open(session) => session.fmt(f),
-            State::Closed => f.write_str("closed"),
+            SlotState::Open(session) => session.fmt(f),
+            SlotState::Closed => f.write_str("closed"),
             _ => f.write_str("none yet"),
         }
     }

@@ -70,7 +70,8 @@ impl Service {
         path: impl AsRef<str>,
         mut change: impl FnMut(Option<Bytes>) -> Result<B, E> + Send + 'a,
     ) -> Operation<'a, Result<Bytes, E>> {
-        let (service, path) = (Arc::clone(&self.inner), parse_path(path));
+        let service = Arc::clone(&self.inner);
+        let path = parse_path(path);
         let change = move |old| change(old).map(Into::into).map(|new: Bytes| (new.clone(), new));
         Operation::new(self.client(), async move { service.modify(&path?, change).await })
     }

@@ -35,7 +35,7 @@ struct ExecutorState {
 }
 
 /// The entry of a task in [`ExecutorState::unfinished`]. Its future owns this.
-struct Entry {
+struct TaskEntry {
     executor: Weak<Executor>,
     id: u64,
 }
@@ -53,7 +53,7 @@ impl Executor {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
-        let entry = Entry { executor: Arc::downgrade(self), id };
+        let entry = TaskEntry { executor: Arc::downgrade(self), id };
         let executor = Arc::downgrade(self);
         let (runnable, task) = async_task::spawn(future.map(|()| drop(entry)), move |runnable| {
             if let Some(executor) = executor.upgrade() {
@@ -109,7 +109,7 @@ impl Executor {
     }
 }
 
-impl Drop for Entry {
+impl Drop for TaskEntry {
     fn drop(&mut self) {
         if let Some(executor) = self.executor.upgrade() {
             let waker = executor.state.lock().unfinished.remove(&self.id);

@@ -34,7 +34,7 @@ pub(crate) struct FollowedCell {
     pub(crate) changed: Notify,
     who: Identities,
     dropped: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<FollowedState>,
 }
 
 /// The znodes that are followed, relative to the path.
@@ -55,7 +55,7 @@ pub(crate) enum Freshness {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FollowedState {
     unread: Update,
     version: u64,
     /// The zxid of the newest snapshot, which already reflects all events up to it.

@@ -1,6 +1,6 @@
 //! Connects a contender to the handles that wait for its lock or hold it.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use super::RecipeStatus;
 use crate::{
@@ -21,7 +21,8 @@ pub(super) struct Contention {
     pub(super) ownership: Arc<Ownership>,
     /// The call that waits to become the holder.
     pub(super) grant: Option<Promise<()>>,
-    pub(super) released: Vec<Promise<()>>,
+    /// The call that waits for the znode to be deleted.
+    pub(super) released: Promise<()>,
     /// Whether the contender counts as a user of its path's shared queue.
     pub(super) shares_queue: bool,
     /// Whether the next position must come from a listing instead of the shared queue.
@@ -39,13 +40,13 @@ impl Contention {
         });
         match self.contender.phase() {
             Phase::Held => self.grant(),
-            Phase::Lost => self.fail(Error::PlaceLost, &Ok(())),
+            Phase::Lost => self.fail(Error::PlaceLost, Ok(())),
             Phase::Failed(error) => {
                 let error = Error::from(RequestError::Op(error.clone()));
-                self.fail(error.clone(), &Err(error))
+                self.fail(error.clone(), Err(error))
             }
             Phase::Idle => {
-                self.released.drain(..).for_each(|promise| promise.fill(Ok(())));
+                mem::take(&mut self.released).fill(Ok(()));
                 RecipeStatus::Over
             }
             _ => RecipeStatus::Running,
@@ -65,11 +66,11 @@ impl Contention {
         RecipeStatus::Running
     }
 
-    fn fail(&mut self, error: Error, released: &Result<(), Error>) -> RecipeStatus {
+    fn fail(&mut self, error: Error, released: Result<(), Error>) -> RecipeStatus {
         if let Some(grant) = self.grant.take() {
             grant.fill(Err(error));
         }
-        self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
+        mem::take(&mut self.released).fill(released);
         if self.contender.has_znode() { RecipeStatus::Orphaned } else { RecipeStatus::Over }
     }
 
@@ -81,7 +82,7 @@ impl Contention {
     /// Completes the pending acquire and releases, because the place is lost.
     pub(super) fn end(mut self, lost: &Error, released: Result<(), Error>) -> Contender {
         self.ownership.publish(Standing::Lost);
-        self.fail(lost.clone(), &released);
+        self.fail(lost.clone(), released);
         self.contender
     }
 }

@@ -111,7 +111,7 @@ impl Recipes {
             session,
             ownership,
             grant: Some(grant),
-            released: Vec::new(),
+            released: Promise::default(),
             shares_queue,
             lists_next: false,
         };
@@ -131,14 +131,14 @@ impl Recipes {
 
     /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
     pub(super) fn release(&mut self, id: u64, promise: Promise<()>, now: Duration) {
-        let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
-        let Some(Machine::Contender(contention)) = machine else {
+        let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) else {
             // The contender and its znode are already gone.
             return promise.fill(Ok(()));
         };
         contention.grant = None;
         if promise.has_completion() {
-            contention.released.push(promise);
+            debug_assert!(!contention.released.has_completion(), "a position is released once");
+            contention.released = promise;
             self.releasing.push_back((now, id));
         }
         contention.contender.leave();
@@ -147,22 +147,20 @@ impl Recipes {
 
     /// Times out the releases that started before `late`. The znodes are still deleted.
     pub(super) fn give_up(&mut self, late: Duration) {
-        while self.releasing.front().is_some_and(|(requested_at, _)| *requested_at < late) {
-            let Some((_, id)) = self.releasing.pop_front() else {
-                return;
-            };
-            if let Some(Machine::Contender(it)) =
-                self.running.get_mut(&id).map(|it| &mut it.machine)
-            {
-                it.released.drain(..).for_each(|promise| promise.fill(Err(Error::timed_out())));
+        while let Some(&(_, id)) = self.releasing.front().filter(|(started, _)| *started < late) {
+            self.releasing.pop_front();
+            if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
+                mem::take(&mut contention.released).fill(Err(Error::timed_out()));
             }
         }
     }
 
     /// Returns whether a release is in progress.
     pub(super) fn gives_back(&self) -> bool {
-        let mut machines = self.running.values().map(|recipe| &recipe.machine);
-        machines.any(|it| matches!(it, Machine::Contender(it) if !it.contender.contends()))
+        self.running.values().any(|recipe| match &recipe.machine {
+            Machine::Contender(contention) => !contention.contender.contends(),
+            _ => false,
+        })
     }
 
     pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
@@ -250,7 +248,9 @@ impl Recipes {
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let mut requested_any = false;
         while let Some(id) = self.touched.pop_first() {
-            while let Some(action) = self.running.get_mut(&id).and_then(|it| it.machine.action()) {
+            while let Some(action) =
+                self.running.get_mut(&id).and_then(|recipe| recipe.machine.action())
+            {
                 if self.query_shared_queue(id, &action) {
                     continue;
                 }
@@ -408,6 +408,20 @@ impl Machine {
 }
 
 impl Recipe {
+    fn contention(&mut self) -> Option<&mut Contention> {
+        match &mut self.machine {
+            Machine::Contender(contention) => Some(contention),
+            _ => None,
+        }
+    }
+
+    fn queue(&self) -> Option<&SharedQueue> {
+        match &self.machine {
+            Machine::Queue(queue, _) => Some(queue),
+            _ => None,
+        }
+    }
+
     /// Performs an action, and returns the refusal if there is one.
     fn perform(
         &mut self,

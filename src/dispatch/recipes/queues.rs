@@ -8,7 +8,7 @@ use std::{
     mem,
 };
 
-use super::{Machine, Recipes};
+use super::{Machine, Recipe, Recipes};
 use crate::{
     id::Zxid,
     op::Identities,
@@ -78,8 +78,9 @@ impl Recipes {
     /// Passes a contender's listing to the shared queue. Returns `false` if it must be performed.
     pub(super) fn query_shared_queue(&mut self, id: u64, action: &Action) -> bool {
         let Action::List { path, after: None, at_least } = action else { return false };
-        let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
-        let Some(Machine::Contender(contention)) = machine else { return false };
+        let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) else {
+            return false;
+        };
         let lists_itself = mem::take(&mut contention.lists_next) || !contention.shares_queue;
         if lists_itself || contention.contender.seeking().is_none() {
             return false;
@@ -101,7 +102,7 @@ impl Recipes {
 
     /// If the recipe `id` is a shared queue, answers the requests that it has caught up with.
     pub(super) fn answer_from_queue(&mut self, id: u64) {
-        while let Some(Machine::Queue(queue, _)) = self.running.get(&id).map(|it| &it.machine) {
+        while let Some(queue) = self.running.get(&id).and_then(Recipe::queue) {
             let Some(group) = self.queues.groups.get_mut(queue.path()) else { return };
             if queue.has_failed() {
                 group.queue = None;
@@ -114,15 +115,16 @@ impl Recipes {
                 return;
             }
             group.requests.remove(&request);
-            let position = match self.running.get(&request.contender).map(|it| &it.machine) {
+            let position = match self.running.get(&request.contender).map(|recipe| &recipe.machine)
+            {
                 Some(Machine::Contender(contention)) => {
                     contention.contender.seeking().and_then(|own| queue.position(own.path.name()))
                 }
                 _ => None,
             };
-            let machine = self.running.get_mut(&request.contender).map(|it| &mut it.machine);
-            match (machine, position) {
-                (Some(Machine::Contender(contention)), Some(position)) => {
+            let contention = self.running.get_mut(&request.contender).and_then(Recipe::contention);
+            match (contention, position) {
+                (Some(contention), Some(position)) => {
                     contention.contender.handle_position(position);
                     self.touched.insert(request.contender);
                 }
@@ -136,11 +138,7 @@ impl Recipes {
         let mut stalled = Vec::new();
         self.queues.waiting.retain(|path, last_zxid| {
             let Some(group) = self.queues.groups.get_mut(path) else { return false };
-            let zxid = match group.queue.and_then(|id| self.running.get(&id)).map(|it| &it.machine)
-            {
-                Some(Machine::Queue(queue, _)) => queue.zxid(),
-                _ => None,
-            };
+            let zxid = group.queue.and_then(|id| self.running.get(&id)?.queue()?.zxid());
             if mem::replace(last_zxid, zxid) == zxid && zxid.is_some() {
                 stalled.extend(mem::take(&mut group.requests));
             }
@@ -152,8 +150,7 @@ impl Recipes {
     }
 
     fn bypass_queue(&mut self, id: u64) {
-        let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
-        if let Some(Machine::Contender(contention)) = machine {
+        if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
             contention.lists_next = true;
             self.feed(id, Input::Listed { zxid: Zxid::ZERO, result: Err(Failure::NotDone) });
         }

@@ -40,14 +40,14 @@ pub(super) struct Writes {
 /// The callers' side of the queue.
 #[derive(Default)]
 struct Intake {
-    arrivals: Vec<Entry>,
+    arrivals: Vec<Arrival>,
     /// The number of writes in the pipeline.
     accepted: usize,
     /// Whether the host lists the queue.
     is_busy: bool,
 }
 
-enum Entry {
+enum Arrival {
     Write(Box<Write>),
     /// Called when all earlier writes are resolved.
     Callback(Callback),
@@ -87,7 +87,7 @@ impl Inner {
     pub(super) fn after_writes(&self, callback: impl FnOnce() + Send + 'static) {
         let intake = self.writes.intake.lock();
         if intake.is_busy {
-            self.push(intake, Entry::Callback(Box::new(callback)));
+            self.push(intake, Arrival::Callback(Box::new(callback)));
         } else {
             drop(intake);
             callback();
@@ -117,10 +117,10 @@ impl Inner {
             return write.resolve(Err(error), &mut Vec::new());
         }
         intake.is_busy = true;
-        self.push(intake, Entry::Write(write));
+        self.push(intake, Arrival::Write(write));
     }
 
-    fn push(&self, mut intake: MutexGuard<'_, Intake>, entry: Entry) {
+    fn push(&self, mut intake: MutexGuard<'_, Intake>, entry: Arrival) {
         intake.arrivals.push(entry);
         let is_first = intake.arrivals.len() == 1;
         drop(intake);

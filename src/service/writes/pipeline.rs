@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Callback, Entry, Origin, write::Write};
+use super::{Arrival, Callback, Origin, write::Write};
 use crate::{
     client::{
         Client, Error, LeaseState, NodeGone, Written,
@@ -72,7 +72,7 @@ struct Attempt {
 
 impl Pipeline {
     /// Appends new entries.
-    pub(super) fn accept(&mut self, arrivals: Vec<Entry>, client: &Client) {
+    pub(super) fn accept(&mut self, arrivals: Vec<Arrival>, client: &Client) {
         if arrivals.is_empty() {
             return;
         }
@@ -81,10 +81,10 @@ impl Pipeline {
             self.last_position += 1;
             let position = self.last_position;
             match entry {
-                Entry::Callback(callback) => {
+                Arrival::Callback(callback) => {
                     self.callbacks.insert(position, callback);
                 }
-                Entry::Write(write) => {
+                Arrival::Write(write) => {
                     match write.origin {
                         Origin::Term(_) => {
                             self.fenced.insert(position);
