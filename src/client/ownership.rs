@@ -76,7 +76,10 @@ impl Ownership {
             before.may_become(standing),
             "a contender went from {before:?} to {standing:?}"
         );
-        self.changed.notify_all();
+        // The host publishes after each response, and most change nothing.
+        if before != standing {
+            self.changed.notify_all();
+        }
     }
 
     /// Records the znode with which the contender holds the lock.
