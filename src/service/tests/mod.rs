@@ -12,6 +12,8 @@ mod refusals;
 mod remote;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod retries;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod writes;
 
 use std::{
     future::Future,

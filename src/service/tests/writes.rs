@@ -1,0 +1,115 @@
+//! Tests of the write queue on a host that is busy, blocked, missing or stopped.
+
+use super::*;
+use crate::{
+    ClusterId, Config,
+    driver::{HostContext, Inbox, PlaceholderEndpoint, tests::failures::on_disks},
+    node::{RequestError, SubmitError},
+};
+
+/// Returns a service on the leader, whose session is open.
+fn on_leader(trio: &mut Trio) -> (Service, usize) {
+    let leader = trio.leader();
+    let service = Service::with_ttl(trio.client(leader), Duration::from_secs(60));
+    trio.wait(service.put("/value", "first")).unwrap();
+    (service, leader as usize - 1)
+}
+
+#[test]
+fn a_write_reaches_the_node_in_the_next_turn_and_needs_no_task() {
+    let mut trio = Trio::new();
+    let (service, leader) = on_leader(&mut trio);
+    let put = service.put("/value", "second");
+    let mono = *trio.now.lock().unwrap();
+    let host = trio.hosts[leader].as_mut().unwrap();
+    host.turn(Now { mono, wall_ms: 7 });
+    assert_eq!(host.node().status().pending, 1);
+    assert_eq!(service.client().shared().tasks.len(), 0);
+    trio.wait(put).unwrap();
+    assert_eq!(service.client().shared().writes.len(), 0);
+}
+
+#[test]
+fn a_write_does_not_overtake_an_earlier_release() {
+    let mut trio = Trio::new();
+    let (service, _) = on_leader(&mut trio);
+    let session = trio.wait(service.client().run(session_of(&service))).unwrap();
+    let mut lock = session.lock(&path("/lock"));
+    let guard = trio.until("the lock", |_| lock.try_take()).unwrap();
+    let is_released = Guard { path: guard.fence().path, check: Check::Exists(false) };
+    drop(guard);
+    trio.wait(service.txn(Txn::all([]).guard(is_released))).unwrap();
+}
+
+fn session_of(
+    service: &Service,
+) -> impl Future<Output = Result<crate::Session, Error>> + Send + use<> {
+    let inner = Arc::clone(&service.inner);
+    async move { inner.session().await }
+}
+
+#[test]
+fn writes_time_out_while_the_disk_hangs_and_an_unsent_one_is_never_applied() {
+    let (mut trio, _disks) = on_disks();
+    let (service, leader) = on_leader(&mut trio);
+    let mut disk = trio.hosts[leader].as_mut().unwrap().simulated_writer().unwrap();
+    let _sent = service.put("/sent", "");
+    trio.until("a blocked node", |trio| {
+        trio.hosts[leader].as_ref()?.node().is_blocked().then_some(())
+    });
+    let start = service.now();
+    let error = trio.wait(service.put("/value", "unsent")).unwrap_err();
+    assert!(matches!(error, Error::Submit(SubmitError::DiskHangs { .. })), "{error:?}");
+    let one_step = Duration::from_millis(10);
+    assert_eq!(service.now() - start, service.client().call_timeout() + one_step);
+
+    let mut later = service.put("/later", "");
+    let mut step = |trio: &mut Trio| {
+        disk.work();
+        disk.publish_results();
+        trio.step();
+    };
+    (0..500).for_each(|_| step(&mut trio));
+    assert_eq!(later.try_take(), Some(Ok(())));
+    let mut value = service.get("/value");
+    (0..100).for_each(|_| step(&mut trio));
+    assert_eq!(value.try_take(), Some(Ok(Some("first".into()))));
+}
+
+#[test]
+fn a_write_times_out_while_the_member_has_no_node() {
+    let now = Arc::new(Mutex::new(Duration::ZERO));
+    let time = Arc::clone(&now);
+    let context = HostContext::simulated(Inbox::new(), Clock::new(move || *time.lock().unwrap()));
+    let config = Config::joining(ClusterId::named("absent"), id(1)).build().unwrap();
+    let placeholder = PlaceholderEndpoint::new(config, Arc::default()).unwrap();
+    let mut put = Service::new(context.client()).put("/value", "");
+    let mut mono = Duration::ZERO;
+    while !put.is_done() && mono < 2 * LONG {
+        *now.lock().unwrap() = mono;
+        mono = placeholder.turn(&context, Now { mono, wall_ms: 7 });
+    }
+    assert_eq!(put.try_take(), Some(Err(RequestError::NoLeader.into())));
+    assert_eq!(*now.lock().unwrap(), Duration::from_millis(10_500));
+    assert_eq!(context.shared.writes.len(), 0);
+}
+
+#[test]
+fn a_stopped_host_fails_all_writes_and_frees_their_service() {
+    let mut trio = Trio::new();
+    let (service, leader) = on_leader(&mut trio);
+    let sent = service.put("/value", "sent");
+    let mono = *trio.now.lock().unwrap();
+    trio.hosts[leader].as_mut().unwrap().turn(Now { mono, wall_ms: 7 });
+    let queued = service.put("/value", "queued");
+    trio.hosts[leader] = None;
+    let late = service.put("/value", "late");
+    for (mut put, was_sent) in [(sent, true), (queued, false), (late, false)] {
+        let error = put.try_take().expect("it has a result").unwrap_err();
+        assert!(
+            matches!(error, Error::Closed { submitted, .. } if submitted == was_sent),
+            "{error}"
+        );
+    }
+    assert_eq!(Arc::strong_count(&service.inner), 1);
+}
