@@ -57,6 +57,9 @@ pub(super) struct Conditions {
     pub(super) delay: Duration,
     /// The distribution of that delay.
     pub(super) distribution: Distribution,
+    /// Whether these conditions are those of datagrams. They then excuse no delay, and a loss
+    /// closes no connection.
+    pub(super) are_normal: bool,
 }
 
 impl Conditions {
@@ -67,11 +70,12 @@ impl Conditions {
         held_back: Duration::ZERO..=Duration::ZERO,
         delay: Duration::ZERO,
         distribution: Distribution::Exponential,
+        are_normal: false,
     };
 
     /// Returns whether a fault loses, reorders or delays frames on all links.
     pub(super) fn are_unreliable(&self) -> bool {
-        self.loss_ppm > 0 || self.reordering_ppm > 0 || !self.delay.is_zero()
+        !self.are_normal && (self.loss_ppm > 0 || self.reordering_ppm > 0 || !self.delay.is_zero())
     }
 
     /// Ends the effect of a fault of this kind.
@@ -186,7 +190,7 @@ impl Network {
             return;
         }
         if self.rng.chance(self.conditions.loss_ppm) {
-            if self.rng.chance(RESET_PPM) {
+            if !self.conditions.are_normal && self.rng.chance(RESET_PPM) {
                 self.notify_closed(now, link);
             }
             return;

@@ -52,6 +52,12 @@ impl World {
         ..Self::IDEAL
     };
 
+    /// Returns the ideal world, with this round trip on all links.
+    #[cfg(test)]
+    pub(super) fn apart(round_trip: Duration) -> Self {
+        Self { topology: Topology::Uniform(round_trip), ..Self::IDEAL }
+    }
+
     /// Returns the world of a seed.
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = Rng::stream(seed, STREAM);

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+
 use super::{Conditions, Server, World};
 use crate::{id::ClusterId, sim::Rng};
 
@@ -114,11 +116,7 @@ impl World {
 
     /// All disks are lost. One server restores a backup, and the others start empty, in any order.
     pub(super) fn restore(&mut self) -> Result<(), String> {
-        let source = self.any_server();
-        let backup = self.backup(source);
-        self.servers.iter_mut().for_each(Server::lose_disk);
-        self.environment.cluster = ClusterId::from_bytes(self.rng.bytes());
-        self.leaders.clear();
+        let backup = self.lose_cluster();
         let first = self.any_server();
         let restorer = self.any_server();
         for offset in 0..self.servers.len() {
@@ -130,6 +128,16 @@ impl World {
         let has_restored = self.servers[restorer].status().is_some_and(|status| status.applied > 1);
         // Until its first write, a restored server needs the backup again.
         if has_restored { self.restart(restarted) } else { Ok(()) }
+    }
+
+    /// Takes a backup and returns it, after all disks are lost and the cluster has a new name.
+    pub(super) fn lose_cluster(&mut self) -> Option<Vec<Bytes>> {
+        let source = self.any_server();
+        let backup = self.backup(source);
+        self.servers.iter_mut().for_each(Server::lose_disk);
+        self.environment.cluster = ClusterId::from_bytes(self.rng.bytes());
+        self.leaders.clear();
+        backup
     }
 
     /// A server gets permission to stop, which no other then gets, and restarts.

@@ -11,6 +11,7 @@ use crate::{
     path::Path,
     recipes::State,
     service::Service,
+    wire::{Body, Frame},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -94,6 +95,28 @@ fn a_cluster_that_is_restored_on_one_server_is_rebuilt() {
     let status = world.servers[0].status().unwrap();
     assert_eq!(status.predecessors.len(), 1);
     assert!(voters(&status).into_iter().eq(world.environment.numbers()));
+}
+
+/// A peer may have pinned an earlier boot, and would otherwise reject the store as rolled back.
+#[test]
+fn a_founder_that_joins_a_restored_cluster_remembers_its_earlier_boots() {
+    let mut world = healthy(Conditions { delay: 150 * MILLISECOND, ..NEAR });
+    let backup = world.lose_cluster();
+    world.start(1).unwrap();
+    world.run_for(SECOND).unwrap();
+    let first_boot = world.servers[1].status().unwrap().incarnation.boot;
+    world.restart(1).unwrap();
+    world.servers[2].start(&world.environment, backup).unwrap();
+    let greeting_of_joiner = |world: &mut World| {
+        let messages = world.flying.values().map(|(_, message)| &message.bytes);
+        let mut frames = messages.filter_map(|bytes| Frame::decode(bytes, usize::MAX).ok());
+        frames.find_map(|frame| match frame.body {
+            Body::Hello(hello) if !hello.founder => Some(hello),
+            _ => None,
+        })
+    };
+    let hello = world.wait("the second server joins", greeting_of_joiner).unwrap();
+    assert!(hello.opening.before.earlier.contains(&first_boot));
 }
 
 #[test]

@@ -7,7 +7,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a cluster with probes, which is checked against the bounds of the ideal world.
 fn probed(builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
-    let progress = Rc::new(RefCell::new(Progress::new(Bounds::new(&World::IDEAL, false))));
+    probed_in(&World::IDEAL, builder)
+}
+
+fn probed_in(world: &World, builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
+    let progress = Rc::new(RefCell::new(Progress::new(Bounds::new(world, false))));
     let probes = Rc::clone(&progress);
     let checked = Rc::clone(&progress);
     let builder = builder
@@ -54,4 +58,34 @@ fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time()
     let coverage = progress.borrow().coverage;
     assert_eq!(coverage.failovers, 1);
     assert!(coverage.beside_faults > 2 * SECOND && coverage.calls > 10, "{coverage:?}");
+}
+
+#[test]
+fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
+    let world = World::apart(Duration::from_millis(80));
+    // The bounds allow for no loss, and a lost message is repeated after about 300 ms. Those of the
+    // longest supported round trip cover two repetitions.
+    let bounds = World::apart(Duration::from_millis(300));
+    for seed in 0..if cfg!(debug_assertions) { 1 } else { 20 } {
+        let builder = world.configure(Cluster::builder()).seed(seed);
+        let (mut cluster, progress) =
+            probed_in(&bounds, builder.config(|config| config.frame_bytes_max(1_200)));
+        cluster.run_for(6 * SECOND).expect("nothing breaks");
+        let conditions = &mut cluster.network.conditions;
+        conditions.are_normal = true;
+        conditions.loss_ppm = 10_000;
+        conditions.reordering_ppm = 1_000_000;
+        conditions.held_back = Duration::ZERO..=Duration::from_millis(1);
+        let calls = progress.borrow().coverage.calls;
+        let nodes = cluster.nodes();
+        let mut writes = Vec::new();
+        for node in nodes.iter().cycle().take(400) {
+            let client = cluster.client(*node).expect("it runs");
+            writes.push(client.set(&crate::path::Path::root(), vec![7; 20_000], None));
+            cluster.run_for(SECOND / 20).unwrap_or_else(|violation| panic!("{violation}"));
+        }
+        cluster.run_for(2 * SECOND).unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(writes.iter_mut().all(|write| matches!(write.try_take(), Some(Ok(_)))));
+        assert!(progress.borrow().coverage.calls > calls + 20, "the check was not in force");
+    }
 }
