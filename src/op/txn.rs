@@ -290,7 +290,7 @@ impl Txn {
     }
 
     /// Marks the transaction as a member's own, which may change reserved znodes.
-    #[cfg(any(test, feature = "tcp"))]
+    #[cfg(any(test, feature = "driver"))]
     pub(crate) fn internal(self) -> Self {
         Self { internal: true, ..self }
     }

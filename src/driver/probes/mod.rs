@@ -19,7 +19,7 @@ pub use self::health::{Health, Unhealthy};
 pub(super) use self::reports::ReportMessage;
 use self::stopping::{Remainder, StopRequest, Voters};
 use crate::{
-    client::Client,
+    client::{Client, Completion, Written},
     driver::{Transport, numbered},
     id::NodeId,
     node::{Node, Role, Status, Waiting},
@@ -59,6 +59,8 @@ struct State {
     stopped: Option<String>,
     /// Whether a permission to stop from before this start no longer needs to be released.
     is_back: bool,
+    /// The release of that permission, which must not overtake a request for a new one.
+    release: Option<Completion<Written>>,
     /// Whether the next turn asks the other voters for their reports.
     wants_reports: bool,
     /// The latest report of each voter.
@@ -102,11 +104,9 @@ impl Probes {
             .check_alive(&state)
             .and_then(|()| Unhealthy::check(status, is_connected, |why| self.shared.describe(why)));
         let warnings = self.shared.warnings(status);
-        let has_returned = ready.is_ok() && !mem::replace(&mut state.is_back, true);
-        drop(state);
-        if has_returned {
+        if ready.is_ok() && !mem::replace(&mut state.is_back, true) {
             // If this fails, the permission expires.
-            drop(stopping::release(&self.client, self.shared.address));
+            state.release = Some(stopping::release(&self.client, self.shared.address));
         }
         Health::new(ready.err(), warnings)
     }
@@ -156,12 +156,21 @@ impl Probes {
             return Ok(Some(Arc::clone(open)));
         }
         state.is_back = true;
+        let release = state.release.take();
         let decision = Arc::clone(state.request.insert(Arc::default()));
         drop(state);
         let request = StopRequest::new(&self.client, self.clone());
         let undecided = Undecided(Arc::clone(&decision));
         let address = self.shared.address;
-        self.client.spawn(async move { undecided.decide(request.run(address).await) });
+        self.client.spawn(async move {
+            if let Some(release) = release {
+                if release.await.is_err_and(|error| error.outcome_unknown()) {
+                    let why = "the release of an earlier permission may be pending: retry";
+                    return undecided.decide(Err(why.to_owned()));
+                }
+            }
+            undecided.decide(request.run(address).await);
+        });
         Ok(Some(decision))
     }
 }
@@ -183,6 +192,7 @@ impl Probes {
             turned_at: clock.now(),
             stopped: None,
             is_back: false,
+            release: None,
             wants_reports: false,
             reports: BTreeMap::new(),
             request: None,

@@ -179,6 +179,22 @@ fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
 }
 
 #[test]
+fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
+    let mut world = World::new(0, NEAR);
+    world.start_all().unwrap();
+    world.run_for(3 * SECOND).unwrap();
+    let at = follower(&world);
+    // The first ready probe sends the release, which is lost and repeated later.
+    world.isolated = Some(world.servers[at].number);
+    assert_eq!(world.servers[at].probes().unwrap().health().ready, Ok(()));
+    world.run_for(10 * MILLISECOND).unwrap();
+    world.isolated = None;
+    assert_eq!(world.may_stop(at).unwrap(), Ok(()));
+    world.run_for(2 * SECOND).unwrap();
+    assert!(world.may_stop((at + 1) % 3).unwrap().is_err());
+}
+
+#[test]
 fn a_host_is_not_ready_without_a_leader_and_not_alive_without_turns() {
     let mut world = healthy(NEAR);
     let probes = world.servers[0].probes().unwrap().clone();
