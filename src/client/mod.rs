@@ -276,11 +276,11 @@ impl Client {
     ///
     /// Any member accepts membership changes and forwards them to the leader. If the leader rejects
     /// a change, the membership is unchanged and
-    /// [`RequestError::Membership`](crate::node::RequestError::Membership) gives the reason.
+    /// [`RequestError::Membership`] gives the reason.
     ///
     /// A change is also rejected if the voters that responded within an election timeout would not
     /// form a quorum afterwards.
-    /// [`RequestError::NoMajorityLeft`](crate::node::RequestError::NoMajorityLeft) then lists the
+    /// [`RequestError::NoMajorityLeft`] then lists the
     /// unresponsive voters.
     #[doc(alias("member_add", "reconfig"))]
     pub fn add_learner(&self, id: NodeId) -> Completion<()> {
