@@ -1,9 +1,6 @@
 //! Liveness, readiness and pre-stop probes.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
@@ -18,7 +15,10 @@ use crate::{
     client::Client,
     driver::{
         Health, Unhealthy,
-        probes::{RESPONSE_TIMEOUT, stopping},
+        probes::{
+            RESPONSE_TIMEOUT,
+            stopping::{self, Releases},
+        },
     },
     id::NodeId,
     node::Status,
@@ -97,8 +97,7 @@ impl Member {
 /// The state that the probes of an instance share.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    /// Whether a permission to stop from before this start no longer needs to be released.
-    is_back: AtomicBool,
+    releases: Arc<Releases>,
     health: Background<Health>,
     may_stop: Background<Result<(), String>>,
 }
@@ -120,11 +119,10 @@ impl Prober {
             let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
             readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
         });
-        if let Ok(id) = ready {
-            if !self.state.is_back.swap(true, Ordering::Relaxed) {
-                // The release continues if this gives up.
-                let _ = stopping::release(&self.client, id).wait_timeout(RESPONSE_TIMEOUT);
-            }
+        let releases = &self.state.releases;
+        if ready.as_ref().is_ok_and(|id| releases.member_is_ready(&self.client, *id)) {
+            // The release continues if this gives up.
+            self.client.block_on_timeout(Some(RESPONSE_TIMEOUT), releases.all_ended());
         }
         Health::new(ready.err(), self.controller.lock().report().warnings.clone())
     }
@@ -134,14 +132,13 @@ impl Prober {
         if !status.members.get(&status.id).is_some_and(|it| it.voter) {
             return Ok(());
         }
-        self.state.is_back.store(true, Ordering::Relaxed);
         // A full channel already has a signal.
         let wake = || drop(self.signals.try_send(Signal::Wake));
         let request = stop_request(&self.client, Arc::clone(&self.controller), wake);
         let timeout = request.timeout();
+        let decision = request.run(status.id, &self.state.releases);
         // The request keeps its own deadline, unless the node's thread hangs.
-        let result =
-            self.client.block_on_timeout(Some(timeout + RESPONSE_TIMEOUT), request.run(status.id));
+        let result = self.client.block_on_timeout(Some(timeout + RESPONSE_TIMEOUT), decision);
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
     }
 

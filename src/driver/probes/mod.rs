@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 pub(crate) use self::health::RESPONSE_TIMEOUT;
 pub use self::health::{Health, Unhealthy};
 pub(super) use self::reports::ReportMessage;
-use self::stopping::{Remainder, StopRequest, Voters};
+use self::stopping::{Releases, Remainder, StopRequest, Voters};
 use crate::{
-    client::{Client, Completion, Written},
+    client::Client,
     driver::{Transport, numbered},
     id::NodeId,
     node::{Node, Role, Status, Waiting},
@@ -47,6 +47,7 @@ struct Shared {
     clock: Clock,
     /// The longest time between two turns of a host that is alive.
     silence_max: Duration,
+    releases: Arc<Releases>,
     state: Mutex<State>,
 }
 
@@ -57,10 +58,6 @@ struct State {
     observed_at: Duration,
     turned_at: Duration,
     stopped: Option<String>,
-    /// Whether a permission to stop from before this start no longer needs to be released.
-    is_back: bool,
-    /// The release of that permission, which must not overtake a request for a new one.
-    release: Option<Completion<Written>>,
     /// Whether the next turn asks the other voters for their reports.
     wants_reports: bool,
     /// The latest report of each voter.
@@ -96,7 +93,7 @@ impl Probes {
     /// # }
     /// ```
     pub fn health(&self) -> Health {
-        let mut state = self.shared.state.lock();
+        let state = self.shared.state.lock();
         let status = &state.status;
         let is_connected = |id| status.peers.get(&id).is_none_or(|peer| peer.connected);
         let ready = self
@@ -104,9 +101,9 @@ impl Probes {
             .check_alive(&state)
             .and_then(|()| Unhealthy::check(status, is_connected, |why| self.shared.describe(why)));
         let warnings = self.shared.warnings(status);
-        if ready.is_ok() && !mem::replace(&mut state.is_back, true) {
-            // If this fails, the permission expires.
-            state.release = Some(stopping::release(&self.client, self.shared.address));
+        drop(state);
+        if ready.is_ok() {
+            self.shared.releases.member_is_ready(&self.client, self.shared.address);
         }
         Health::new(ready.err(), warnings)
     }
@@ -155,22 +152,13 @@ impl Probes {
         if let Some(open) = state.request.as_ref().filter(|open| open.result.get().is_none()) {
             return Ok(Some(Arc::clone(open)));
         }
-        state.is_back = true;
-        let release = state.release.take();
         let decision = Arc::clone(state.request.insert(Arc::default()));
         drop(state);
         let request = StopRequest::new(&self.client, self.clone());
         let undecided = Undecided(Arc::clone(&decision));
         let address = self.shared.address;
-        self.client.spawn(async move {
-            if let Some(release) = release {
-                if release.await.is_err_and(|error| error.outcome_unknown()) {
-                    let why = "the release of an earlier permission may be pending: retry";
-                    return undecided.decide(Err(why.to_owned()));
-                }
-            }
-            undecided.decide(request.run(address).await);
-        });
+        let releases = Arc::clone(&self.shared.releases);
+        self.client.spawn(async move { undecided.decide(request.run(address, &releases).await) });
         Ok(Some(decision))
     }
 }
@@ -191,17 +179,14 @@ impl Probes {
             observed_at: Duration::ZERO,
             turned_at: clock.now(),
             stopped: None,
-            is_back: false,
-            release: None,
             wants_reports: false,
             reports: BTreeMap::new(),
             request: None,
         });
         let silence_max = turn_interval_max + RESPONSE_TIMEOUT;
-        Self {
-            client,
-            shared: Arc::new(Shared { address, is_numbered, clock, silence_max, state }),
-        }
+        let releases = Arc::default();
+        let shared = Shared { address, is_numbered, clock, silence_max, releases, state };
+        Self { client, shared: Arc::new(shared) }
     }
 
     /// Records a turn, and asks for the reports that a request to stop waits for.

@@ -3,16 +3,23 @@
 //! No step has a time limit of its own, because its duration depends on the network and the disks.
 //! All steps share one deadline.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use super::reserved::ReservedZnodes;
 use crate::{
-    client::{Client, Completion, Error, Written},
+    client::Client,
     id::NodeId,
     node::{Consistency, Status},
     op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
     path::Path,
-    task::unless,
+    task::{Notify, unless},
 };
 
 /// One request for the permission.
@@ -23,6 +30,21 @@ pub(crate) struct StopRequest<V> {
     timeout: Duration,
     deadline: Duration,
 }
+
+/// A member's releases of its permission since it started.
+///
+/// A release that is repeated after a loss could otherwise end a later permission, and two voters
+/// would stop at once. So a request waits for all of them.
+#[derive(Debug, Default)]
+pub(crate) struct Releases {
+    /// Whether a permission from before this start no longer needs to be released.
+    is_back: AtomicBool,
+    pending: AtomicUsize,
+    ended: Notify,
+}
+
+/// A release that counts as pending until this is dropped.
+struct Pending(Arc<Releases>);
 
 /// A member's knowledge of the other voters.
 pub(crate) trait Voters {
@@ -66,13 +88,16 @@ impl<V: Voters> StopRequest<V> {
     }
 
     /// Obtains the permission for the voter `id`, or returns the reason why it must not stop.
-    pub(crate) async fn run(self, id: NodeId) -> Result<(), String> {
+    pub(crate) async fn run(self, id: NodeId, releases: &Arc<Releases>) -> Result<(), String> {
+        releases.is_back.store(true, Ordering::SeqCst);
+        self.in_time(releases.all_ended()).await?;
         // Waiting for a voter with the permission in hand would keep that voter from stopping.
         self.await_quorum(Duration::ZERO).await?;
         let result = self.acquire_and_confirm(id).await;
         if result.is_err() {
             // This also follows a write that has timed out, which may still be applied.
-            let _ = self.finish(release(&self.client, id)).await;
+            Pending::new(releases).release(&self.client, id);
+            let _ = self.in_time(releases.all_ended()).await;
         }
         result
     }
@@ -88,18 +113,19 @@ impl<V: Voters> StopRequest<V> {
         // The writes travel together, and the second fails if the first has not had its effect.
         let _root = self.znodes.create(reserved::ROOT, "", CreateMode::Persistent);
         let create = self.znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION));
-        match self.finish(create).await? {
+        match self.in_time(create).await? {
             Ok(_) => return Ok(()),
             Err(error) if ReservedZnodes::already_exists(&error) => {}
             Err(error) => return Err(format!("cannot record the permission to stop: {error}")),
         }
         let read = self.znodes.client().get(&stopping(), Consistency::Linearizable);
-        let (holder, stat) = self.finish(read).await?.map_err(|error| format!("retry: {error}"))?;
+        let (holder, stat) =
+            self.in_time(read).await?.map_err(|error| format!("retry: {error}"))?;
         // A client of a 0.2 member could create a znode there that never expires.
         if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
             let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
             let delete = Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged);
-            let _ = self.finish(self.znodes.txn(delete)).await;
+            let _ = self.in_time(self.znodes.txn(delete)).await;
             return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
         }
         if holder == own.as_bytes() {
@@ -131,9 +157,53 @@ impl<V: Voters> StopRequest<V> {
         }
     }
 
-    async fn finish<T>(&self, call: Completion<T>) -> Result<Result<T, Error>, String> {
+    async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, String> {
         let expiry = self.client.sleep(self.deadline.saturating_sub(self.client.now()));
         unless(expiry, call).await.map_err(|()| timed_out(self.timeout))
+    }
+}
+
+impl Releases {
+    /// Releases a permission from before this start, unless the member has asked for a new one or
+    /// has been ready before. Returns whether it does so.
+    pub(crate) fn member_is_ready(self: &Arc<Self>, client: &Client, id: NodeId) -> bool {
+        // Counted first, so that a concurrent request either prevents the release or waits for it.
+        let pending = Pending::new(self);
+        let has_returned = !self.is_back.swap(true, Ordering::SeqCst);
+        if has_returned {
+            pending.release(client, id);
+        }
+        has_returned
+    }
+
+    pub(crate) async fn all_ended(&self) {
+        self.ended.wait_for(|| (self.pending.load(Ordering::SeqCst) == 0).then_some(())).await;
+    }
+}
+
+impl Pending {
+    fn new(releases: &Arc<Releases>) -> Self {
+        releases.pending.fetch_add(1, Ordering::SeqCst);
+        Self(Arc::clone(releases))
+    }
+
+    /// Releases the permission if the member `id` has it. If that fails, the permission expires.
+    fn release(self, client: &Client, id: NodeId) {
+        let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
+        let delete = Txn::new(Op::Delete { path: stopping(), version: None });
+        let write =
+            ReservedZnodes::new(client).txn(delete.guard(Guard { path: stopping(), check }));
+        client.spawn(async move {
+            let _ = write.await;
+            drop(self);
+        });
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.0.pending.fetch_sub(1, Ordering::SeqCst);
+        self.0.ended.notify_all();
     }
 }
 
@@ -177,13 +247,6 @@ impl Remainder {
 
 pub(crate) fn voters(status: &Status) -> impl Iterator<Item = NodeId> {
     status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id)
-}
-
-/// Releases the permission if the member `id` has it. If that fails, the permission expires.
-pub(crate) fn release(client: &Client, id: NodeId) -> Completion<Written> {
-    let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
-    let delete = Txn::new(Op::Delete { path: stopping(), version: None });
-    ReservedZnodes::new(client).txn(delete.guard(Guard { path: stopping(), check }))
 }
 
 pub(crate) fn timed_out(timeout: Duration) -> String {

@@ -1,15 +1,14 @@
 //! Scenarios in which instances ask for permission to stop, as `Member::may_stop` does.
 
 use std::{
-    pin::Pin,
+    pin::pin,
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use super::run::Run;
-use crate::{driver::probes::stopping, member::stop_request};
-
-type Request = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+use crate::{driver::probes::stopping::Releases, member::stop_request};
 
 impl Run {
     /// A rolling restart. Each founder gets permission at its first request, while no other does.
@@ -24,9 +23,9 @@ impl Run {
             self.crash(at);
             self.wait("the founder is ready again", |world| world.is_ready(at).then_some(()))?;
             let id = self.world.machines[at].id().ok_or("the founder is down")?;
-            let mut release = stopping::release(&self.world.client(at)?, id);
-            // The permission may have expired.
-            let _ = self.wait("the permission is released", |_| release.try_take())?;
+            let releases = Arc::new(Releases::default());
+            releases.member_is_ready(&self.world.client(at)?, id);
+            self.complete("the permission is released", releases.all_ended())?;
         }
         Ok(())
     }
@@ -57,12 +56,14 @@ impl Run {
             machine.controller().zip(machine.id()).ok_or("the founder is down")?;
         // A simulated controller never sleeps for longer than a turn.
         let request = stop_request(&self.world.client(at)?, controller, || {});
-        let mut request: Request = Box::pin(request.run(id));
-        self.wait("the request to stop is decided", |_| {
-            match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(decision) => Some(decision),
-                Poll::Pending => None,
-            }
+        self.complete("the request to stop is decided", request.run(id, &Arc::default()))
+    }
+
+    fn complete<T>(&mut self, goal: &str, call: impl Future<Output = T>) -> Result<T, String> {
+        let mut call = pin!(call);
+        self.wait(goal, |_| match call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(output) => Some(output),
+            Poll::Pending => None,
         })
     }
 }
