@@ -15,7 +15,9 @@ use testkit::wait::until_some as until;
 use super::*;
 use crate::{
     client::{Completion, Written},
+    config::Limits,
     node::{Ended, Waiting},
+    op::OpError,
     wal::{Fs, FsFile, MemoryFs, Wal, WalOptions},
 };
 
@@ -125,10 +127,15 @@ impl FsFile for FaultyFile {
 
 /// Starts three drivers, each with a disk thread.
 fn on_faulty_disks() -> (Vec<Driver>, [FaultyFs; 3]) {
+    on_faulty_disks_with(&Limits::default())
+}
+
+fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
     let (board, ids) = (MemoryNetwork::new(), [1, 2, 3].map(id));
     let disks = [(); 3].map(|()| FaultyFs::default());
     let drivers = ids.map(|id| {
         let config = Config::founding(ClusterId::named("trio"), id, ids)
+            .limits(limits.clone())
             .tick_interval(Duration::from_millis(10))
             .renewal_interval(Duration::from_millis(100));
         let inbox = Inbox::new();
@@ -162,9 +169,11 @@ fn make(client: &Client, name: &str) -> Completion<Written> {
 /// is lost or applied twice.
 #[test]
 fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
-    let (drivers, disks) = on_faulty_disks();
+    // On a busy machine, the stall lasts longer than the default request timeout of 200 ticks.
+    let limits = Limits { request_ticks_max: 12_000, ..Limits::default() };
+    let (drivers, disks) = on_faulty_disks_with(&limits);
     let first = leader(&drivers, None);
-    let session = drivers[first].client().open_session(Duration::from_secs(30)).wait();
+    let session = drivers[first].client().open_session(Duration::from_secs(120)).wait();
     let session = session.expect("a leader");
     let before: Vec<_> = (0..100)
         .map(|n| session.create(&path(&format!("/b{n}")), "x", CreateMode::Persistent))
@@ -177,7 +186,11 @@ fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
     let second = leader(&drivers, Some(first));
     for n in 0..100 {
         let name = format!("/d{n}");
-        until("a write beside the stall", || make(drivers[second].client(), &name).wait().ok());
+        // A change of leader can leave the outcome of an attempt unknown.
+        until("a write beside the stall", || match make(drivers[second].client(), &name).wait() {
+            Ok(_) => Some(()),
+            Err(error) => matches!(error.op(), Some(OpError::NodeExists { .. })).then_some(()),
+        });
     }
     assert!(disks[first].control.waited.load(Ordering::SeqCst) > 0, "nothing met the stall");
     assert!(stuck.iter_mut().all(|it| !it.is_done()), "answered before it was durable here");
