@@ -1,11 +1,8 @@
 //! Generates load: as much as a recipe serves, or at a fixed rate whatever it serves.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant, SystemTime},
-};
+use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{CreateMode, Error, Member, Path, service::Schedule};
+use quorate::{Error, service::Schedule};
 use tokio::{sync::mpsc, task::JoinSet, time::sleep_until};
 
 use crate::{
@@ -27,35 +24,6 @@ pub(crate) struct Call {
     pub(crate) due: Duration,
     /// The time from then until it completed.
     pub(crate) latency: Duration,
-}
-
-/// Returns the number of writes per second that the cluster commits without a recipe.
-///
-/// They create and delete ephemeral znodes, which is the least that each write of a lock or a
-/// semaphore does. Replacing one value would cost much less.
-pub(crate) async fn write_rate(members: &[Member], time: Duration) -> Outcome<f64> {
-    let mut sessions = Vec::new();
-    for member in members {
-        let client = member.service().client();
-        sessions.push(Arc::new(client.open_session(Duration::from_secs(10)).await?));
-    }
-    let start = Instant::now();
-    let mut writers = JoinSet::new();
-    for (number, session) in sessions.iter().cycle().take(WRITES_IN_FLIGHT).enumerate() {
-        let session = Arc::clone(session);
-        let path: Path = format!("/writer-{number}").parse()?;
-        writers.spawn(async move {
-            let mut writes = 0;
-            while start.elapsed() < time {
-                session.create(&path, "", CreateMode::Ephemeral).await?;
-                session.delete(&path, None).await?;
-                writes += 2;
-            }
-            Ok::<_, Error>(writes)
-        });
-    }
-    let writes = writers.join_all().await.into_iter().sum::<Result<usize, _>>()?;
-    Ok(rate(writes, start))
 }
 
 /// Measures callers that each make one call after another, after a third of `time` to warm up.
@@ -150,4 +118,3 @@ async fn offer_runs(target: &Target, interval: Duration, count: u32) -> Outcome<
 
 /// The duration of a scheduled run.
 const RUN: Duration = Duration::from_millis(10);
-const WRITES_IN_FLIGHT: usize = 512;

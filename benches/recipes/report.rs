@@ -9,8 +9,8 @@ use crate::{
 
 pub(crate) struct Report {
     pub(crate) recipe: Recipe,
-    /// The rate of creations and deletions on the same cluster.
-    pub(crate) writes_per_second: f64,
+    /// For a semaphore, the jobs per second whose writes the cluster can commit.
+    pub(crate) capacity: Option<f64>,
     /// The load that the recipe can serve.
     pub(crate) saturated: Load,
     /// By the multiple of that load that was offered, lowest first.
@@ -31,12 +31,11 @@ impl Report {
             self.print_row(&format!("{factor}x"), load);
         }
         let recovery = self.recovery().map_or("not normal".to_owned(), |time| format!("{time:?}"));
-        println!(
-            "  10x / peak: {:.2}; normal latency after: {recovery}; bare writes/s: {:.0}",
-            self.share_of_peak(),
-            self.writes_per_second,
-        );
-        if self.share_in_use(&self.saturated).is_some() && !self.can_commit_enough() {
+        println!("  10x / peak: {:.2}; normal latency after: {recovery}", self.share_of_peak());
+        if let Some(capacity) = self.capacity {
+            println!("  the cluster commits the writes of {capacity:.0} jobs/s");
+        }
+        if !self.can_commit_enough() {
             println!("  the cluster cannot commit enough writes to keep these permits in use");
         }
     }
@@ -102,7 +101,7 @@ impl Report {
     /// Returns whether the cluster commits the writes of a semaphore whose permits are all in use.
     fn can_commit_enough(&self) -> bool {
         let Recipe::Semaphore { limit } = self.recipe else { return true };
-        self.writes_per_second >= WRITES_PER_JOB * f64::from(limit) / JOB.as_secs_f64()
+        self.capacity.is_some_and(|capacity| capacity >= f64::from(limit) / JOB.as_secs_f64())
     }
 }
 
@@ -117,5 +116,3 @@ pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(2);
 pub(crate) const BUCKET: Duration = Duration::from_millis(250);
 const SHARE_OF_PEAK_MIN: f64 = 0.8;
 const IN_USE_MIN: f64 = 0.9;
-/// A waiter takes a place, exchanges it for a permit, and releases that.
-const WRITES_PER_JOB: f64 = 3.0;
