@@ -1,5 +1,7 @@
 //! A listener in a process that has no descriptors left. It is alone in its process, for the limit
 //! is the whole process's.
+// Windows has no such limit.
+#![cfg(unix)]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{

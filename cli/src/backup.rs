@@ -1,7 +1,6 @@
 //! The `backup` command.
 
 use std::{
-    fs::File,
     io::{self, IsTerminal as _, Write},
     path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
@@ -13,6 +12,7 @@ use clap::Args;
 use quorate::{
     client::Client,
     node::{Divergence, Image, Status},
+    wal::{Fs as _, OsFs},
 };
 use tempfile::NamedTempFile;
 
@@ -143,10 +143,10 @@ fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<
     progress::report(|| "syncing the backup".to_owned(), || temporary.as_file().sync_all())?;
     temporary.persist_noclobber(path)?;
     // A directory that is only writable cannot be opened, and so not be synced.
-    if let Ok(directory) = File::open(directory_of(path)) {
-        directory.sync_all()?;
+    match OsFs.sync_dir(directory_of(path)) {
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(bytes),
     }
-    Ok(bytes)
 }
 
 fn copy(image: &Image, out: &mut impl Write) -> io::Result<usize> {

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::{
-    backup, cluster::Cluster, completions, ended::Failure, health, inspect, job, lock, members,
-    rescue, restore, status, tree, watch,
+    backup, cluster::Cluster, completions, ended::Failure, health, inspect, members,
+    platform::JobCommand, rescue, restore, status, tree, watch,
 };
 
 #[derive(Subcommand)]
@@ -29,10 +29,8 @@ pub(crate) enum Command {
     Rm(tree::Remove),
     /// Print each change to a znode or subtree
     Watch(watch::Watch),
-    /// Run a command while holding a lock
-    Lock(lock::Lock),
-    /// Join a leader election, and run a command while this process is the leader
-    Lead(lock::Lead),
+    #[command(flatten)]
+    Job(JobCommand),
     /// Write a backup of the cluster's state to a file
     Backup(backup::Backup),
     /// Print and verify the store of a stopped member, without modifying it
@@ -43,10 +41,6 @@ pub(crate) enum Command {
     Rescue(rescue::Rescue),
     /// Print a completion script for a shell
     Completions(completions::Completions),
-    #[command(hide = true)]
-    Supervise(job::Supervise),
-    #[command(hide = true)]
-    Supervised(job::Exec),
 }
 
 impl Command {
@@ -61,15 +55,12 @@ impl Command {
             Self::Ls(it) => it.run(cluster)?,
             Self::Rm(it) => it.run(cluster)?,
             Self::Watch(it) => it.run(cluster)?,
-            Self::Lock(it) => return it.run(cluster),
-            Self::Lead(it) => it.run(cluster)?,
+            Self::Job(command) => return command.run(cluster),
             Self::Inspect(it) => it.run(cluster)?,
             Self::Backup(it) => it.run(cluster)?,
             Self::Restore(it) => it.run()?,
             Self::Rescue(it) => it.run()?,
             Self::Completions(it) => it.run()?,
-            Self::Supervise(it) => it.run()?,
-            Self::Supervised(it) => return Err(it.run()),
         }
         Ok(ExitCode::SUCCESS)
     }

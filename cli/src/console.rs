@@ -162,7 +162,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 mod tests {
     use std::{
         io::{BufRead as _, BufReader},
-        os::unix::net::UnixStream,
+        net::{TcpListener, TcpStream},
     };
 
     use super::*;
@@ -177,7 +177,9 @@ mod tests {
 
     #[test]
     fn a_stalled_reader_loses_messages_and_is_told_how_many() {
-        let (writer, reader) = UnixStream::pair().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let writer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (reader, _) = listener.accept().unwrap();
         let queue = Queue::spawn(writer).unwrap();
         let count = 1_000;
         for _ in 0..count {

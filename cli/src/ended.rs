@@ -47,6 +47,7 @@ impl Failure {
     }
 
     /// Creates the error for a lock that was lost, or was not acquired in time.
+    #[allow(dead_code, reason = "only `lock` and `lead` use it, which some platforms lack")]
     pub(crate) fn not_held(why: impl fmt::Display) -> Self {
         Self { code: 124, why: why.to_string() }
     }

@@ -13,16 +13,12 @@ use quorate::{
     node::Restored,
     wal::{Fs as _, MemoryFs, Wal, WalError, WalStatus, is_store_file},
 };
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
 use serde_json::json;
 
 use crate::{
     cluster::{Cluster, directory},
     ended::Failure,
-    print, progress,
+    platform, print, progress,
 };
 
 #[derive(Args)]
@@ -75,12 +71,12 @@ fn lock(dir: &Path) -> Result<Option<File>, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(|error| Failure::io(&path, error))?,
     };
-    match flock(&file, FlockOperation::NonBlockingLockShared) {
+    match platform::file::lock_shared(&file) {
         Ok(()) => Ok(Some(file)),
-        Err(Errno::WOULDBLOCK) => {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(Failure::failed(format!("{} is locked: is its member running?", dir.display())))
         }
-        Err(error) => Err(Failure::io(&path, error.into())),
+        Err(error) => Err(Failure::io(&path, error)),
     }
 }
 

@@ -3,15 +3,15 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
 
 use clap::Args;
+use quorate::wal::{Fs as _, OsFs};
 
-use crate::{cluster::directory, ended::Failure, input, print};
+use crate::{cluster::directory, ended::Failure, input, platform, print};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
@@ -44,8 +44,8 @@ fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
     let staged = dir.join("RESCUE.new");
     // The instance may run as another user.
     let written = fs::write(&staged, request)
-        .and_then(|()| fs::set_permissions(&staged, fs::Permissions::from_mode(0o644)))
-        .and_then(|()| fs::rename(&staged, &file));
+        .and_then(|()| platform::file::make_readable(&staged))
+        .and_then(|()| OsFs.rename(&staged, &file));
     written
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let deadline = Instant::now() + TIMEOUT;
@@ -104,7 +104,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
 }
 
 fn remove(file: &Path) -> Result<(), Failure> {
-    match fs::remove_file(file) {
+    match OsFs.remove(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Failure::failed(format!("cannot remove {}: {error}", file.display())))
         }

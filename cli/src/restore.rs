@@ -13,14 +13,11 @@ use quorate::{
     node::{Consistency, Image},
     wal::{Fs as _, OsFs},
 };
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
 
 use crate::{
     cluster::member_id,
     ended::Failure,
+    platform::file::{DIRECTORY_LOCK, lock_directory},
     print, progress,
     serve::{
         server::{CLUSTER, existing::STORE_DIR},
@@ -172,8 +169,8 @@ impl Restore {
 struct Staging {
     path: PathBuf,
     target: PathBuf,
-    /// The data directory, which is locked against other restores.
-    directory: File,
+    /// Locks the data directory against other restores.
+    _lock: File,
     /// The files that an unfinished commit has moved to the data directory.
     moved: Vec<PathBuf>,
 }
@@ -181,16 +178,17 @@ struct Staging {
 impl Staging {
     fn create(target: &Path) -> io::Result<Self> {
         OsFs.create_dir(target)?;
-        let directory = File::open(target)?;
-        // Some network file systems cannot lock a directory. The store's own lock still applies.
-        if flock(&directory, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
-            return Err(io::Error::other("another restore into this directory is in progress"));
-        }
+        let lock = lock_directory(target).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => {
+                io::Error::other("another restore into this directory is in progress")
+            }
+            _ => error,
+        })?;
         let path = target.join(STAGING);
         if path.exists() {
             fs::remove_dir_all(&path)?;
         }
-        Ok(Self { path, target: target.to_owned(), directory, moved: Vec::new() })
+        Ok(Self { path, target: target.to_owned(), _lock: lock, moved: Vec::new() })
     }
 
     /// Moves the store into the data directory.
@@ -201,9 +199,9 @@ impl Staging {
         names.sort_by_key(|name| name == "MANIFEST");
         for name in names {
             let file = self.target.join(&name);
-            fs::rename(self.path.join(&name), &file)?;
+            OsFs.rename(&self.path.join(&name), &file)?;
             self.moved.push(file);
-            self.directory.sync_all()?;
+            OsFs.sync_dir(&self.target)?;
         }
         self.moved.clear();
         Ok(())
@@ -213,7 +211,7 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         for file in self.moved.iter().rev() {
-            let _ = fs::remove_file(file);
+            let _ = OsFs.remove(file);
         }
         let _ = fs::remove_dir_all(&self.path);
     }
@@ -228,7 +226,8 @@ fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {
     };
     for entry in entries {
         let name = entry?.file_name();
-        if name != "lost+found" && name != STAGING {
+        if name != "lost+found" && name != STAGING && DIRECTORY_LOCK.is_none_or(|lock| name != lock)
+        {
             return Ok(Some(name.into()));
         }
     }

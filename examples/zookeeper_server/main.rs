@@ -11,6 +11,7 @@
 mod console;
 #[path = "../../cli/src/input.rs"]
 mod input;
+mod platform;
 #[path = "../../cli/src/serve/server/mod.rs"]
 mod server;
 

@@ -13,7 +13,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Completion, Shared, call::Call};
+use crate::{
+    client::{Completion, Shared, call::Call},
+    platform::system::THREADS_RUN_AT_EXIT,
+};
 
 static CLIENTS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
 
@@ -34,7 +37,10 @@ pub(crate) fn register(shared: &Arc<Shared>) {
 
 /// Installs the hook if this is the main thread.
 pub(super) fn install() {
-    let _ = HOOK.try_with(|_| ());
+    // Otherwise the hook would wait for a thread that is gone, or for a lock that it held.
+    if THREADS_RUN_AT_EXIT {
+        let _ = HOOK.try_with(|_| ());
+    }
 }
 
 struct ExitHook;

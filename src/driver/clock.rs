@@ -9,15 +9,16 @@ use parking_lot::Mutex;
 use slog::Logger;
 
 use crate::{
+    platform::system::monotonic,
     task::{Clock, Pauses},
     time::Now,
 };
 
 /// The system's monotonic and wall clocks, used for ticks and by client handles.
 ///
-/// On platforms that support it (`CLOCK_BOOTTIME`), the monotonic clock advances while the
-/// machine is suspended. After a resume, a handle thus knows immediately that its lease has
-/// expired, while the node's logical time advances by at most one tick.
+/// On Linux, macOS and Windows, the monotonic clock advances while the machine is suspended. After
+/// a resume, a handle thus knows immediately that its lease has expired, while the node's logical
+/// time advances by at most one tick.
 ///
 /// No monotonic clock counts the time for which a virtual machine was paused. Handles treat a
 /// forward jump of the wall clock as such a pause: a holder whose lease may have expired in it is
@@ -191,22 +192,6 @@ impl WallClock {
 #[expect(clippy::disallowed_methods, reason = "the driver is where time comes from")]
 fn wall() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
-}
-
-#[cfg(any(target_os = "linux", target_os = "android"))]
-fn monotonic() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let seconds = Duration::from_secs(u64::try_from(time.tv_sec).unwrap_or(0));
-    seconds + Duration::from_nanos(u64::try_from(time.tv_nsec).unwrap_or(0))
-}
-
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-#[expect(clippy::disallowed_methods, reason = "the driver is where time comes from")]
-fn monotonic() -> Duration {
-    use std::{sync::OnceLock, time::Instant};
-
-    static START: OnceLock<Instant> = OnceLock::new();
-    START.get_or_init(Instant::now).elapsed()
 }
 
 #[cfg(test)]

@@ -3,29 +3,27 @@
 //!
 //! Invariant: a record is written only under the file's lock, and that lock is held for as long as
 //! a job can run in the recorded session.
-#![expect(clippy::disallowed_methods, reason = "the proof needs the identity of a real file")]
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::File,
     io::{self, Read as _},
-    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::Path,
     time::Duration,
 };
 
-use rustix::fs::{FlockOperation, flock};
 use slog::{Logger, info, warn};
 
 use crate::{
     client::{Client, SessionKey},
     id::{Secret, SessionId},
+    platform,
     service::Service,
 };
 
 /// Closes the session of a dead predecessor in the background, and records the sessions of
 /// `service` for the next start. If that is not possible, sessions expire as usual.
 pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
-    let opened = fs::read(BOOT_ID).and_then(|boot_id| SessionFile::open(dir, &boot_id));
+    let opened = platform::system::boot_id().and_then(|boot_id| SessionFile::open(dir, &boot_id));
     let (file, predecessor) = match opened {
         Ok(opened) => opened,
         Err(error) => {
@@ -76,20 +74,17 @@ pub(super) struct SessionFile {
 impl SessionFile {
     /// Locks the file. Also returns the recorded session, if its owner held the same lock.
     pub(super) fn open(dir: &Path, boot_id: &[u8]) -> io::Result<(Self, Option<SessionKey>)> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(dir.join(NAME))?;
-        flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| {
+        let file = platform::file::open_private(&dir.join(NAME))?;
+        platform::file::lock(&file).map_err(|error| {
             let message =
                 format!("cannot lock {NAME}, which an earlier instance may hold: {error}");
             io::Error::new(error.kind(), message)
         })?;
         if boot_id.is_empty() {
-            return Err(io::Error::other(format!("{BOOT_ID} is empty")));
+            return Err(io::Error::other("the kernel's boot id is empty"));
         }
-        let metadata = file.metadata()?;
-        let lock_id =
-            [boot_id, &metadata.dev().to_le_bytes(), &metadata.ino().to_le_bytes()].concat();
+        let [device, inode] = platform::file::identity(&file)?;
+        let lock_id = [boot_id, &device.to_le_bytes(), &inode.to_le_bytes()].concat();
         let mut record = Vec::new();
         (&file).take(RECORD_BYTES_MAX).read_to_end(&mut record)?;
         let key = record.strip_prefix(&lock_id[..]).and_then(decode);
@@ -100,7 +95,7 @@ impl SessionFile {
     pub(super) fn record(&self, key: SessionKey) -> io::Result<()> {
         let (session, epoch) = (key.session.as_u64().to_le_bytes(), key.epoch.to_le_bytes());
         let record = [&self.lock_id[..], &session, &epoch, &key.secret.to_bytes()].concat();
-        self.file.write_all_at(&record, 0)
+        platform::file::write_all_at(&self.file, &record, 0)
     }
 }
 
@@ -114,13 +109,15 @@ fn decode(bytes: &[u8]) -> Option<SessionKey> {
 }
 
 const NAME: &str = "SESSION";
-/// Only Linux has this file.
-pub(super) const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const RECORD_BYTES_MAX: u64 = 1 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+// Windows has neither the mode nor the identity of a file.
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
+    use std::{fs, os::unix::fs::MetadataExt as _};
+
     use tempfile::TempDir;
 
     use super::*;

@@ -11,10 +11,11 @@
 //! | handshakes on a member port                                    |           |
 //! | the store, members, probes and the application                             |
 //! ```
-
-use rustix::process::{Resource, getrlimit};
+//!
+//! Windows has no such limit, so only the listeners' own limits apply there.
 
 use super::Stream;
+use crate::platform;
 
 /// The ceilings for one value of the process's limit of open files.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +26,7 @@ pub(crate) struct DescriptorBudget {
 impl DescriptorBudget {
     /// Reads the current limit, which the process may change at any time.
     pub(crate) fn current() -> Self {
-        let limit = getrlimit(Resource::Nofile).current;
+        let limit = platform::system::descriptors_max();
         Self { limit: limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX) }
     }
 

@@ -259,9 +259,11 @@ pub(crate) enum DialFault {
 impl DialFault {
     /// Classifies an error that occurred before the peer had sent anything.
     fn before_response(error: io::Error, options: &TcpOptions) -> Self {
-        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
         match (error.kind(), &options.streams) {
-            (UnexpectedEof | ConnectionReset | BrokenPipe, Some(_)) => Self::StreamClosed,
+            (UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe, Some(_)) => {
+                Self::StreamClosed
+            }
             (UnexpectedEof, None) => Self::ProbeError,
             _ => error.into(),
         }

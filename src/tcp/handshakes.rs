@@ -271,7 +271,9 @@ impl Handshakes {
         match error.kind() {
             io::ErrorKind::WouldBlock => self.accepts_at = Duration::MAX,
             // These do not affect the next connection in the backlog.
-            io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => {}
+            io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::Interrupted => {}
             // The process is out of file descriptors or memory, possibly only for a moment.
             _ => {
                 let count = &mut self.status.accept_failures;

@@ -69,7 +69,7 @@ pub use self::{
     options::{TcpError, TcpOptions},
     secret::ClusterSecret,
     status::{InboundStatus, PeerStatus, TcpStatus},
-    streams::Streams,
+    streams::{LocalSocket, Streams},
 };
 use self::{
     listener::Listener,

@@ -309,7 +309,9 @@ impl Server {
                 Err(error) => match error.kind() {
                     io::ErrorKind::WouldBlock => at += 1,
                     // One aborted connection does not mean that the backlog is empty.
-                    io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => {}
+                    io::ErrorKind::ConnectionAborted
+                    | io::ErrorKind::ConnectionReset
+                    | io::ErrorKind::Interrupted => {}
                     // Out of descriptors or memory. No readiness event signals recovery.
                     _ => return self.accepts_later = true,
                 },

@@ -7,13 +7,13 @@
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
     ops::Range,
     process,
     sync::Mutex,
 };
 
-use rustix::net::{self, AddressFamily, SocketType, sockopt};
+use socket2::{Domain, Socket, Type};
 
 /// Returns a TCP or UDP port on `127.0.0.1` that is reserved until the process exits.
 pub fn port() -> u16 {
@@ -36,6 +36,14 @@ pub fn socket_address() -> SocketAddr {
 /// Returns the addresses of `N` reserved ports, as `host:port`.
 pub fn addresses<const N: usize>() -> [String; N] {
     [(); N].map(|()| socket_address().to_string())
+}
+
+/// Connects to `to` from the loopback address `ip`. macOS has only `127.0.0.1`.
+pub fn connect_from(ip: [u8; 4], to: SocketAddr) -> TcpStream {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("descriptors are left");
+    socket.bind(&SocketAddr::from((ip, 0)).into()).expect("the machine has the address");
+    socket.connect(&to.into()).expect("a server listens");
+    socket.into()
 }
 
 struct Reserved {
@@ -65,9 +73,10 @@ impl Reserved {
 /// The probe itself does not listen. A child process that another thread is spawning can inherit
 /// the socket, and a listening one would block the port.
 fn probe(port: u16) -> io::Result<()> {
-    let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
-    sockopt::set_socket_reuseaddr(&socket, true)?;
-    Ok(net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?)
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    // On Windows, this option would allow a port that has a listener.
+    socket.set_reuse_address(cfg!(unix))?;
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())
 }
 
 /// By default, ephemeral ports start at 32768 on Linux, and at 49152 on macOS and Windows.

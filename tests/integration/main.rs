@@ -3,12 +3,14 @@
 //! They share one binary, so that they are linked once and wait for their timeouts in parallel. A
 //! test that changes process-wide state needs a binary of its own.
 
+// It needs a shell.
 #[cfg(unix)]
 mod benchmarks;
 #[cfg(feature = "tcp")]
 mod embedding;
 mod hidden_paths;
 mod known_bugs;
+// Its cases have Unix paths.
 #[cfg(all(unix, feature = "zookeeper"))]
 mod options;
 mod ports;
@@ -18,5 +20,6 @@ mod remote_relay;
 #[cfg(feature = "sim")]
 mod service;
 mod storage;
+// It stops servers with signals.
 #[cfg(all(unix, feature = "zookeeper"))]
 mod zookeeper_server;

@@ -15,6 +15,7 @@ const ROWS: [&[&str]; 16] = [
         "record",
         "release",
         "mutant",
+        "platform",
         "random",
         "small_file",
     ],
@@ -161,6 +162,36 @@ pub(super) fn raft(file: &Source) -> Vec<Finding> {
         what: format!("`{}` may be used only in src/consensus/", file.word(at)),
     };
     places.map(finding).collect()
+}
+
+/// Finds code for one operating system in the library or the command line, outside their platform
+/// modules and tests.
+pub(super) fn platforms(file: &Source) -> Vec<Finding> {
+    let inside = file.path.strip_prefix("cli/").unwrap_or(&file.path);
+    if !inside.starts_with("src/")
+        || inside.starts_with("src/platform/")
+        || inside.contains("/tests")
+    {
+        return Vec::new();
+    }
+    let tests = file.inline_tests().map_or(usize::MAX, |(first, _)| first);
+    let is_specific = |at: &usize| match file.word(*at) {
+        "target_os" | "target_vendor" | "target_family" | "rustix" => true,
+        // These are also ordinary names. The attribute of a test module precedes that module.
+        "unix" | "windows" if file.line(*at) + 1 != tests => {
+            let mut statement = (0..*at).rev().map(|before| file.word(before));
+            let start = statement.find(|word| ["cfg", "cfg_attr", "os", "]", ";"].contains(word));
+            start.is_some_and(|word| !["]", ";"].contains(&word))
+        }
+        _ => false,
+    };
+    let finding = |at| Finding {
+        file: file.path.clone(),
+        line: file.line(at),
+        what: format!("`{}` may be used only in the module `platform`", file.word(at)),
+    };
+    let places = (0..file.tokens.len()).filter(|at| file.line(*at) < tests);
+    places.filter(is_specific).map(finding).collect()
 }
 
 /// Finds files that no `mod` item declares.
@@ -381,6 +412,17 @@ mod tests {
         assert_eq!(count("src/node/mod.rs", "extern crate raft;"), 1);
         assert_eq!(count("src/node/mod.rs", "let raft = 1; self.raft.tick();"), 0);
         assert_eq!(count("src/consensus/mod.rs", "use raft::RawNode;"), 0);
+    }
+
+    #[test]
+    fn code_for_one_system_is_found_outside_the_platform_modules() {
+        let count = |path, text| platforms(&Source::new(path, text)).len();
+        assert_eq!(count("src/wal/fs.rs", "#[cfg(all(test, windows))] fn f() {}"), 1);
+        assert_eq!(count("cli/src/main.rs", "use std::os::unix::fs; use rustix::fs;"), 2);
+        assert_eq!(count("src/net/mod.rs", r#"const A: bool = cfg!(target_os = "linux");"#), 1);
+        assert_eq!(count("src/net/mod.rs", "#[cfg(test)] fn f() { g(a.windows(2), windows); }"), 0);
+        assert_eq!(count("src/net/mod.rs", "#[cfg(unix)]\nmod tests { use rustix::fs; }"), 0);
+        assert_eq!(count("cli/src/platform/mod.rs", "#[cfg(unix)] mod unix;"), 0);
     }
 
     #[test]

@@ -125,6 +125,11 @@ fn raft_stays_in_its_module() {
 }
 
 #[test]
+fn operating_systems_stay_in_the_platform_modules() {
+    report(all_code().iter().flat_map(imports::platforms).collect());
+}
+
+#[test]
 fn no_file_is_dead() {
     report(imports::dead(core()));
 }

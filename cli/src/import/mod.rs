@@ -6,9 +6,7 @@ mod offline;
 mod state;
 
 use std::{
-    fs,
     net::TcpListener,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -19,7 +17,7 @@ use crate::{
     cluster::Cluster,
     console,
     ended::Failure,
-    properties,
+    platform, properties,
     serve::{
         server::{self, Named, listen::look_up},
         zoo_cfg::ZooCfg,
@@ -87,9 +85,7 @@ impl Import {
 
 /// Warns if `dir` belongs to another user, who is probably the one that runs the server.
 fn warn_of_other_owner(dir: &Path) {
-    let user = rustix::process::geteuid().as_raw();
-    let owner = fs::metadata(dir).map_or(user, |metadata| metadata.uid());
-    if owner != user {
+    if let Some((owner, user)) = platform::file::other_owner(dir) {
         console::log(format_args!(
             "warning: {} belongs to user {owner}, but the import runs as user {user}: change the \
              owner of the new store, or import as the user of the server",

@@ -4,9 +4,13 @@
 //! start above those of ZooKeeper. The store appears in the data directory only when it is
 //! complete.
 
-use std::{fs, io, mem, os::unix::fs::DirBuilderExt as _, path::Path};
+use std::{fs, io, mem, path::Path};
 
-use quorate::{ClusterId, Config, Limits, NodeId, wal::is_store_file, zookeeper::StoreBuilder};
+use quorate::{
+    ClusterId, Config, Limits, NodeId,
+    wal::{Fs as _, OsFs, is_store_file},
+    zookeeper::StoreBuilder,
+};
 
 use super::{
     fetch::fetch,
@@ -14,7 +18,7 @@ use super::{
     state::State,
 };
 use crate::{
-    console, progress,
+    console, platform, progress,
     serve::server::{
         CLUSTER,
         store::{self, Store},
@@ -46,7 +50,7 @@ pub(super) fn import(
     let named = |error: io::Error| format!("{}: {error}", data.display());
     let existed = data.exists();
     fs::create_dir_all(data.parent().unwrap_or(data)).map_err(named)?;
-    fs::DirBuilder::new().recursive(true).mode(0o750).create(data).map_err(named)?;
+    platform::file::create_private_directory(data).map_err(named)?;
     let staging = data.join(STAGING);
     let built = (|| {
         let _lock = store::lock(data).map_err(named)?;
@@ -97,7 +101,7 @@ fn install(from: &Path, data: &Path) -> io::Result<()> {
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
             if name.to_str().is_some_and(is_store_file) {
-                fs::rename(from.join(&name), data.join(&name))?;
+                OsFs.rename(&from.join(&name), &data.join(&name))?;
             }
         }
         Ok(())

@@ -2,7 +2,6 @@
 
 use std::{
     fs::{self, File},
-    os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
@@ -56,7 +55,12 @@ fn a_backup_touches_only_its_own_file() {
     assert_exit(&back_up(&server, &file), 0, "wrote");
     assert_exit(&back_up(&server, &file), 1, "already exists");
     assert_eq!(entries(&dir), ["b.1", "b.part"]);
-    assert_eq!(fs::metadata(&file).expect("it exists").permissions().mode() & 0o077, 0);
+    // On Windows, the file has the ACL of its directory.
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::PermissionsExt as _;
+        assert_eq!(fs::metadata(&file).expect("it exists").permissions().mode() & 0o077, 0);
+    }
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
     let data_dir = server.path("dataDir");
     fs::create_dir(&data_dir).expect("it is new");
     fs::write(format!("{data_dir}/myid"), "3\n").expect("written");
-    let store = format!("{data_dir}/quorate");
+    let store = Path::new(&data_dir).join("quorate").display().to_string();
     assert_exit(&server.run(&["restore", &backup, "--data", &data_dir]), 1, &store);
     assert_exit(&server.run(&["restore", &backup, "--data", &store, "--name=x"]), 2, "zookeeper");
     assert_exit(&server.run(&["restore", &backup, "--data", &store]), 0, "with id 3");

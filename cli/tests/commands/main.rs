@@ -1,8 +1,9 @@
 //! The commands as an operator types them, against a server that one of them has started.
-#![cfg(unix)]
 
 mod backups;
 mod import;
+// It reads devices.
+#[cfg(unix)]
 mod input_output;
 #[cfg(target_os = "linux")]
 mod jobs;
@@ -10,12 +11,17 @@ mod membership;
 mod monitoring;
 mod options;
 mod processes;
+// Windows has no `lock`.
+#[cfg(unix)]
 mod shared_locks;
 
 use std::{
     fs,
     path::Path,
     process::{Child, Command, Output, Stdio},
+};
+#[cfg(unix)]
+use std::{
     thread,
     time::{Duration, Instant},
 };
@@ -36,7 +42,7 @@ impl Server {
     fn start() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let (client, peer) = (ports::port(), ports::port());
-        let data = folder.path().display();
+        let data = property(folder.path());
         let zoo_cfg = format!(
             "tickTime=2000\r\ninitLimit=10\r\ndataDir={data}\r\nclientPort={client}\r\n\
              clientPortAddress=127.0.0.1\r\nserver.1=127.0.0.1:{peer}:3888\r\n\
@@ -92,6 +98,12 @@ fn quorate() -> Command {
     command
 }
 
+/// Returns a path as a value in `zoo.cfg`, in which a backslash begins an escape.
+fn property(path: &Path) -> String {
+    path.display().to_string().replace('\\', r"\\")
+}
+
+#[cfg(unix)]
 fn wait_for(file: &Path) -> String {
     let written = || fs::read_to_string(file).ok().filter(|text| text.ends_with('\n'));
     wait::until_some(&format!("a line in {}", file.display()), written)
@@ -161,6 +173,7 @@ fn options_come_from_flags_the_environment_and_a_file_in_this_order() {
 }
 
 #[test]
+#[cfg(unix)] // Windows has no `lock` or `lead`.
 fn a_command_has_the_lock_as_long_as_it_runs() {
     let server = Server::start();
     let output = server.run(&["lock", "/locks/a", "--", "sh", "-c", "echo $QUORATE_TOKEN; exit 7"]);
@@ -187,6 +200,7 @@ fn a_command_has_the_lock_as_long_as_it_runs() {
 }
 
 #[test]
+#[cfg(unix)] // Windows has no `lock` or `lead`.
 fn a_command_ends_before_its_lock_can_be_anybody_elses() {
     let mut server = Server::start();
     let pid = server.path("pid");
@@ -205,6 +219,7 @@ fn a_command_ends_before_its_lock_can_be_anybody_elses() {
 }
 
 #[test]
+#[cfg(unix)] // Windows has no `lock` or `lead`.
 fn one_machine_leads_and_the_next_one_takes_over() {
     let server = Server::start();
     let lead = |name: &str| {
@@ -240,6 +255,17 @@ fn one_machine_leads_and_the_next_one_takes_over() {
     wait_for(Path::new(&server.path("second")));
     second.kill().expect("it runs");
     second.wait().expect("it has ended");
+}
+
+#[test]
+#[cfg(windows)]
+fn lock_and_lead_refuse_on_windows() {
+    for arguments in
+        [&["lock", "/a", "--wait", "1s", "--", "cmd"][..], &["lead", "/a", "--", "cmd"]]
+    {
+        let output = quorate().args(arguments).output().expect("it runs");
+        processes::assert_exit(&output, 125, "is not available on Windows");
+    }
 }
 
 #[test]
@@ -383,6 +409,7 @@ fn servers_that_each_restored_the_backup_report_the_conflict() {
 }
 
 #[test]
+#[cfg(unix)] // It sets modes and changes its user.
 fn inspect_reads_only_the_store_and_needs_no_write_access() {
     use std::os::unix::{fs::PermissionsExt as _, process::CommandExt as _};
 

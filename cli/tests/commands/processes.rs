@@ -1,13 +1,13 @@
 //! Fixtures: a command in the background, and an ensemble with a superuser.
+#![cfg_attr(windows, allow(dead_code, reason = "the tests of jobs and signals use the rest"))]
 
 use std::{
     fs::{self, File},
-    io::Write as _,
-    os::{fd::OwnedFd, unix::net::UnixStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output},
 };
 
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use testkit::{ports, wait};
@@ -27,6 +27,7 @@ impl Background {
         Self { child: command.spawn().expect("it starts"), log: log.as_ref().to_owned() }
     }
 
+    #[cfg(unix)]
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
@@ -122,8 +123,11 @@ impl Servers {
 }
 
 /// Returns an output on which every write blocks, and its other end, which must stay open.
-pub(crate) fn stalled_output() -> (OwnedFd, UnixStream) {
-    let (mut writer, reader) = UnixStream::pair().expect("a pair");
+#[cfg(unix)]
+pub(crate) fn stalled_output() -> (std::os::fd::OwnedFd, std::os::unix::net::UnixStream) {
+    use std::io::Write as _;
+
+    let (mut writer, reader) = std::os::unix::net::UnixStream::pair().expect("a pair");
     writer.set_nonblocking(true).expect("it is a socket");
     while writer.write(&[0; 256]).is_ok() {}
     writer.set_nonblocking(false).expect("it is a socket");

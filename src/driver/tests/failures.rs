@@ -66,7 +66,10 @@ fn a_disk_failure_stops_its_host_and_the_others_continue() {
         disks[leader as usize - 1].arm(&[fault]);
         let waiting: Vec<_> = (0..5).map(|n| make(&client, &format!("/w{n}"), 1)).collect();
         let why = reason(&mut trio, leader);
-        assert!(why.contains("/data/"), "names the file: {why}");
+        assert!(
+            why.contains(&format!("/data{}", std::path::MAIN_SEPARATOR)),
+            "names the file: {why}"
+        );
         let told = ended(&trio, leader).expect("it has");
         assert!(matches!(&told, Ended::DiskFailed { fault: DiskFault::Failed, .. }), "{told:?}");
         assert!(told.to_string().contains("on the same data"), "{told}");

@@ -1,12 +1,12 @@
 //! Tests of `Builder::reclaim_session`.
 
 use super::*;
-use crate::member::session_file::{BOOT_ID, SessionFile};
+use crate::{member::session_file::SessionFile, platform};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn open_file(world: &World) -> std::io::Result<(SessionFile, Option<crate::client::SessionKey>)> {
-    SessionFile::open(&world.data.path().join("1"), &std::fs::read(BOOT_ID)?)
+    SessionFile::open(&world.data.path().join("1"), &platform::system::boot_id()?)
 }
 
 #[test]

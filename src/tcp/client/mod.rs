@@ -51,8 +51,8 @@ impl Client {
     ///
     /// The connection closes when the last handle is dropped. When `main` returns, the process
     /// waits up to 1 s for the cluster to release the sessions and locks that were dropped. That
-    /// relies on thread-local destructors of the main thread, which glibc runs and some platforms
-    /// do not; waiting for [`Service::close`](crate::service::Service::close) works everywhere.
+    /// relies on thread-local destructors of the main thread, and does not work on Windows or with
+    /// musl; waiting for [`Service::close`](crate::service::Service::close) works everywhere.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -98,11 +98,7 @@ fn only_contact_from_another_ip_address_closes_an_open_connection() {
     let (cluster, from, to) = (cluster(), node(2), node(1));
     let hello = hello::Hello { cluster, from, to, hears: false, proves: false, serves: true };
     let connect_from = |ip: [u8; 4]| {
-        use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
-        let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
-        bind(&socket, &SocketAddr::from((ip, 0))).unwrap();
-        connect(&socket, &a.transport.local_addr()).unwrap();
-        let mut stream = TcpStream::from(socket);
+        let mut stream = testkit::ports::connect_from(ip, a.transport.local_addr());
         stream.write_all(&hello.encode()).unwrap();
         stream.read_exact(&mut [0; hello::WELCOME_BYTES]).unwrap();
         stream

@@ -3,9 +3,9 @@
 //! Each write covers whole blocks and uses a block-aligned buffer. Like a page writeback, it
 //! repeats the existing bytes at the start of its first block. It pads its last block with zeros.
 
-use std::{fs::File, io, os::unix::fs::FileExt};
+use std::{fs::File, io};
 
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use crate::platform;
 
 /// The state for writing a file with direct I/O.
 #[derive(Debug)]
@@ -24,13 +24,13 @@ impl Direct {
     /// Enables direct I/O, or returns `None` if the platform or file system does not support it.
     pub(super) fn begin(file: &File) -> Option<Self> {
         let length = file.metadata().ok()?.len();
-        fcntl_setfl(file, fcntl_getfl(file).ok()? | FLAG?).ok()?;
+        platform::file::set_direct(file, true).ok()?;
         Some(Self { length, end: None, head: Vec::new(), buffer: Vec::new() })
     }
 
     /// Switches the file back to buffered I/O.
     pub(super) fn end(self, file: &File) -> io::Result<()> {
-        Ok(fcntl_setfl(file, fcntl_getfl(file)? - FLAG.unwrap_or(OFlags::empty()))?)
+        platform::file::set_direct(file, false)
     }
 
     /// Writes `bytes` at `offset`. Fails with `InvalidInput` if this write cannot use direct I/O.
@@ -49,7 +49,7 @@ impl Direct {
             blocks[..self.head.len()].copy_from_slice(&self.head);
             blocks[self.head.len()..filled].copy_from_slice(piece);
             blocks[filled..].fill(0);
-            file.write_all_at(blocks, block_at)?;
+            platform::file::write_all_at(file, blocks, block_at)?;
             let whole = filled - filled % BLOCK;
             blocks[whole..filled].clone_into(&mut self.head);
             block_at += whole as u64;
@@ -60,7 +60,7 @@ impl Direct {
 
     fn read_head(&mut self, file: &File, block_at: u64, bytes: usize) -> io::Result<()> {
         let block = aligned(&mut self.buffer, BLOCK);
-        if bytes > 0 && file.read_at(block, block_at)? < bytes {
+        if bytes > 0 && platform::file::read_at(file, block, block_at)? < bytes {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         block[..bytes].clone_into(&mut self.head);
@@ -79,7 +79,3 @@ fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
 const BLOCK: usize = 4096;
 /// The maximum data per write call, which bounds the buffer size.
 const PIECE_BYTES: usize = 256 << 10;
-#[cfg(target_os = "linux")]
-const FLAG: Option<OFlags> = Some(OFlags::DIRECT);
-#[cfg(not(target_os = "linux"))]
-const FLAG: Option<OFlags> = None;

@@ -7,6 +7,8 @@ use std::{
 
 use mio::net::TcpListener;
 
+use crate::platform::net;
+
 /// A listening socket, for either plaintext or TLS.
 #[derive(Debug)]
 pub(super) struct Port {
@@ -29,10 +31,10 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         if sockets.iter().any(|it| covers(it, address)) {
             continue;
         }
-        match TcpListener::bind(address) {
+        match net::bind(address) {
             Ok(socket) => {
                 // After an outage all clients reconnect at once, and a full backlog costs them 1 s.
-                rustix::net::listen(&socket, BACKLOG)?;
+                net::set_backlog(&socket, BACKLOG)?;
                 sockets.push(socket);
             }
             Err(error) if is_unavailable(&error) => {}
@@ -45,14 +47,13 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
 /// Returns whether `socket` is a dual-stack wildcard socket that already accepts on `address`.
 fn covers(socket: &TcpListener, address: SocketAddr) -> bool {
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
-    socket.local_addr().is_ok_and(|it| it == wildcard)
-        && rustix::net::sockopt::ipv6_v6only(socket) == Ok(false)
+    socket.local_addr().is_ok_and(|it| it == wildcard) && net::is_dual_stack(socket)
 }
 
 /// Returns whether the error means that this machine lacks the address or its family.
 fn is_unavailable(error: &io::Error) -> bool {
-    let family = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
-    error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(family)
+    error.kind() == io::ErrorKind::AddrNotAvailable
+        || error.raw_os_error() == Some(net::NO_ADDRESS_FAMILY)
 }
 
 /// The length of the kernel's accept queue.

@@ -150,16 +150,6 @@ fn connections_are_bounded_and_those_that_say_nothing_are_closed() {
     assert!(is_closed(&mut next), "the node is gone");
 }
 
-/// A connection from another address of this machine.
-#[cfg(target_os = "linux")]
-fn dial_from(ip: [u8; 4], to: SocketAddr) -> TcpStream {
-    use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
-    let socket = socket(AddressFamily::INET, SocketType::STREAM, None).expect("it can");
-    bind(&socket, &SocketAddr::from((ip, 0))).expect("all of 127.0.0.0/8 is here");
-    connect(&socket, &to).expect("it listens");
-    TcpStream::from(socket)
-}
-
 #[test]
 fn an_address_has_so_many_connections_and_others_have_their_own() {
     let driver = driver();
@@ -172,17 +162,18 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     let mut third = dial(at);
     send(&mut third, &[0; 44]);
     assert!(is_closed(&mut third), "a third one");
-    #[cfg(target_os = "linux")]
+    // macOS has only one loopback address.
+    #[cfg(not(target_vendor = "apple"))]
     {
-        let mut other = dial_from([127, 0, 0, 2], at);
+        let mut other = testkit::ports::connect_from([127, 0, 0, 2], at);
         assert_ne!(connect(&mut other), 0, "it is somebody else");
         other.write_all(&[0xff; 4]).expect("it is open");
-        let mut word = dial_from([127, 0, 0, 3], at);
+        let mut word = testkit::ports::connect_from([127, 0, 0, 3], at);
         word.write_all(b"conf").expect("it is open");
         let mut text = String::new();
         word.read_to_string(&mut text).expect("it is closed behind the answer");
         assert!(text.contains("maxClientCnxns=2\n"), "{text}");
-        let mut word = dial_from([127, 0, 0, 3], at);
+        let mut word = testkit::ports::connect_from([127, 0, 0, 3], at);
         word.write_all(b"mntr").expect("it is open");
         let mut text = String::new();
         word.read_to_string(&mut text).expect("it is closed behind the answer");
@@ -308,11 +299,13 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
     let mut packet = Vec::new();
     Request::GetData(WatchedRequest { path: "/large", watch: false }).encode(5, &mut packet);
     let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
-    let request = [&length[..], &packet].concat();
+    // The timeout starts only when the server has buffered 1 MiB of requests. One write for each
+    // would take too long where system calls are slow.
+    let requests = [&length[..], &packet].concat().repeat(1_000);
     let begun = Instant::now();
     let mut taken = 0;
     let ended = loop {
-        match deaf.write(&request) {
+        match deaf.write(&requests[taken % requests.len()..]) {
             Ok(count) => taken += count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 std::thread::sleep(Duration::from_millis(20));
@@ -324,13 +317,11 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
         }
         // A few megabytes wait here and in the system's buffers; requests wait in the socket.
         assert!(taken < 64 << 20, "it takes what it cannot answer");
-        if taken % 1024 < request.len() {
-            let mut other = dial(listener.local_addr());
-            other.write_all(b"ruok").expect("it is open");
-            let mut text = String::new();
-            other.read_to_string(&mut text).expect("it is answered");
-            assert_eq!(text, "imok");
-        }
+        let mut other = dial(listener.local_addr());
+        other.write_all(b"ruok").expect("it is open");
+        let mut text = String::new();
+        other.read_to_string(&mut text).expect("it is answered");
+        assert_eq!(text, "imok");
     };
     assert!(ended, "it takes nothing and says nothing that is looked at: it is gone");
 }

@@ -4,17 +4,16 @@ use std::{
     collections::BTreeMap,
     io::{self, Read as _, Write as _},
     net::Shutdown,
-    os::unix::net::UnixStream,
     path::Path,
     sync::{Arc, Mutex},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use quorate::{
     Client, Member, Service,
     member::{Builder, MemberError},
-    tcp::{ClusterSecret, Streams, TcpError, TcpRefusal},
+    tcp::{ClusterSecret, LocalSocket, Streams, TcpError, TcpRefusal},
 };
 use testkit::wait;
 
@@ -50,11 +49,15 @@ impl Overlay {
     }
 }
 
-fn forward(mut from: UnixStream, mut to: UnixStream, byte_time: Duration) {
+fn forward(mut from: LocalSocket, mut to: LocalSocket, byte_time: Duration) {
     thread::spawn(move || {
         let mut block = [0; 8 << 10];
+        let mut free_at = Instant::now();
         while let Ok(count @ 1..) = from.read(&mut block) {
-            thread::sleep(byte_time * count as u32);
+            // The next blocks make up for a late wakeup, so the rate holds with coarse timers.
+            let now = Instant::now();
+            free_at = free_at.max(now - LATENESS_MAX) + byte_time * count as u32;
+            thread::sleep(free_at.saturating_duration_since(now));
             if to.write_all(&block[..count]).is_err() {
                 break;
             }
@@ -62,6 +65,8 @@ fn forward(mut from: UnixStream, mut to: UnixStream, byte_time: Duration) {
         let _ = to.shutdown(Shutdown::Both);
     });
 }
+
+const LATENESS_MAX: Duration = Duration::from_millis(50);
 
 fn secret(byte: u8) -> ClusterSecret {
     ClusterSecret::new([byte; 32]).unwrap()

@@ -1,9 +1,7 @@
 //! Remote clients: their calls time out, their connection lasts, and their exit frees their locks.
 
 use std::{
-    io::{BufRead as _, BufReader},
     net::TcpListener,
-    process::{Command, Stdio},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -11,15 +9,13 @@ use std::{
 };
 
 use quorate::{
-    Filter, List,
+    Filter,
     client::{Client, Completion, Error},
-    node::Consistency,
     service::Service,
 };
 use slog::{Drain, Logger, OwnedKVList, Record};
-use testkit::example;
 
-use super::fixture::{DEADLINE, LONG_TTL, Members, concurrently, connect, path, wait_until};
+use super::fixture::{DEADLINE, Members, concurrently, connect, path};
 
 #[derive(Clone, Copy, Debug)]
 enum Outage {
@@ -97,7 +93,19 @@ fn one_connection_serves_any_number_of_status_calls() {
 }
 
 #[test]
+// These cannot wait for another thread after `main` has returned.
+#[cfg(not(any(windows, target_env = "musl")))]
 fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
+    use std::{
+        io::{BufRead as _, BufReader},
+        process::{Command, Stdio},
+    };
+
+    use quorate::{List, node::Consistency};
+    use testkit::example;
+
+    use super::fixture::{LONG_TTL, wait_until};
+
     let worker = example::executable("returning_worker");
     let (_cluster, member) = Members::single();
     let address = member.transport().local_addr().to_string();

@@ -5,6 +5,9 @@ mod compaction;
 mod member_directories;
 mod recipes;
 mod releases;
+// Only Windows lets a reader block changes to a file.
+#[cfg(windows)]
+mod scanner;
 
 use std::sync::atomic::AtomicU64;
 

@@ -58,7 +58,7 @@ fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     for address in addresses {
         match TcpListener::bind(address) {
             Ok(listener) => {
-                rustix::net::listen(&listener, BACKLOG)?;
+                crate::platform::process::set_backlog(&listener, BACKLOG)?;
                 listeners.push(listener);
             }
             Err(failed) => error = failed,

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::serve::server::process::file_limit;
+use crate::platform::process::file_limit;
 
 /// The open connections, oldest first.
 #[derive(Default)]

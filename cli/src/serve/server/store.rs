@@ -11,11 +11,7 @@ use quorate::{
     ClusterId, NodeId,
     driver::Log,
     node::Restored,
-    wal::{OsFs, Wal, WalError, WalOptions, is_store_file},
-};
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
+    wal::{Fs as _, FsFile, OsFs, Wal, WalError, WalOptions, is_store_file},
 };
 
 use super::{CLUSTER, Failure, ids};
@@ -66,23 +62,22 @@ pub(crate) fn exists(dir: &Path) -> bool {
 }
 
 /// Takes the lock that an open store holds.
-pub(crate) fn lock(dir: &Path) -> io::Result<File> {
-    let file = File::options().create(true).append(true).open(dir.join(LOCK))?;
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => Err(io::Error::other("another process uses the directory")),
-        locked => Ok(locked.map(|()| file)?),
-    }
+pub(crate) fn lock(dir: &Path) -> io::Result<Box<dyn FsFile>> {
+    OsFs.lock(&dir.join(LOCK)).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => io::Error::other("another process uses the directory"),
+        _ => error,
+    })
 }
 
 /// Adds or removes the files of a store. If `change` is interrupted, the next [`Store::open`] finds
 /// no store instead of a damaged one. The caller must hold the lock.
 pub(crate) fn change_files(dir: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    let sync = || File::open(dir)?.sync_all();
+    let sync = || OsFs.sync_dir(dir);
     File::create(dir.join(INCOMPLETE))?;
     sync()?;
     change()?;
     sync()?;
-    fs::remove_file(dir.join(INCOMPLETE))?;
+    OsFs.remove(&dir.join(INCOMPLETE))?;
     sync()
 }
 
@@ -90,7 +85,7 @@ fn remove_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(is_store_file) {
-            fs::remove_file(entry.path())?;
+            OsFs.remove(&entry.path())?;
         }
     }
     Ok(())

@@ -43,7 +43,7 @@ impl ZooCfg {
             None => self.remarks.push(format!("no server.{}: {NO_PEER_PORT}", ids::server(id))),
         }
         // A wildcard stands for this machine, which the others know by its name.
-        let own_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let own_name = crate::platform::process::host_name();
         let host = |it: ServerLine| match server_line::is_wildcard(&it.host) {
             true => own_name.clone(),
             false => it.host,

@@ -114,7 +114,7 @@ fn files_in_the_wrong_directory_fail_the_import_only_if_they_have_more_transacti
     let logs = dir.join("logs/version-2");
     fs::create_dir_all(&logs).unwrap();
     let config = dir.join("zoo.cfg");
-    let lines = format!("dataDir={0}\ndataLogDir={0}/logs\n", dir.display());
+    let lines = format!("dataDir={0}\ndataLogDir={0}/logs\n", crate::property(dir));
     fs::write(&config, format!("{lines}clientPort={}\n", testkit::ports::port())).unwrap();
     let import = || migration.import_from(&["--config", config.to_str().unwrap()], &[]);
     write_log(dir, 2, &[Txn::create("/a", "", OPEN, None)]);

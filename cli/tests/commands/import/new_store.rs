@@ -1,9 +1,6 @@
 //! The tree that an import into a new store builds.
 
-use std::{
-    os::unix::fs::{MetadataExt as _, chown},
-    time::Duration,
-};
+use std::time::Duration;
 
 use quorate::{Lifetime, Principal, Rights};
 
@@ -192,7 +189,10 @@ fn the_report_counts_lost_descendants_and_warns_of_rules_without_effect() {
 }
 
 #[test]
+#[cfg(unix)] // Windows has inherited ACLs in place of owners and modes.
 fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
+    use std::os::unix::fs::{MetadataExt as _, chown};
+
     let migration = Migration::of(&Snapshot::default());
     // Only root can give a directory away, and for all other users, `/` belongs to somebody else.
     let is_root = rustix::process::geteuid().is_root();
@@ -208,6 +208,7 @@ fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
 }
 
 #[test]
+#[cfg(target_os = "linux")] // It mounts a small file system in a namespace.
 fn a_full_disk_is_named_by_import_and_restore() {
     let large = |path| Znode { data: Some(&[7; 1_000_000]), ..znode(path) };
     let znodes = &["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h"].map(large);

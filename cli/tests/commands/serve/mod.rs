@@ -3,6 +3,8 @@
 
 mod data;
 mod ensemble;
+// It uses signals and `ulimit`.
+#[cfg(unix)]
 mod process;
 #[cfg(feature = "tls")]
 mod tls;
@@ -53,7 +55,7 @@ impl Servers {
         let text = format!(
             "dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\n\
              DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n{lines}",
-            data.display(),
+            crate::property(&data),
             self.clients[n]
         );
         fs::write(&file, text).unwrap();

@@ -9,7 +9,7 @@ fn stores(authority: &Authority, name: &str, prefix: &str) -> String {
     let [certificate, key, authorities] = authority.write(&[name], name, 2040);
     let both = [&key, &certificate].map(|it| fs::read_to_string(it).unwrap()).concat();
     fs::write(&certificate, both).unwrap();
-    let (store, authorities) = (certificate.display(), authorities.display());
+    let (store, authorities) = (crate::property(&certificate), crate::property(&authorities));
     format!("{prefix}keyStore.location={store}\n{prefix}trustStore.location={authorities}\n")
 }
 
@@ -73,7 +73,8 @@ fn an_unusable_tls_setting_is_named() {
     assert!(log.contains("ssl.ciphersuites: ") && log.contains("TLS_AES_128_GCM_SHA256"), "{log}");
     let store = servers.path("store.jks");
     fs::write(&store, [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2]).unwrap();
-    let log = servers.refused(1, &format!("{lines}ssl.trustStore.location={}", store.display()));
+    let log =
+        servers.refused(1, &format!("{lines}ssl.trustStore.location={}", crate::property(&store)));
     assert!(log.contains("ssl.trustStore.location: ") && log.contains("keytool"), "{log}");
     let log = servers.refused(1, &(servers.lines(&[1]) + "sslQuorum=true"));
     assert!(log.contains("sslQuorum requires ssl.quorum.keyStore.location"), "{log}");

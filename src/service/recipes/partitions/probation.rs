@@ -195,7 +195,7 @@ impl Identity {
             return Ok(Some(Self::new(name, 0)));
         }
         if client.is_remote() {
-            let name = (!client.signal().is_simulated()).then(host_name).flatten();
+            let name = (!client.signal().is_simulated()).then(host_name);
             return Ok(name.map(|name| Self::new(&name, 0)));
         }
         let status = client.status().await?;
@@ -210,10 +210,10 @@ impl Identity {
     }
 }
 
-/// Returns the name of this machine or container, on Linux.
-#[expect(clippy::disallowed_methods, reason = "a remote client has no other stable identity")]
-fn host_name() -> Option<Vec<u8>> {
-    std::fs::read("/proc/sys/kernel/hostname").ok()
+/// Returns the name of this machine or container, as the line that Linux shows in `/proc`. A remote
+/// client has no other stable identity.
+fn host_name() -> Vec<u8> {
+    (crate::platform::system::host_name() + "\n").into_bytes()
 }
 
 /// The time for which a failure is remembered. Supervisors delay a restart by up to 5 minutes.

@@ -23,11 +23,14 @@ use quorate::{
     recipes::State,
 };
 
+use super::{
+    job::{Exit, Job, Lease, POLL_INTERVAL, Signals},
+    process::host_name,
+};
 use crate::{
     cluster::{Cluster, path, time},
     console,
     ended::Failure,
-    job::{Exit, Job, Lease, POLL_INTERVAL, Signals},
     print,
 };
 
@@ -161,8 +164,7 @@ impl Lead {
     fn term(&self, client: &Client, signals: &mut Signals) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
         let session = waiter.complete(client.open_session(self.run.ttl))?;
-        let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let mut campaign = session.campaign(&self.path, name);
+        let mut campaign = session.campaign(&self.path, host_name());
         let elected = waiter.poll(move || Some(campaign.try_take()?.map_err(Failure::from)));
         let exit = elected.and_then(|guard| {
             print::note(format_args!("elected leader with fencing token {}", guard.token()));

@@ -1,0 +1,50 @@
+//! Locks, owners and permissions of files.
+
+use std::{
+    fs::{self, DirBuilder, File, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    path::Path,
+};
+
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+    process::geteuid,
+};
+
+/// Takes a shared lock until the file is closed, or fails with `WouldBlock`.
+pub(crate) fn lock_shared(file: &File) -> io::Result<()> {
+    Ok(flock(file, FlockOperation::NonBlockingLockShared)?)
+}
+
+/// Locks a directory until the result is dropped, or fails with `WouldBlock`. Meanwhile it may
+/// contain the file [`DIRECTORY_LOCK`].
+pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
+    let directory = File::open(dir)?;
+    // Some network file systems cannot lock a directory. The store's own lock still applies.
+    match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => Err(io::ErrorKind::WouldBlock.into()),
+        _ => Ok(directory),
+    }
+}
+
+/// Creates a directory that is closed to users outside the owner's group, unless it exists.
+pub(crate) fn create_private_directory(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o750).create(dir)
+}
+
+/// Lets the other users of the directory read a file.
+pub(crate) fn make_readable(file: &Path) -> io::Result<()> {
+    fs::set_permissions(file, Permissions::from_mode(0o644))
+}
+
+/// Returns the ids of the owner of `dir` and of this process's user, if they differ and new files
+/// would therefore be closed to the owner.
+pub(crate) fn other_owner(dir: &Path) -> Option<(u32, u32)> {
+    let owner = fs::metadata(dir).ok()?.uid();
+    let user = geteuid().as_raw();
+    (owner != user).then_some((owner, user))
+}
+
+pub(crate) const DIRECTORY_LOCK: Option<&str> = None;

@@ -1,0 +1,37 @@
+//! Linux, macOS and other Unix systems.
+
+pub(crate) mod file;
+mod job;
+mod lock;
+pub(crate) mod process;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+
+use crate::{cluster::Cluster, ended::Failure};
+
+/// The commands that run another program.
+#[derive(Subcommand)]
+pub(crate) enum JobCommand {
+    /// Run a command while holding a lock
+    Lock(lock::Lock),
+    /// Join a leader election, and run a command while this process is the leader
+    Lead(lock::Lead),
+    #[command(hide = true)]
+    Supervise(job::Supervise),
+    #[command(hide = true)]
+    Supervised(job::Exec),
+}
+
+impl JobCommand {
+    pub(crate) fn run(self, cluster: &Cluster) -> Result<ExitCode, Failure> {
+        match self {
+            Self::Lock(command) => return command.run(cluster),
+            Self::Lead(command) => command.run(cluster)?,
+            Self::Supervise(command) => command.run()?,
+            Self::Supervised(command) => return Err(command.run()),
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}

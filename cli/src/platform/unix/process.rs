@@ -1,0 +1,54 @@
+//! The signals and limits of a server's process, and the name of its machine.
+
+use std::{
+    io,
+    net::TcpListener,
+    sync::{Arc, atomic::AtomicBool},
+    thread,
+};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use signal_hook::{
+    consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ},
+    iterator::Signals,
+};
+
+/// Sets `stop` when the process is asked to stop, and calls `on_reload` when it is asked to reload
+/// its configuration.
+pub(crate) fn handle_signals(stop: &Arc<AtomicBool>, on_reload: fn()) -> io::Result<()> {
+    for signal in [SIGTERM, SIGINT] {
+        signal_hook::flag::register(signal, Arc::clone(stop))?;
+    }
+    // With a handler, a write to a log that has reached `ulimit -f` only fails.
+    signal_hook::flag::register(SIGXFSZ, Arc::default())?;
+    let mut hangups = Signals::new([SIGHUP])?;
+    let wait = move || hangups.forever().for_each(|_| on_reload());
+    thread::Builder::new().name("quorate-signals".into()).spawn(wait).map(drop)
+}
+
+/// Returns the limit of open files.
+pub(crate) fn file_limit() -> usize {
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
+}
+
+/// Raises the soft limit to the hard one. The soft limit is low only for the sake of `select`.
+pub(crate) fn raise_file_limit() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    if set(maximum).is_err() && current.is_some_and(|current| current < OPEN_MAX) {
+        let _ = set(Some(OPEN_MAX));
+    }
+}
+
+/// Changes the length of the kernel's accept queue, where the system allows that.
+pub(crate) fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
+    Ok(rustix::net::listen(listener, backlog)?)
+}
+
+pub(crate) fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// The soft limit that macOS accepts, whose hard limit is usually infinite.
+const OPEN_MAX: u64 = 10_240;

@@ -1,0 +1,40 @@
+//! Locks of files. A new file inherits the ACL of its directory, so permissions need no change.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::windows::fs::OpenOptionsExt as _,
+    path::Path,
+};
+
+pub(crate) fn lock_shared(file: &File) -> io::Result<()> {
+    Ok(fs4::FileExt::try_lock_shared(file)?)
+}
+
+/// Windows cannot lock a directory, so this holds a file that disappears when it is closed.
+pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).share_mode(0).custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
+    options.open(dir.join(LOCK_NAME)).map_err(|error| match error.raw_os_error() {
+        Some(ERROR_SHARING_VIOLATION) => io::ErrorKind::WouldBlock.into(),
+        _ => error,
+    })
+}
+
+pub(crate) fn create_private_directory(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)
+}
+
+pub(crate) fn make_readable(_: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn other_owner(_: &Path) -> Option<(u32, u32)> {
+    None
+}
+
+pub(crate) const DIRECTORY_LOCK: Option<&str> = Some(LOCK_NAME);
+
+const LOCK_NAME: &str = "restore.lock";
+const FILE_FLAG_DELETE_ON_CLOSE: u32 = 0x0400_0000;
+const ERROR_SHARING_VIOLATION: i32 = 32;

@@ -1,0 +1,155 @@
+//! Files and directories.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
+    path::Path,
+};
+
+use rustix::{
+    fs::{FlockOperation, OFlags, fcntl_getfl, fcntl_setfl, flock, statvfs},
+    io::Errno,
+};
+
+/// Opens a file that usually exists.
+pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    options.open(path)
+}
+
+/// Opens a file for reading and writing. If it is new, other users cannot read it.
+pub(crate) fn open_private(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// Creates a file that must not exist, for reading and writing.
+pub(crate) fn create(path: &Path) -> io::Result<File> {
+    File::create_new(path)
+}
+
+/// Renames a file, replacing `to` if it exists.
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)
+}
+
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+}
+
+/// Reads some bytes at `offset`. The file's cursor is unspecified afterwards.
+pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    file.read_at(buffer, offset)
+}
+
+/// Writes all of `bytes` at `offset`. The file's cursor is unspecified afterwards.
+pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    file.write_all_at(bytes, offset)
+}
+
+/// Locks a file exclusively until it is closed, or fails with `WouldBlock`. Other handles may then
+/// be unable to read it.
+pub(crate) fn lock(file: &File) -> io::Result<()> {
+    Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
+}
+
+/// Returns the device and the inode of a file.
+pub(crate) fn identity(file: &File) -> io::Result<[u64; 2]> {
+    let metadata = file.metadata()?;
+    Ok([metadata.dev(), metadata.ino()])
+}
+
+/// Makes the entries of a directory durable.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Returns whether an error of [`sync_dir`] means that the file system cannot sync directories.
+pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
+    match Errno::from_io_error(error) {
+        Some(Errno::INVAL) => true,
+        // Not all file systems implement `F_FULLFSYNC`.
+        Some(Errno::NOTSUP | Errno::NOTTY) => cfg!(target_vendor = "apple"),
+        _ => false,
+    }
+}
+
+/// Returns the space that this user may still fill in the file system of `dir`.
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+    let disk = statvfs(dir)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Turns direct I/O on or off. Fails if the platform or the file system does not support it.
+pub(crate) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
+    let direct = DIRECT.ok_or(io::ErrorKind::Unsupported)?;
+    let mut flags = fcntl_getfl(file)?;
+    flags.set(direct, is_direct);
+    Ok(fcntl_setfl(file, flags)?)
+}
+
+/// Makes later reads bypass or miss the page cache, where the system allows that.
+pub(crate) fn drop_cached(file: &File) -> io::Result<()> {
+    unless_unknown(advise_no_cache(file))
+}
+
+/// Starts to write a file's dirty pages, where the system allows that.
+pub(crate) fn start_writeback(file: &File) {
+    // Linux starts writing the dirty pages that it is asked to evict. The next sync reports any
+    // failure.
+    if cfg!(target_os = "linux") {
+        let _ = drop_cached(file);
+    }
+}
+
+#[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+fn advise_no_cache(file: &File) -> rustix::io::Result<()> {
+    use rustix::fs::{Advice, fadvise};
+    // Readahead would queue large reads in front of the log's writes.
+    let random = fadvise(file, 0, None, Advice::Random);
+    fadvise(file, 0, None, Advice::DontNeed).and(random)
+}
+
+#[cfg(target_vendor = "apple")]
+fn advise_no_cache(file: &File) -> rustix::io::Result<()> {
+    rustix::fs::fcntl_nocache(file, true)
+}
+
+#[cfg(not(any(
+    target_os = "linux",
+    target_os = "android",
+    target_os = "freebsd",
+    target_vendor = "apple"
+)))]
+fn advise_no_cache(_: &File) -> rustix::io::Result<()> {
+    Err(Errno::NOSYS)
+}
+
+/// Ignores errors that mean the cache advice is unsupported. Reads may then hit the cache.
+fn unless_unknown(advised: rustix::io::Result<()>) -> io::Result<()> {
+    match advised {
+        Err(Errno::NOSYS | Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
+        advised => Ok(advised?),
+    }
+}
+
+/// The error codes for a lack of file descriptors, first that for the process's own limit.
+pub(crate) const NO_DESCRIPTORS: &[i32] =
+    &[Errno::MFILE.raw_os_error(), Errno::NFILE.raw_os_error()];
+/// The error codes for a lack of memory in the kernel.
+pub(crate) const NO_MEMORY: &[i32] = &[Errno::NOMEM.raw_os_error()];
+
+#[cfg(target_os = "linux")]
+const DIRECT: Option<OFlags> = Some(OFlags::DIRECT);
+#[cfg(not(target_os = "linux"))]
+const DIRECT: Option<OFlags> = None;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_system_that_takes_no_advice_puts_nothing_in_doubt() {
+        unless_unknown(Err(Errno::NOSYS)).expect("the cache stays as it is");
+        unless_unknown(Err(Errno::IO)).expect_err("the disk says something else");
+    }
+}

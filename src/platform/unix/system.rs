@@ -1,0 +1,76 @@
+//! The clock, the limits of the process, and the names of the machine.
+
+use std::{env, fs, io, time::Duration};
+
+use rustix::{
+    system::uname,
+    time::{ClockId, clock_gettime},
+};
+
+/// Reads a monotonic clock that also advances while the machine sleeps
+/// (docs/design/platforms.md, "Clocks").
+pub(crate) fn monotonic() -> Duration {
+    let time = clock_gettime(CLOCK);
+    let seconds = Duration::from_secs(u64::try_from(time.tv_sec).unwrap_or(0));
+    seconds + Duration::from_nanos(u64::try_from(time.tv_nsec).unwrap_or(0))
+}
+
+/// Returns the process's current limit of open files, if it has one.
+#[cfg(any(feature = "tcp", feature = "zookeeper"))]
+pub(crate) fn descriptors_max() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+}
+
+/// Returns the number of the process's open files, if the system reports it.
+pub(crate) fn descriptors_open() -> Option<u64> {
+    let listed = || fs::read_dir(DESCRIPTORS).ok().map(|entries| entries.count() as u64);
+    if cfg!(target_vendor = "apple") {
+        return listed();
+    }
+    // Since Linux 6.2 the size is the number of descriptors. Older kernels report 0.
+    match fs::metadata(DESCRIPTORS).map_or(0, |metadata| metadata.len()) {
+        0 => listed(),
+        reported => Some(reported),
+    }
+}
+
+/// Returns the id that the kernel has chosen at its start. Fails unless [`HAS_BOOT_ID`].
+pub(crate) fn boot_id() -> io::Result<Vec<u8>> {
+    if !HAS_BOOT_ID {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux has a boot id"));
+    }
+    fs::read("/proc/sys/kernel/random/boot_id")
+}
+
+/// Returns the name of this machine or container.
+pub(crate) fn host_name() -> String {
+    uname().nodename().to_string_lossy().into_owned()
+}
+
+pub(crate) fn os_name() -> String {
+    uname().sysname().to_string_lossy().into_owned()
+}
+
+/// Returns the version of the operating system, or an empty string if it is unknown.
+pub(crate) fn os_version() -> String {
+    uname().release().to_string_lossy().into_owned()
+}
+
+pub(crate) fn user_name() -> String {
+    env::var("USER").unwrap_or_default()
+}
+
+pub(crate) fn user_home() -> String {
+    env::var("HOME").unwrap_or_default()
+}
+
+pub(crate) const HAS_BOOT_ID: bool = cfg!(any(target_os = "linux", target_os = "android"));
+/// Whether other threads still run during the thread-local destructors of the main thread.
+pub(crate) const THREADS_RUN_AT_EXIT: bool = true;
+
+const DESCRIPTORS: &str = if cfg!(target_vendor = "apple") { "/dev/fd" } else { "/proc/self/fd" };
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const CLOCK: ClockId = ClockId::Boottime;
+/// On Apple's systems this clock counts sleep, unlike that of `Instant`.
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+const CLOCK: ClockId = ClockId::Monotonic;

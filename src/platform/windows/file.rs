@@ -1,0 +1,164 @@
+//! Files and directories (docs/design/platforms.md, "Files on Windows").
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::windows::fs::{FileExt as _, OpenOptionsExt as _},
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    retry(IN_USE_TIMEOUT, is_in_use, || options.open(path))
+}
+
+/// The standard library cannot set an ACL.
+pub(crate) fn open_private(_: &Path) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn create(path: &Path) -> io::Result<File> {
+    // A removed file keeps its name until it is closed, and cannot be opened in that time.
+    let is_transient = |error: &io::Error| match error.kind() {
+        io::ErrorKind::AlreadyExists => File::open(path).is_err(),
+        _ => is_in_use(error),
+    };
+    retry(IN_USE_TIMEOUT, is_transient, || File::create_new(path))
+}
+
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    retry(IN_USE_TIMEOUT, is_in_use, || fs::rename(from, to))
+}
+
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    retry(IN_USE_TIMEOUT, is_in_use, || fs::remove_file(path))
+}
+
+pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    file.seek_read(buffer, offset)
+}
+
+pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    let mut done = 0;
+    while done < bytes.len() {
+        match file.seek_write(&bytes[done..], offset + done as u64)? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            count => done += count,
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn lock(file: &File) -> io::Result<()> {
+    let is_locked = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
+    retry(UNLOCK_TIMEOUT, is_locked, || Ok(fs4::FileExt::try_lock(file)?))
+}
+
+/// The standard library has no stable access to a file's id.
+pub(crate) fn identity(_: &File) -> io::Result<[u64; 2]> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    // A flush needs write access, and a directory opens only with this flag.
+    let mut options = File::options();
+    options.write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
+    // Access to the ancestors of a data directory is often denied for good.
+    let is_transient = |error: &io::Error| error.raw_os_error() == Some(ERROR_SHARING_VIOLATION);
+    retry(IN_USE_TIMEOUT, is_transient, || options.open(dir))?.sync_all()
+}
+
+pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(ERROR_INVALID_FUNCTION | ERROR_NOT_SUPPORTED))
+}
+
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+    fs4::available_space(dir)
+}
+
+/// Windows takes this choice only when a file is opened.
+pub(crate) fn set_direct(_: &File, _: bool) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn drop_cached(_: &File) -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn start_writeback(_: &File) {}
+
+/// Repeats `operation` for up to `timeout`, while it fails with a transient error.
+fn retry<T>(
+    timeout: Duration,
+    is_transient: impl Fn(&io::Error) -> bool,
+    mut operation: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let start = Instant::now();
+    let mut delay = DELAY_MIN;
+    loop {
+        match operation() {
+            Err(error) if is_transient(&error) && start.elapsed() < timeout => thread::sleep(delay),
+            result => return result,
+        }
+        delay = (delay * 2).min(DELAY_MAX);
+    }
+}
+
+/// Returns whether the cause may be that another program, such as a virus scanner, has the file
+/// open. Access is then denied if the file is to be replaced, or has been removed.
+fn is_in_use(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(
+            ERROR_SHARING_VIOLATION
+                | ERROR_LOCK_VIOLATION
+                | ERROR_USER_MAPPED_FILE
+                | ERROR_ACCESS_DENIED
+                | ERROR_DELETE_PENDING
+        )
+    )
+}
+
+pub(crate) const NO_DESCRIPTORS: &[i32] = &[ERROR_TOO_MANY_OPEN_FILES];
+pub(crate) const NO_MEMORY: &[i32] =
+    &[ERROR_NOT_ENOUGH_MEMORY, ERROR_OUTOFMEMORY, ERROR_NO_SYSTEM_RESOURCES];
+
+/// The time for which another program may block an operation on a file.
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that Windows gets to release the lock of a process that has ended.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const DELAY_MIN: Duration = Duration::from_millis(1);
+const DELAY_MAX: Duration = Duration::from_millis(50);
+
+const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
+const ERROR_INVALID_FUNCTION: i32 = 1;
+const ERROR_TOO_MANY_OPEN_FILES: i32 = 4;
+const ERROR_ACCESS_DENIED: i32 = 5;
+const ERROR_NOT_ENOUGH_MEMORY: i32 = 8;
+const ERROR_OUTOFMEMORY: i32 = 14;
+const ERROR_SHARING_VIOLATION: i32 = 32;
+const ERROR_LOCK_VIOLATION: i32 = 33;
+const ERROR_NOT_SUPPORTED: i32 = 50;
+const ERROR_DELETE_PENDING: i32 = 303;
+const ERROR_USER_MAPPED_FILE: i32 = 1224;
+const ERROR_NO_SYSTEM_RESOURCES: i32 = 1450;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_stays_in_use_fails_with_the_error_of_the_system() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("held");
+        let _held = File::options().write(true).create_new(true).share_mode(0).open(&path).unwrap();
+        let mut attempts = 0;
+        let removed = retry(Duration::from_millis(200), is_in_use, || {
+            attempts += 1;
+            fs::remove_file(&path)
+        });
+        assert_eq!(removed.unwrap_err().raw_os_error(), Some(ERROR_SHARING_VIOLATION));
+        assert!(attempts > 1);
+    }
+}

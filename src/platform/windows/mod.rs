@@ -1,0 +1,7 @@
+//! Windows.
+
+pub(crate) mod file;
+#[cfg(feature = "driver")]
+pub(crate) mod net;
+#[cfg(feature = "driver")]
+pub(crate) mod system;

@@ -1,0 +1,97 @@
+//! Sockets (docs/design/platforms.md, "Sockets on Windows").
+
+use std::{
+    io::{self, IoSlice, Write as _},
+    net::{Ipv4Addr, SocketAddr},
+    os::windows::io::AsRawSocket as _,
+};
+
+use mio::net::{TcpListener, TcpStream};
+use socket2::{Domain, SockRef, Socket, Type};
+
+pub(crate) type PairedSocket = std::net::TcpStream;
+
+pub(crate) fn pair() -> io::Result<(PairedSocket, PairedSocket)> {
+    pair_through(&std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?)
+}
+
+fn pair_through(listener: &std::net::TcpListener) -> io::Result<(PairedSocket, PairedSocket)> {
+    let dialed = PairedSocket::connect(listener.local_addr()?)?;
+    // Any local process can connect first.
+    for _ in 0..=STRANGERS_MAX {
+        let (accepted, peer) = listener.accept()?;
+        if peer == dialed.local_addr()? {
+            accepted.set_nodelay(true)?;
+            dialed.set_nodelay(true)?;
+            return Ok((accepted, dialed));
+        }
+    }
+    Err(io::Error::other("cannot create a pair of sockets: another process connects to its port"))
+}
+
+pub(crate) fn paired_as_tcp(socket: PairedSocket) -> TcpStream {
+    TcpStream::from_std(socket)
+}
+
+pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    // As on Linux and macOS, `[::]` stands for all addresses.
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        socket.set_only_v6(false)?;
+    }
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    socket.set_nonblocking(true)?;
+    Ok(TcpListener::from_std(socket.into()))
+}
+
+/// Windows ignores a second `listen`, so [`bind`] sets a backlog that suits all listeners.
+pub(crate) fn set_backlog(_: &TcpListener, _: i32) -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn is_dual_stack(listener: &TcpListener) -> bool {
+    SockRef::from(listener).only_v6().is_ok_and(|is_only_v6| !is_only_v6)
+}
+
+pub(crate) fn descriptor(socket: &TcpStream) -> usize {
+    usize::try_from(socket.as_raw_socket()).expect("a handle has the size of a pointer")
+}
+
+pub(crate) fn prepare(_: &TcpStream) {}
+
+/// It must write through `mio`, which rearms a socket only when its own call would block.
+pub(crate) fn send(mut socket: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    socket.write_vectored(slices)
+}
+
+pub(crate) fn send_last(mut socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    socket.write(bytes)
+}
+
+pub(crate) const SHORT_READ_MEANS_EMPTY: bool = false;
+pub(crate) const PEER_MEANS_CONNECTED: bool = false;
+/// `WSAEAFNOSUPPORT`.
+pub(crate) const NO_ADDRESS_FAMILY: i32 = 10_047;
+
+/// `SOMAXCONN_HINT(4096)`, which negates its argument.
+const BACKLOG: i32 = -4096;
+/// The number of foreign connections that the creation of one pair discards.
+const STRANGERS_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn a_pair_excludes_a_connection_that_arrives_first() {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let mut stranger = PairedSocket::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut one, mut other) = pair_through(&listener).unwrap();
+        one.write_all(b"x").unwrap();
+        assert_eq!(other.read(&mut [0]).unwrap(), 1);
+        assert_eq!(stranger.read(&mut [0]).unwrap_or(0), 0);
+    }
+}

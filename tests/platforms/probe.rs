@@ -1,0 +1,75 @@
+//! The program that `tests/platforms/exchange.py` runs on each target.
+//!
+//! - `platform_probe trace` prints the trace hashes of a few simulations.
+//! - `platform_probe LISTEN DIRECTORY FOUNDER,..` runs a member until its input ends. For each line
+//!   `put NAME` or `get NAME`, it prints `ok` or an error. The name determines the value.
+
+use std::{env, error::Error, io, process::ExitCode, time::Duration};
+
+use quorate::{
+    Limits, Member,
+    sim::{Plan, swarm::Swarm},
+};
+
+type BoxError = Box<dyn Error>;
+
+fn main() -> ExitCode {
+    let result = match &env::args().skip(1).collect::<Vec<_>>()[..] {
+        [command] if command == "trace" => trace(),
+        [listen, data, founders] => serve(listen, data, founders),
+        _ => Err("usage: platform_probe trace | LISTEN DIRECTORY FOUNDER,..".into()),
+    };
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn trace() -> Result<(), BoxError> {
+    for (seed, outside, harsh_world) in [(1, false, false), (2, true, false), (3, false, true)] {
+        let swarm = Swarm {
+            nodes: Some(3),
+            faulty: Duration::from_secs(4),
+            outside: Some(outside),
+            harsh_world,
+            ..Swarm::default()
+        };
+        let report = swarm.run(&Plan::new(seed)).map_err(|violation| violation.to_string())?;
+        println!("seed {seed}: {} turns, trace {:016x}", report.turns, report.trace_hash);
+    }
+    Ok(())
+}
+
+fn serve(listen: &str, data: &str, founders: &str) -> Result<(), BoxError> {
+    // A few writes then leave both a snapshot and a log.
+    let mut limits = Limits::default();
+    limits.snapshot_log_bytes = 16 << 10;
+    let member = Member::builder("platforms")
+        .data(data)
+        .listen(listen)
+        .founders(founders.split(','))
+        .found_at_once(true)
+        .configure(move |config| config.limits(limits.clone()))
+        .start()?;
+    for line in io::stdin().lines() {
+        match execute(&member, &line?) {
+            Ok(()) => println!("ok"),
+            Err(error) => println!("{error}"),
+        }
+    }
+    Ok(())
+}
+
+fn execute(member: &Member, line: &str) -> Result<(), BoxError> {
+    let (command, name) = line.split_once(' ').ok_or("expected a command and a name")?;
+    let path = format!("/values/{name}");
+    let value: Vec<u8> = name.bytes().cycle().take(VALUE_BYTES).collect();
+    match command {
+        "put" => drop(member.put(&path, value).wait()?),
+        "get" if member.get(&path).wait()?.is_some_and(|found| found == value) => {}
+        "get" => return Err(format!("lost: {path} is missing or has another value").into()),
+        _ => return Err(format!("unknown command `{command}`").into()),
+    }
+    Ok(())
+}
+
+const VALUE_BYTES: usize = 3_000;
