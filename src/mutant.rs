@@ -126,6 +126,7 @@ mutants! {
     MarkTooEarly, "mark-too-early", "watches", "a lagging watch reports full progress";
     RightsOfToday, "rights-of-today", "watches", "events check only the current ACL";
     WatchHurries, "watch-hurries", "watches", "a watch does not wait for its start zxid";
+    ScanSeesWrites, "scan-sees-writes", "watches", "each page of a scan reads the latest tree";
     TransferNotResumed, "transfer-not-resumed", "snapshots", "a lost chunk is never retried";
     RestoreRepeatsTokens, "restore-repeats-tokens", "snapshots", "a restore ignores the wall clock";
     // Remote clients.

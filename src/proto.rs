@@ -139,7 +139,10 @@ pub struct BranchesRecord {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpRecord {
-    #[prost(oneof = "op_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(
+        oneof = "op_record::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+    )]
     pub kind: ::core::option::Option<op_record::Kind>,
 }
 /// Nested message and enum types in `OpRecord`.
@@ -181,7 +184,41 @@ pub mod op_record {
         /// Since release 0.3.
         #[prost(message, tag = "15")]
         DeleteIfPresent(super::DeleteIfPresentRecord),
+        /// Since release 0.4.
+        #[prost(bytes, tag = "16")]
+        GetIfPresent(::prost::bytes::Bytes),
+        /// Since release 0.4.
+        #[prost(message, tag = "17")]
+        PutLeased(super::PutLeasedRecord),
+        /// Since release 0.4.
+        #[prost(message, tag = "18")]
+        DeleteRange(super::DeleteRangeRecord),
     }
+}
+/// A put that also sets the owner of the znode.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutLeasedRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    /// 0 for no owner.
+    #[prost(uint64, tag = "3")]
+    pub lease: u64,
+}
+/// Deletes the children within the bounds, and their descendants.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRangeRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub start: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub end: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, optional, tag = "5")]
+    pub limit: ::core::option::Option<u32>,
 }
 /// Sets the data of a znode, creating it and its missing parents if necessary.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -303,11 +340,23 @@ pub struct ListRecord {
     pub with_stat: bool,
     #[prost(bool, tag = "7")]
     pub with_data: bool,
+    /// The fields below were added in 0.4.
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub start: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub end: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "10")]
+    pub recursive: bool,
+    #[prost(bool, tag = "11")]
+    pub with_count: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GuardRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub path: ::prost::bytes::Bytes,
+    /// Since release 0.4. The guard also holds if the znode does not exist.
+    #[prost(bool, tag = "8")]
+    pub or_absent: bool,
     #[prost(oneof = "guard_record::Kind", tags = "2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<guard_record::Kind>,
 }
@@ -566,7 +615,7 @@ pub mod reply_record {
 pub struct OutcomeRecord {
     #[prost(
         oneof = "outcome_record::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub kind: ::core::option::Option<outcome_record::Kind>,
 }
@@ -605,7 +654,17 @@ pub mod outcome_record {
         /// Since release 0.3.
         #[prost(bool, tag = "15")]
         Absent(bool),
+        /// Since release 0.4.
+        #[prost(message, tag = "16")]
+        DeletedRange(super::DeletedRangeRecord),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedRangeRecord {
+    #[prost(uint64, tag = "1")]
+    pub nodes: u64,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrantedRecord {
@@ -650,6 +709,9 @@ pub struct PageRecord {
     pub resume: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, optional, tag = "3")]
     pub stat: ::core::option::Option<StatRecord>,
+    /// Since release 0.4.
+    #[prost(uint64, optional, tag = "4")]
+    pub count: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChildRecord {
@@ -1497,7 +1559,7 @@ pub struct ReadAsk {
     pub consistency: u32,
     #[prost(uint64, tag = "3")]
     pub zxid: u64,
-    #[prost(oneof = "read_ask::Op", tags = "4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "read_ask::Op", tags = "4, 5, 6, 7, 8, 9, 10")]
     pub op: ::core::option::Option<read_ask::Op>,
 }
 /// Nested message and enum types in `ReadAsk`.
@@ -1517,7 +1579,26 @@ pub mod read_ask {
         Descendants(super::DescendantsAsk),
         #[prost(bool, tag = "9")]
         Barrier(bool),
+        /// Since version 3.
+        #[prost(message, tag = "10")]
+        Scan(super::ScanAsk),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanAsk {
+    #[prost(message, optional, tag = "1")]
+    pub list: ::core::option::Option<ListRecord>,
+    /// Absent for the first page.
+    #[prost(message, optional, tag = "2")]
+    pub snapshot: ::core::option::Option<ScanSnapshot>,
+}
+/// The state that all pages of a scan are read from.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanSnapshot {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub lineage: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub zxid: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnedAsk {
@@ -1642,7 +1723,7 @@ pub struct AttachedRecord {
 pub struct FoundRecord {
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
-    #[prost(oneof = "found_record::Kind", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "found_record::Kind", tags = "2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<found_record::Kind>,
 }
 /// Nested message and enum types in `FoundRecord`.
@@ -1659,7 +1740,17 @@ pub mod found_record {
         Descendants(super::DescendantsFound),
         #[prost(bool, tag = "6")]
         Barrier(bool),
+        /// Since version 3.
+        #[prost(message, tag = "7")]
+        Scan(super::ScanFound),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanFound {
+    #[prost(message, optional, tag = "1")]
+    pub page: ::core::option::Option<PageRecord>,
+    #[prost(message, optional, tag = "2")]
+    pub snapshot: ::core::option::Option<ScanSnapshot>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaFound {

@@ -5,7 +5,7 @@ use std::fmt;
 /// A release of this crate, identified by its major and minor version.
 ///
 /// Releases that differ only in the patch version apply the log identically. A release that changes
-/// nothing in the replicated state has no rules of its own: a cluster of 0.4 uses those of 0.3.
+/// nothing in the replicated state has no rules of its own, and uses those of its predecessor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Release {
     /// The major version.
@@ -25,11 +25,11 @@ impl Release {
     /// the ancestry of a restored cluster.
     pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
 
-    /// Gives a new cluster a shorter history. It has no rules of its own.
+    /// Adds ranges, optional reads and guards, puts under a lease, and more guards.
     pub(crate) const V0_4: Self = Self { major: 0, minor: 4 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_3;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_4;
 
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {
@@ -42,6 +42,9 @@ impl Release {
 
     /// The maximum number of operations per transaction that release 0.1 accepts.
     pub(crate) const FIRST_TXN_OPS_MAX: usize = 4096;
+
+    /// The maximum number of guards per transaction that releases before 0.4 accept.
+    pub(crate) const FIRST_GUARDS_MAX: usize = 64;
 
     /// Returns the newest rules that both this release and this build can apply.
     pub(crate) fn rules(self) -> Self {

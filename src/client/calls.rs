@@ -56,6 +56,30 @@ macro_rules! calls {
             self.txn(Txn::new(Op::DeleteTree { path: path.clone() }))
         }
 
+        /// Atomically deletes a range of a znode's children, with their descendants. See
+        /// [`Op::DeleteRange`] for the size limit.
+        #[doc(alias("delete_prefix", "DeleteRange"))]
+        pub fn delete_range(&self, range: $crate::op::ChildRange) -> Completion<Written> {
+            self.txn(Txn::new(Op::DeleteRange(range)))
+        }
+
+        /// Deletes a range of any size: atomically if it fits into one transaction, and otherwise
+        /// in steps of 1,000 znodes. A [`limit`](crate::tree::ChildRange::limit) sets the size of
+        /// all steps instead.
+        ///
+        /// **Others can see a partly deleted range**, and a failure leaves one; repeat the call to
+        /// finish it. The call ends when the range is empty, so znodes that are created in it
+        /// meanwhile are deleted too. Each step waits for at most the request timeout. Dropping the
+        /// result does not stop the deletion.
+        pub fn delete_range_in_steps(
+            &self,
+            range: $crate::op::ChildRange,
+        ) -> Completion<$crate::client::Deletion> {
+            let handle = self.clone();
+            let deletion = $crate::client::Deletion::of_range(range, move |txn| handle.txn(txn));
+            self.client().run(deletion)
+        }
+
         /// Replaces a znode's ACL. If `version` is given, the ACL must have that version.
         pub fn set_acl(&self, path: &Path, acl: Acl, version: Option<u64>) -> Completion<Written> {
             self.txn(Txn::new(Op::SetAcl { path: path.clone(), acl, version }))
@@ -88,6 +112,35 @@ macro_rules! calls {
         #[doc(alias("getChildren", "get_children", "ls", "range"))]
         pub fn list(&self, list: List, consistency: Consistency) -> Completion<Page> {
             self.read_as(ReadOp::List(list), consistency, pick!(Listed(page) => page))
+        }
+
+        /// Reads all pages of a list from one snapshot, whatever is written meanwhile. With
+        /// [`List::recursive`], that is a whole subtree. The list's limit is the size of a page.
+        ///
+        /// A missing znode has no children, so there is always a zxid to watch from. A znode that
+        /// the caller may not read, in the snapshot or now, has neither data nor stat, and its
+        /// descendants are left out. A remote client needs a member of release 0.4.
+        ///
+        /// ```no_run
+        /// # fn example(client: quorate::Client) -> Result<(), quorate::Error> {
+        /// use quorate::{Consistency, Filter, List, Path};
+        /// let root: Path = "/config".parse()?;
+        /// let subtree = List::of(root.clone()).recursive().with_data();
+        /// let scan = client.scan(subtree, Consistency::Linearizable).wait()?;
+        /// let later_changes = client.watch(Filter::Subtree(root), Some(scan.zxid())).wait()?;
+        /// for znode in scan {
+        ///     let znode = znode?;
+        ///     println!("{} = {:?}", znode.name, znode.data);
+        /// }
+        /// # Ok(()) }
+        /// ```
+        #[doc(alias("range", "get_prefix", "walk"))]
+        pub fn scan(
+            &self,
+            list: List,
+            consistency: Consistency,
+        ) -> Completion<$crate::client::Scan> {
+            $crate::client::Scan::start(self.client(), self.caller(), list, consistency)
         }
 
         /// Returns a znode's ACL and stat. Password hashes are redacted unless the caller may

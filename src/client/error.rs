@@ -236,8 +236,8 @@ impl Error {
     }
 
     /// Returns whether the cause is temporary: no quorum, a timeout, overload, a full disk, or a
-    /// lost session, lock or watch. The operation can succeed later, with a new session, lock or
-    /// watch if that was lost.
+    /// lost session, lock, watch or scan. The operation can succeed later, with a new one if that
+    /// was lost.
     ///
     /// All other errors are permanent, such as an invalid path, a denied permission, an exceeded
     /// limit or a stopped member.
@@ -255,8 +255,9 @@ impl Error {
             || self.is_session_lost()
             || matches!(
                 self,
-                Self::Request(RequestError::Unknown(_))
-                    | Self::WatchEnded(_)
+                Self::Request(
+                    RequestError::Unknown(_) | RequestError::Op(OpError::ScanExpired { .. })
+                ) | Self::WatchEnded(_)
                     | Self::LockLost
                     | Self::TermLost { .. }
             )

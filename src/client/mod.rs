@@ -17,6 +17,7 @@ pub(crate) mod answer;
 pub(crate) mod call;
 mod calls;
 pub(crate) mod completion;
+mod deletion;
 mod error;
 #[cfg(feature = "tcp")]
 pub(crate) mod exit;
@@ -27,6 +28,7 @@ pub(crate) mod mailbox;
 pub(crate) mod ownership;
 pub(crate) mod recipe;
 mod runtime;
+mod scan;
 mod session;
 mod shared;
 pub(crate) mod state;
@@ -64,11 +66,13 @@ use crate::{
 
 pub use answer::Answer;
 pub use completion::Completion;
+pub use deletion::Deletion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
 pub use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
 pub use recipe::{Acquire, LeaderGuard, LockGuard};
+pub use scan::Scan;
 pub use session::Session;
 pub(crate) use shared::Shared;
 #[deprecated(since = "0.2.0", note = "renamed to `GatewayAnswer`")]
@@ -460,6 +464,10 @@ impl Client {
 
     pub(crate) fn signal(&self) -> &Arc<HostSignal> {
         &self.shared.signal
+    }
+
+    fn client(&self) -> &Self {
+        self
     }
 
     fn caller(&self) -> Caller {

@@ -14,8 +14,8 @@ use crate::{
     config::TXN_OPS_MAX,
     id::{LeaseId, Zxid},
     op::{
-        Acl, Body, Check, Children, CreateMode, Field, Guard, Lifetime, List, Op, Relation, Step,
-        Txn,
+        Acl, Body, Check, ChildRange, Children, CreateMode, Field, Guard, Lifetime, List, Op,
+        Relation, Step, Txn,
     },
     path::{Path, PathPrefix},
     proto::{self, op_record, txn_record},
@@ -144,19 +144,20 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
         Op::Check(guard) => Record::Check(guard_to_record(guard)),
         Op::Get { path } => Record::Get(text(path.as_str())),
         Op::Exists { path } => Record::Exists(text(path.as_str())),
-        Op::List(list) => Record::List(proto::ListRecord {
-            path: text(list.path.as_str()),
-            after: list.after.as_deref().map(text),
-            prefix: text(&list.prefix),
-            only: match list.only {
-                Children::All => 0,
-                Children::Persistent => 1,
-                Children::Ephemeral => 2,
-            },
-            limit: list.limit,
-            with_stat: list.with_stat,
-            with_data: list.with_data,
+        Op::GetIfPresent { path } => Record::GetIfPresent(text(path.as_str())),
+        Op::PutLeased { path, data, lease } => Record::PutLeased(proto::PutLeasedRecord {
+            path: text(path.as_str()),
+            data: data.clone(),
+            lease: lease.map_or(0, LeaseId::as_u64),
         }),
+        Op::DeleteRange(range) => Record::DeleteRange(proto::DeleteRangeRecord {
+            path: text(range.path.as_str()),
+            prefix: text(&range.prefix),
+            start: range.start.as_deref().map(text),
+            end: range.end.as_deref().map(text),
+            limit: range.limit,
+        }),
+        Op::List(list) => Record::List(list_to_record(list)),
         Op::SetAcl { path, acl, version } => Record::SetAcl(proto::SetAclRecord {
             path: text(path.as_str()),
             acl: acl_to_bytes(acl),
@@ -184,21 +185,20 @@ pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandE
         Record::Check(it) => Op::Check(guard_from_record(it)?),
         Record::Get(it) => Op::Get { path: path(&it)? },
         Record::Exists(it) => Op::Exists { path: path(&it)? },
-        Record::List(record) => {
-            let mut list = List::of(path(&record.path)?);
-            list.after = record.after.as_deref().map(name).transpose()?;
-            list.prefix = name(&record.prefix)?;
-            list.only = match record.only {
-                0 => Children::All,
-                1 => Children::Persistent,
-                2 => Children::Ephemeral,
-                _ => return Err(CommandError::UnknownKind),
-            };
-            list.limit = record.limit;
-            list.with_stat = record.with_stat;
-            list.with_data = record.with_data;
-            Op::List(list)
-        }
+        Record::GetIfPresent(record) => Op::GetIfPresent { path: path(&record)? },
+        Record::PutLeased(record) => Op::PutLeased {
+            path: path(&record.path)?,
+            data: record.data,
+            lease: (record.lease != 0).then(|| lease(record.lease)).transpose()?,
+        },
+        Record::DeleteRange(record) => Op::DeleteRange(ChildRange {
+            path: path(&record.path)?,
+            prefix: name(&record.prefix)?.into(),
+            start: bound(record.start)?,
+            end: bound(record.end)?,
+            limit: record.limit,
+        }),
+        Record::List(record) => Op::List(list_from_record(record)?),
         Record::SetAcl(record) => Op::SetAcl {
             path: path(&record.path)?,
             acl: acl_from_bytes(record.acl)?,
@@ -212,6 +212,47 @@ pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandE
         Record::Grant(ttl_us) => Op::Grant { ttl: Duration::from_micros(ttl_us) },
         Record::Revoke(id) => Op::Revoke { lease: lease(id)? },
     }))
+}
+
+pub(crate) fn list_to_record(list: &List) -> proto::ListRecord {
+    proto::ListRecord {
+        path: text(list.path.as_str()),
+        after: list.after.as_deref().map(text),
+        prefix: text(&list.prefix),
+        only: match list.only {
+            Children::All => 0,
+            Children::Persistent => 1,
+            Children::Ephemeral => 2,
+        },
+        limit: list.limit,
+        with_stat: list.with_stat,
+        with_data: list.with_data,
+        start: list.start.as_deref().map(text),
+        end: list.end.as_deref().map(text),
+        recursive: list.is_recursive,
+        with_count: list.with_count,
+    }
+}
+
+pub(crate) fn list_from_record(record: proto::ListRecord) -> Result<List, CommandError> {
+    Ok(List {
+        path: path(&record.path)?,
+        after: record.after.as_deref().map(name).transpose()?,
+        prefix: name(&record.prefix)?,
+        only: match record.only {
+            0 => Children::All,
+            1 => Children::Persistent,
+            2 => Children::Ephemeral,
+            _ => return Err(CommandError::UnknownKind),
+        },
+        limit: record.limit,
+        with_stat: record.with_stat,
+        with_data: record.with_data,
+        start: bound(record.start)?,
+        end: bound(record.end)?,
+        is_recursive: record.recursive,
+        with_count: record.with_count,
+    })
 }
 
 fn create(record: proto::CreateRecord) -> Result<Step, CommandError> {
@@ -273,7 +314,8 @@ pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> 
 
 fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
     use proto::guard_record::Kind as Record;
-    let kind = match &guard.check {
+    let kind = match guard.check.if_present() {
+        Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => Record::Exists(*exists),
         Check::Version(version) => Record::Version(*version),
         Check::Czxid(czxid) => Record::Czxid(czxid.as_u64()),
@@ -287,7 +329,8 @@ fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
             Record::Value(proto::ValueRecord { relation: relation_code(*is), to: to.clone() })
         }
     };
-    proto::GuardRecord { path: text(guard.path.as_str()), kind: Some(kind) }
+    let or_absent = matches!(guard.check, Check::AbsentOr(_));
+    proto::GuardRecord { path: text(guard.path.as_str()), kind: Some(kind), or_absent }
 }
 
 fn guard_from_record(record: proto::GuardRecord) -> Result<Guard, CommandError> {
@@ -304,6 +347,7 @@ fn guard_from_record(record: proto::GuardRecord) -> Result<Guard, CommandError> 
         },
         Record::Value(it) => Check::Value { is: relation(it.relation)?, to: it.to },
     };
+    let check = if record.or_absent { Check::AbsentOr(Box::new(check)) } else { check };
     Ok(Guard { path: path(&record.path)?, check })
 }
 
@@ -334,6 +378,10 @@ fn name(bytes: &[u8]) -> Result<String, CommandError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| CommandError::Field("name"))
 }
 
+fn bound(bytes: Option<Bytes>) -> Result<Option<Box<str>>, CommandError> {
+    bytes.map(|bytes| name(&bytes).map(String::into_boxed_str)).transpose()
+}
+
 fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -351,163 +399,4 @@ const FIELDS: [Field; 8] = [
 ];
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::op::{Acl, Quota};
-
-    fn path(text: &str) -> Path {
-        text.parse().unwrap()
-    }
-
-    /// Returns one of every operation. A new operation does not compile until it is added here.
-    fn operations() -> Vec<Op> {
-        let (data, nodes_hard) = (Bytes::from_static(b"data"), Some(0));
-        let path = || path("/a/b");
-        let mut ops = vec![
-            Op::Set { path: path(), data: data.clone(), version: Some(0) },
-            Op::Delete { path: path(), version: None },
-            Op::Put { path: path(), data: data.clone() },
-            Op::Put { path: path(), data: Bytes::new() },
-            Op::DeleteIfPresent { path: path() },
-            Op::DeleteTree { path: path() },
-            Op::Get { path: path() },
-            Op::Exists { path: path() },
-            Op::GetAcl { path: path() },
-            Op::SetAcl { path: path(), acl: Acl::open(), version: None },
-            Op::SetAcl { path: path(), acl: Acl::creator(), version: Some(4) },
-            Op::SetQuota { path: path(), quota: None },
-            Op::SetQuota { path: path(), quota: Some(Quota::default()) },
-            Op::SetQuota { path: path(), quota: Some(Quota { nodes_hard, ..Quota::default() }) },
-            Op::Grant { ttl: Duration::ZERO },
-            Op::Grant { ttl: Duration::from_micros(1_500_001) },
-            Op::Revoke { lease: LeaseId::new(3).unwrap() },
-            Op::List(List::of(path())),
-            Op::List(List::of(path()).after("x").prefix("y").only(Children::Ephemeral).with_stat()),
-            Op::List(List::of(path()).only(Children::Persistent).limit(7).with_data()),
-        ];
-        let ttl = Duration::from_millis(5);
-        for mode in [
-            CreateMode::Persistent,
-            CreateMode::Ephemeral,
-            CreateMode::PersistentSequential,
-            CreateMode::EphemeralSequential,
-            CreateMode::Container,
-            CreateMode::Ttl(ttl),
-            CreateMode::SequentialTtl(ttl),
-            CreateMode::Leased(LeaseId::new(9).unwrap()),
-            CreateMode::SequentialLeased(LeaseId::new((1 << 56) - 1).unwrap()),
-        ] {
-            for acl in [None, Some(Acl::creator()), Some(Acl::open())] {
-                let (path, data) = (path().into(), data.clone());
-                ops.push(Op::Create { path, data, mode, acl });
-            }
-        }
-        ops.extend(guards().into_iter().map(Op::Check));
-        for op in &ops {
-            match op {
-                Op::Create { .. } | Op::Set { .. } | Op::Delete { .. } => {}
-                Op::DeleteTree { .. } | Op::Check(_) => {}
-                Op::SetAcl { .. } | Op::GetAcl { .. } | Op::SetQuota { .. } => {}
-                Op::Get { .. } | Op::Exists { .. } | Op::List(_) => {}
-                Op::Grant { .. } | Op::Revoke { .. } => {}
-                Op::Put { .. } | Op::DeleteIfPresent { .. } => {}
-            }
-        }
-        ops
-    }
-
-    /// Returns transactions with null data.
-    fn nulls() -> Vec<Txn> {
-        let (data, mode) = (Bytes::new(), CreateMode::Persistent);
-        let create = Op::Create {
-            path: path("/a").into(),
-            data: data.clone(),
-            mode,
-            acl: Some(Acl::open()),
-        };
-        let ops = [create, Op::Set { path: path("/a"), data, version: Some(2) }];
-        let steps = ops.map(|op| Step { op, null: true });
-        let many = Body::Many { then: steps.to_vec(), otherwise: None };
-        let one = steps.into_iter().map(Body::One);
-        one.chain([many]).map(Txn::with_body).collect()
-    }
-
-    fn guards() -> Vec<Guard> {
-        let mut checks = vec![
-            Check::Exists(true),
-            Check::Exists(false),
-            Check::Version(3),
-            Check::Czxid(Zxid::new(9)),
-            Check::Owner(LeaseId::new(7).unwrap()),
-        ];
-        let relations = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater];
-        for is in relations {
-            checks.push(Check::Value { is, to: Bytes::from_static(b"v") });
-            checks.extend(FIELDS.map(|field| Check::Compare { field, is, to: 4 }));
-        }
-        checks.into_iter().map(|check| Guard { path: path("/g"), check }).collect()
-    }
-
-    #[test]
-    fn every_transaction_round_trips() {
-        let all = operations();
-        let mut txns: Vec<_> = all.iter().cloned().map(Txn::new).collect();
-        txns.extend(all.iter().cloned().map(|op| Txn::all([op])));
-        txns.push(Txn::all([]).or_else([]));
-        txns.push(Txn::all(all.clone()).or_else(all));
-        txns.push(guards().into_iter().fold(Txn::all([]), Txn::guard));
-        txns.extend(nulls());
-        txns.extend(txns.clone().into_iter().map(Txn::for_zookeeper));
-        for txn in txns {
-            assert_eq!(txn_from_record(Some(txn_to_record(&txn))), Ok(txn));
-        }
-    }
-
-    /// Values that a later release may add are reported as unknown, and impossible ones as invalid.
-    #[test]
-    fn unknown_and_invalid_operations_are_distinguished() {
-        let record = |op| proto::TxnRecord { op, ..proto::TxnRecord::default() };
-        assert_eq!(txn_from_record(Some(record(None))), Err(CommandError::UnknownKind));
-        let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));
-        assert_eq!(txn_from_record(Some(other(None))), Err(CommandError::UnknownKind));
-        // Non-canonical encodings of operations that have a dedicated record.
-        for op in [
-            Op::Delete { path: path("/a"), version: None },
-            Op::Put { path: path("/a"), data: Bytes::new() },
-            Op::DeleteIfPresent { path: path("/a") },
-        ] {
-            let refused = txn_from_record(Some(other(Some(step_to_record(&op.into())))));
-            assert_eq!(refused, Err(CommandError::Field("op")));
-        }
-        let create = proto::CreateRecord { path: "/a".into(), mode: 9, ..Default::default() };
-        let later = other(Some(op_record::Kind::Create(create)));
-        assert!(txn_from_record(Some(later)).is_err());
-        let step = Step::from(Op::Exists { path: path("/a") });
-        let many = vec![step; TXN_OPS_MAX as usize];
-        let bytes = steps_to_bytes(&many);
-        assert!(steps_from_bytes(bytes.clone(), 0).is_ok());
-        assert_eq!(steps_from_bytes(bytes, 1), Err(CommandError::Field("operations")));
-        let ttl = proto::CreateRecord { path: "/a".into(), ttl_ms: 1, ..Default::default() };
-        let ttl = record(Some(txn_record::Op::Create(ttl)));
-        assert_eq!(txn_from_record(Some(ttl)), Err(CommandError::UnknownKind));
-        // A non-canonical encoding of the open ACL, and the `open` flag together with an ACL.
-        for (open, acl) in [(false, Acl::open()), (true, Acl::open()), (true, Acl::creator())] {
-            let acl = acl_to_bytes(&acl);
-            let listed = proto::CreateRecord { path: "/a".into(), acl, open, ..Default::default() };
-            let listed = record(Some(txn_record::Op::Create(listed)));
-            assert_eq!(txn_from_record(Some(listed)), Err(CommandError::Field("acl")));
-        }
-        // An unexpected lease, a missing lease, and an invalid lease id.
-        for (mode, lease, error) in [
-            (1, 7, CommandError::UnknownKind),
-            (5, 7, CommandError::UnknownKind),
-            (7, 0, CommandError::UnknownKind),
-            (7, 1 << 56, CommandError::Field("lease")),
-        ] {
-            let leased =
-                proto::CreateRecord { path: "/a".into(), mode, lease, ..Default::default() };
-            let leased = record(Some(txn_record::Op::Create(leased)));
-            assert_eq!(txn_from_record(Some(leased)), Err(error));
-        }
-    }
-}
+mod tests;

@@ -217,8 +217,7 @@ impl Tree {
         })
     }
 
-    /// Returns the longest prefix of `path` that `who` could discover by listing from `top`. `top`
-    /// is not the root, so the rest of `path` starts with '/'.
+    /// Returns the longest prefix of `path` that `who` could discover by listing from `top`.
     fn known<'a>(&self, top: &str, path: &'a str, who: &Identities) -> &'a str {
         let mut end = top.len();
         while end < path.len() {
@@ -226,7 +225,8 @@ impl Tree {
             if !self.get(&path[..end]).is_some_and(reads) {
                 break;
             }
-            end = path[end + 1..].find('/').map_or(path.len(), |next| end + 1 + next);
+            let next = path.as_bytes()[end + 1..].iter().position(|&byte| byte == b'/');
+            end = next.map_or(path.len(), |next| end + 1 + next);
         }
         &path[..end]
     }

@@ -12,13 +12,14 @@ use crate::{
         history::Change,
         numbering::Numbering,
         put::ParentBudget,
+        quota,
         session::{in_txn_bytes, outcome_bytes},
         tree::{New, Tree},
         znode::{Stamp, Write, Znode},
     },
     op::{
-        Acl, Body, Check, CreateMode, Field, Guard, Identities, LimitName, Op, OpError, Outcome,
-        Rights, Stat, Step, Txn, reserved,
+        Acl, Body, Check, ChildRange, CreateMode, Field, Guard, Identities, LimitName, Op, OpError,
+        Outcome, Rights, Stat, Step, Txn, reserved,
     },
     path::{Path, PathPrefix},
     release::Release,
@@ -35,11 +36,11 @@ impl Namespace {
         let (then, otherwise) = match txn.body() {
             Body::One(step) => {
                 failed.map_or(Ok(()), Err)?;
-                let mut run = Run::new(self, (actor, txn.is_for_zookeeper()));
-                let outcome = run.step(step)?;
-                check_results(&run.state.parameters, &outcome)?;
-                run.commit();
-                return Ok(outcome);
+                let run = |namespace: &mut Self| {
+                    Run::new(namespace, (actor, txn.is_for_zookeeper())).one(step)
+                };
+                let may_fail_midway = matches!(step.op, Op::PutLeased { .. });
+                return if may_fail_midway { self.atomically(run) } else { run(self) };
             }
             Body::Many { then, otherwise } => (then, otherwise),
         };
@@ -49,12 +50,22 @@ impl Namespace {
             (Some(_), Some(otherwise)) => otherwise,
             (Some(error), None) => return Err(error),
         };
-        let state = &self.state;
-        let (indexes, sessions) = (state.tree.indexes(), state.sessions.clone());
         let all_powerful = || Actor { session: actor.session, who: Identities::superuser() };
         let all_powerful = Mutant::RightsOnlyAlone.active().then(all_powerful);
         let actor = all_powerful.as_ref().unwrap_or(actor);
-        let result = Run::new(self, (actor, txn.is_for_zookeeper())).all(steps, held);
+        self.atomically(|namespace| {
+            Run::new(namespace, (actor, txn.is_for_zookeeper())).all(steps, held)
+        })
+    }
+
+    /// Calls `run`, and undoes its changes if it fails.
+    fn atomically(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<Outcome, OpError>,
+    ) -> Result<Outcome, OpError> {
+        let indexes = self.state.tree.indexes();
+        let sessions = self.state.sessions.clone();
+        let result = run(self);
         if result.is_err() && !Mutant::RefusedStays.active() {
             // Undo instead of keeping a copy of the tree, which would make each change copy on
             // write.
@@ -77,8 +88,8 @@ struct Run<'a> {
     /// Whether counters are 32 bits wide, as for ZooKeeper clients.
     zookeeper: bool,
     at: Stamp,
-    /// Znodes that the remaining operations may remove as subtrees, count for a new quota, or
-    /// create as missing parents.
+    /// Znodes that the remaining operations may remove as subtrees or ranges, count for a new quota
+    /// or a list, or create as missing parents.
     nodes_left: u64,
     /// Total length of the paths of the missing parents created so far.
     parent_path_bytes: usize,
@@ -104,6 +115,14 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Executes the only operation of a transaction.
+    fn one(mut self, step: &Step) -> Result<Outcome, OpError> {
+        let outcome = self.step(step)?;
+        check_results(&self.state.parameters, &outcome)?;
+        self.commit();
+        Ok(outcome)
+    }
+
     /// Executes all operations. After an error, the caller must undo the earlier ones.
     fn all(mut self, steps: &[Step], held: bool) -> Result<Outcome, OpError> {
         let mut results = Vec::with_capacity(steps.len());
@@ -123,7 +142,7 @@ impl<'a> Run<'a> {
         Ok(Outcome::Txn { held, results })
     }
 
-    /// Executes one operation. If it fails, it has changed nothing.
+    /// Executes one operation. If it fails, it has changed nothing, unless it is a `PutLeased`.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
         let version = self.version(&step.op);
         let (state, who) = (&mut *self.state, &self.actor.who);
@@ -138,7 +157,9 @@ impl<'a> Run<'a> {
                     state.tree.set(path.clone(), data, Write::Set { version }, who, self.at)?;
                 Ok(self.changed(set))
             }
-            Op::Put { path, data } => self.put(path, data),
+            Op::Put { path, data } => self.put(path, data, CreateMode::Persistent),
+            Op::PutLeased { path, data, lease } => self.put_leased(path, data, *lease),
+            Op::DeleteRange(range) => self.delete_range(range),
             Op::Delete { path, .. } => self.delete(path, version),
             Op::DeleteIfPresent { path } => match self.delete(path, None) {
                 Err(OpError::NoNode { .. }) => Ok(Outcome::Absent),
@@ -168,7 +189,10 @@ impl<'a> Run<'a> {
                 true => Ok(Outcome::Checked),
                 false => Err(OpError::GuardFailed { index: 0, path: guard.path.clone() }),
             },
-            Op::Get { path } => {
+            Op::GetIfPresent { path } if state.tree.get(path.as_str()).is_none() => {
+                Ok(Outcome::Absent)
+            }
+            Op::Get { path } | Op::GetIfPresent { path } => {
                 let znode = state.tree.readable(path, who)?;
                 Ok(Outcome::Node { data: znode.shared_data(), stat: znode.stat() })
             }
@@ -176,7 +200,10 @@ impl<'a> Run<'a> {
             Op::List(list) => {
                 let parent = state.tree.readable(&list.path, who)?;
                 let may_read = |_: &str, znode: &Znode| znode.allows(who, Rights::READ);
-                Ok(Outcome::Listed(state.tree.list(parent, list, may_read)))
+                let page = state.tree.list(parent, list, may_read);
+                let left = self.nodes_left.checked_sub(page.count.unwrap_or(0));
+                self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
+                Ok(Outcome::Listed(page))
             }
             Op::GetAcl { path } => {
                 let (acl, stat) = state.tree.acl(path, who)?;
@@ -208,12 +235,14 @@ impl<'a> Run<'a> {
     /// Rewrites a subtree limit error to report the transaction's limit instead of its remainder.
     fn of_txn(&self, error: OpError) -> OpError {
         match error {
-            OpError::Limit { limit: LimitName::SubtreeNodes, .. } => {
-                let max = self.state.parameters.subtree_nodes_max;
-                OpError::Limit { limit: LimitName::SubtreeNodes, value: max.saturating_add(1), max }
-            }
+            OpError::Limit { limit: LimitName::SubtreeNodes, .. } => self.too_many_nodes(),
             error => error,
         }
+    }
+
+    fn too_many_nodes(&self) -> OpError {
+        let max = self.state.parameters.subtree_nodes_max;
+        OpError::Limit { limit: LimitName::SubtreeNodes, value: max.saturating_add(1), max }
     }
 
     fn create(
@@ -249,7 +278,8 @@ impl<'a> Run<'a> {
         Ok(self.changed(created))
     }
 
-    fn put(&mut self, path: &Path, data: &[u8]) -> Result<Outcome, OpError> {
+    /// Sets the data of a znode, or creates it in `mode`.
+    fn put(&mut self, path: &Path, data: &[u8], mode: CreateMode) -> Result<Outcome, OpError> {
         let who = &self.actor.who;
         let Frozen { tree, parameters, .. } = &mut *self.state;
         if tree.get(path.as_str()).is_some() {
@@ -259,13 +289,44 @@ impl<'a> Run<'a> {
         let budget =
             ParentBudget { nodes_left: self.nodes_left, path_bytes_used: self.parent_path_bytes };
         let parents = tree.plan_put(path, data.len(), budget, parameters, who);
-        // The plan has made every check that these creates make, so none of them fails midway.
+        // The plan has made every check that a persistent create makes, so none fails midway.
         for parent in parents.map_err(|error| self.of_txn(error))? {
             self.nodes_left -= 1;
             self.parent_path_bytes += parent.as_str().len();
             self.create(&parent.into(), Some(&[]), CreateMode::Persistent, None)?;
         }
-        self.create(&path.clone().into(), Some(data), CreateMode::Persistent, None)
+        self.create(&path.clone().into(), Some(data), mode, None)
+    }
+
+    /// Puts a znode under `lease`. After an error, the caller must undo the changes.
+    fn put_leased(
+        &mut self,
+        path: &Path,
+        data: &[u8],
+        lease: Option<LeaseId>,
+    ) -> Result<Outcome, OpError> {
+        let Frozen { tree, sessions, .. } = &*self.state;
+        if let Some(lease) = lease {
+            let session = self.actor.session.ok_or(OpError::EphemeralWithoutSession)?;
+            sessions.check_lease(session, lease)?;
+        }
+        let mode = lease.map_or(CreateMode::Persistent, CreateMode::Leased);
+        let Some(znode) = tree.get(path.as_str()).filter(|znode| znode.owner != lease) else {
+            return self.put(path, data, mode);
+        };
+        let who = &self.actor.who;
+        znode.require(path.as_str(), who, Rights::WRITE)?;
+        let growth = data.len().saturating_sub(znode.data().len());
+        tree.check_quotas(path.as_str(), quota::data(growth), who)?;
+        let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
+        let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
+        self.delete(path, None)?;
+        let created = self.create(&path.clone().into(), Some(data), mode, Some(&acl))?;
+        if quota.is_some() {
+            let restorer = (&Identities::superuser(), self.at);
+            self.changes.extend(self.state.tree.set_quota(path, quota, 1, restorer)?);
+        }
+        Ok(created)
     }
 
     fn delete(&mut self, path: &Path, version: Option<u64>) -> Result<Outcome, OpError> {
@@ -316,6 +377,22 @@ impl<'a> Run<'a> {
         Ok(Outcome::DeletedTree { nodes })
     }
 
+    fn delete_range(&mut self, range: &ChildRange) -> Result<Outcome, OpError> {
+        let max = range.limit.map_or(u64::MAX, u64::from).min(self.nodes_left);
+        let plan = self.state.tree.plan_range(range, max, &self.actor.who)?;
+        if plan.more && range.limit.is_none() {
+            return Err(self.too_many_nodes());
+        }
+        let nodes = plan.paths.len() as u64;
+        self.nodes_left -= nodes;
+        for path in plan.paths {
+            let change = self.state.tree.remove_leaf(path, self.at);
+            self.disown(&change);
+            self.changed((Outcome::Deleted, change));
+        }
+        Ok(Outcome::DeletedRange { nodes, more: plan.more })
+    }
+
     fn disown(&mut self, change: &Change) {
         if let Some(owner) = change.before.as_ref().and_then(|value| value.owner) {
             self.state.sessions.disown(owner, change.path.as_str());
@@ -353,10 +430,11 @@ fn holds(
     (who, zookeeper): (&Identities, bool),
 ) -> Result<bool, OpError> {
     let Some(znode) = tree.get(guard.path.as_str()) else {
-        return Ok(guard.check == Check::Exists(false));
+        return Ok(matches!(guard.check, Check::Exists(false) | Check::AbsentOr(_)));
     };
     znode.require(guard.path.as_str(), who, Rights::READ)?;
-    Ok(match &guard.check {
+    Ok(match guard.check.if_present() {
+        Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => *exists,
         Check::Version(version) if zookeeper => narrow(znode.version) == narrow(*version),
         Check::Version(version) => znode.version == *version,

@@ -96,11 +96,15 @@ impl Change {
 
     /// Returns the size that counts against `history_bytes_max`: the change and the old value.
     fn weight(&self) -> u64 {
-        let before = self.before.as_ref().map_or(0, |value| {
+        CHANGE_BYTES + self.path.as_str().len() as u64 + self.replaced_bytes()
+    }
+
+    /// Returns the approximate memory use of the old value.
+    pub(super) fn replaced_bytes(&self) -> u64 {
+        self.before.as_ref().map_or(0, |value| {
             let acl = value.kept_acl().map_or(0, KeptAcl::bytes);
             VALUE_BYTES + (value.path_bytes().len() + value.data().len() + acl) as u64
-        });
-        CHANGE_BYTES + self.path.as_str().len() as u64 + before
+        })
     }
 }
 
@@ -235,4 +239,4 @@ impl History {
 /// The approximate memory use of a change, excluding its path.
 const CHANGE_BYTES: u64 = 192;
 /// The approximate memory use of a value, excluding its path, data and ACL.
-const VALUE_BYTES: u64 = 128;
+pub(super) const VALUE_BYTES: u64 = 128;

@@ -121,6 +121,15 @@ impl Sessions {
         true
     }
 
+    /// Fails unless `lease` is the session's own, or was granted to it.
+    pub(super) fn check_lease(&self, session: SessionId, lease: LeaseId) -> Result<(), OpError> {
+        let is_granted = || self.lease(lease).is_some_and(|granted| granted.session == session);
+        if lease != session.lease() && !is_granted() {
+            return Err(OpError::NoLease { lease });
+        }
+        Ok(())
+    }
+
     /// Returns the owner for a new ephemeral znode. Fails if the lease does not belong to the
     /// session, or if the session has reached its limit of ephemeral znodes.
     pub(super) fn check_owner(
@@ -129,12 +138,8 @@ impl Sessions {
         lease: Option<LeaseId>,
         parameters: &Parameters,
     ) -> Result<LeaseId, OpError> {
-        let own = session.lease();
-        let lease = lease.unwrap_or(own);
-        let granted = || self.lease(lease).is_some_and(|it| it.session == session);
-        if lease != own && !granted() {
-            return Err(OpError::NoLease { lease });
-        }
+        let lease = lease.unwrap_or(session.lease());
+        self.check_lease(session, lease)?;
         let value = self.get(session).map_or(0, |it| it.owned) + 1;
         let max = parameters.ephemerals_max;
         if value > max {

@@ -13,6 +13,7 @@ impl Namespace {
         let paths = ops.flatten().filter_map(|it| match it {
             Op::Set { path, .. }
             | Op::Put { path, .. }
+            | Op::PutLeased { path, .. }
             | Op::Delete { path, .. }
             | Op::DeleteIfPresent { path } => Some(path.as_str()),
             Op::Create { path, .. } => Some(path.as_str()),

@@ -26,10 +26,12 @@ mod numbering;
 mod past;
 mod put;
 mod quota;
+mod range;
 mod record;
 mod replica;
 mod replies;
 mod restore;
+mod scans;
 mod session;
 mod sessions;
 mod snapshot;
@@ -50,7 +52,8 @@ use std::{fmt, sync::Arc};
 pub(crate) use self::contents::Contents;
 #[cfg(feature = "driver")]
 pub(crate) use self::record::{
-    limit_name, limit_named, reply_from_record, reply_to_record, stat_from_record, stat_to_record,
+    limit_name, limit_named, page_from_record, page_to_record, reply_from_record, reply_to_record,
+    stat_from_record, stat_to_record,
 };
 #[cfg(feature = "driver")]
 pub(crate) use self::session::outcome_bytes;
@@ -62,6 +65,7 @@ pub(crate) use self::{
     frozen::Frozen,
     history::Change,
     restore::{Ancestry, RestoreKind},
+    scans::Scans,
     session::SessionState,
     snapshot::{Decoder, Encoder},
 };

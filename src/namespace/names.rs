@@ -4,9 +4,11 @@
 //! name followed by a slash, which cannot occur in a name. A change copies one run. Short runs are
 //! not merged, only removed when empty, because their overhead is small compared with the znodes.
 
-use std::{cmp::Ordering, ops::Bound, sync::Arc};
+use std::{cmp::Ordering, iter, ops::Bound, sync::Arc};
 
 use imbl::OrdMap;
+
+use crate::op::NameBounds;
 
 /// A sorted set of names. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
@@ -63,6 +65,29 @@ impl Names {
 
     /// Returns the names from `start`, in order.
     pub(super) fn from(&self, start: Bound<&str>) -> impl Iterator<Item = &str> {
+        self.runs_from(start).flat_map(|run| run.split_terminator('/'))
+    }
+
+    /// Counts the names within `bounds`. Only the last run is split into names.
+    pub(super) fn count(&self, bounds: NameBounds<'_>) -> usize {
+        if bounds == NameBounds::default() {
+            return self.count;
+        }
+        let mut count = 0;
+        for run in self.runs_from(bounds.lower()) {
+            let names = || run.split_terminator('/');
+            if names().next_back().is_some_and(|last| !bounds.contains(last)) {
+                return count + names().take_while(|name| bounds.contains(name)).count();
+            }
+            // Sums of single bytes are vectorized.
+            let slashes = |part: &[u8]| part.iter().map(|&byte| u8::from(byte == b'/')).sum::<u8>();
+            count += run.as_bytes().chunks(128).map(slashes).map(usize::from).sum::<usize>();
+        }
+        count
+    }
+
+    /// Returns the runs from `start`, the first without the names before it.
+    fn runs_from(&self, start: Bound<&str>) -> impl Iterator<Item = &str> {
         let name = match start {
             Bound::Included(name) | Bound::Excluded(name) => name,
             Bound::Unbounded => "",
@@ -74,7 +99,7 @@ impl Names {
         };
         let next = key.map_or(Bound::Unbounded, |key| Bound::Excluded(&**key));
         let rest = self.rest.range::<_, str>((next, Bound::Unbounded));
-        run[at..].split_terminator('/').chain(rest.flat_map(|(_, run)| run.split_terminator('/')))
+        iter::once(&run[at..]).chain(rest.map(|(_, run)| &**run))
     }
 
     /// Returns the first run, which may be empty even if there are others.
@@ -193,6 +218,11 @@ mod tests {
                         let range = model.range::<str, _>((start, Bound::Unbounded));
                         assert_eq!(found, range.map(String::as_str).collect::<Vec<_>>());
                     }
+                    let end = format!("{}", next(1_500));
+                    let bounds =
+                        NameBounds { start: Some(&from), end: Some(&end), ..NameBounds::default() };
+                    let within = model.iter().filter(|name| (&from..&end).contains(name));
+                    assert_eq!(names.count(bounds), within.count());
                 }
             }
             for name in model.clone() {

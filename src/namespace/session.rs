@@ -312,6 +312,7 @@ pub(crate) fn outcome_bytes(outcome: &Outcome) -> u64 {
         | Outcome::Revoked { .. }
         | Outcome::Deleted
         | Outcome::DeletedTree { .. }
+        | Outcome::DeletedRange { .. }
         | Outcome::Absent
         | Outcome::Checked
         | Outcome::Exists(_)

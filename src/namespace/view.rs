@@ -103,6 +103,21 @@ impl View {
         Self { today, ..self }
     }
 
+    /// Returns this historical view with the permissions of `who`, who must also be able to read a
+    /// znode in `today`.
+    pub(super) fn seen_today_by(self, who: Identities, today: Option<&Tree>) -> Self {
+        Self { today: today.filter(|_| !who.is_super()).cloned(), who, ..self }
+    }
+
+    /// Drops the sessions, so that the view does not keep their cached replies in memory.
+    pub(super) fn without_sessions(self) -> Self {
+        Self { sessions: Sessions::new(), ..self }
+    }
+
+    pub(super) fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
     /// Sets the zxid that the view reports.
     pub(super) fn at(self, zxid: Zxid) -> Self {
         Self { zxid, ..self }

@@ -1,10 +1,6 @@
 //! The in-memory representation of a znode.
 
-use std::{
-    fmt,
-    ops::{Bound, Deref},
-    sync::Arc,
-};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use triomphe::ThinArc;
@@ -13,7 +9,7 @@ use crate::{
     id::{LeaseId, Zxid},
     mutant::Mutant,
     namespace::{access::KeptAcl, history::Parent, names::Names},
-    op::{Identities, Lifetime, OpError, Stat},
+    op::{Identities, Lifetime, NameBounds, OpError, Stat},
     path::Path,
     time::as_micros,
 };
@@ -217,11 +213,15 @@ impl Znode {
         self.family.as_ref().map(|family| &family.names)
     }
 
-    /// Returns the names of the children from `start`, in order.
-    pub(super) fn names_from(&self, start: Bound<&str>) -> impl Iterator<Item = &str> {
-        self.names().into_iter().flat_map(move |names| names.from(start))
+    /// Returns the names of the children within `bounds`, in order.
+    pub(super) fn names_in<'a>(&'a self, bounds: NameBounds<'a>) -> NamesIn<'a> {
+        let names = self.names().into_iter().flat_map(move |names| names.from(bounds.lower()));
+        Box::new(names.take_while(move |name| bounds.contains(name)))
     }
 }
+
+/// An iterator over names of children.
+pub(super) type NamesIn<'a> = Box<dyn Iterator<Item = &'a str> + 'a>;
 
 impl Deref for Znode {
     type Target = Value;

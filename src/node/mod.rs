@@ -89,7 +89,7 @@ use crate::{
     consensus::Consensus,
     id::{Lineage, NodeId, SessionId, Zxid},
     mutant::Mutant,
-    namespace::{Namespace, Past, View},
+    namespace::{Namespace, Past, Scans, View},
     node::{
         cluster::configured::ConfiguredPeers,
         cluster::founding::ClusterDetector,
@@ -159,6 +159,7 @@ pub struct Node {
     early: EarlyRequests,
     pending: PendingCommands,
     reads: Reads,
+    scans: Scans,
     freshness: Freshness,
     watches: Watches,
     #[cfg(feature = "metrics")]

@@ -5,7 +5,7 @@ use std::fmt;
 use thiserror::Error;
 
 use crate::{
-    id::{LeaseId, SessionId},
+    id::{LeaseId, SessionId, Zxid},
     op::Rights,
     path::Path,
 };
@@ -183,6 +183,14 @@ pub enum OpError {
         /// The sequence number of the request.
         seq: u64,
     },
+    /// The member no longer has the snapshot of a [scan](crate::Client::scan), which paused for too
+    /// long, or moved to another member after many writes. Discard what it has returned, and scan
+    /// again. This error never comes from the state machine.
+    #[error("the snapshot of the scan at zxid {zxid} is no longer kept; scan again")]
+    ScanExpired {
+        /// The zxid of the scan.
+        zxid: Zxid,
+    },
 }
 
 fn version(actual: Option<u64>) -> String {
@@ -223,8 +231,8 @@ pub enum LimitName {
     TxnBytes,
     /// The size of a transaction's results, in bytes.
     ResultBytes,
-    /// The number of znodes that one transaction deletes as subtrees, counts for quotas, or creates
-    /// as missing parents.
+    /// The number of znodes that one transaction deletes as subtrees or ranges, counts for quotas
+    /// or lists, or creates as missing parents.
     SubtreeNodes,
     /// The TTL of a znode, in milliseconds.
     NodeTtl,

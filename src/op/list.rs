@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::{op::Stat, path::Path};
+use crate::{
+    op::{NameBounds, Stat},
+    path::Path,
+    release::Release,
+};
 
 /// A request for one page of a znode's children, in byte order of their names and at a single zxid.
 ///
@@ -16,6 +20,12 @@ use crate::{op::Stat, path::Path};
 /// assert_eq!(list.limit, 100);
 /// # Ok::<(), quorate::PathError>(())
 /// ```
+///
+/// To read all pages from one snapshot, pass it to [`Client::scan`](crate::Client::scan).
+///
+/// [`start`](Self::start), [`end`](Self::end), [`recursive`](Self::recursive) and
+/// [`with_count`](Self::with_count) require a member of release 0.4, and in a transaction the rules
+/// of that release; see [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
 #[doc(alias = "getChildren")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -34,6 +44,11 @@ pub struct List {
     pub with_stat: bool,
     /// Whether to include each child's data.
     pub with_data: bool,
+    // Boxed, because a list is the largest operation and so sets the size of all of them.
+    pub(crate) start: Option<Box<str>>,
+    pub(crate) end: Option<Box<str>>,
+    pub(crate) is_recursive: bool,
+    pub(crate) with_count: bool,
 }
 
 impl List {
@@ -52,6 +67,10 @@ impl List {
             limit: Self::LIMIT_MAX,
             with_stat: false,
             with_data: false,
+            start: None,
+            end: None,
+            is_recursive: false,
+            with_count: false,
         }
     }
 
@@ -66,6 +85,34 @@ impl List {
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
+        self
+    }
+
+    /// Lists only `name` and the names that sort after it.
+    #[must_use]
+    pub fn start(mut self, name: impl Into<String>) -> Self {
+        self.start = Some(name.into().into());
+        self
+    }
+
+    /// Lists only names that sort before `name`.
+    #[doc(alias = "range_end")]
+    #[must_use]
+    pub fn end(mut self, name: impl Into<String>) -> Self {
+        self.end = Some(name.into().into());
+        self
+    }
+
+    /// Lists each child's descendants too, depth first: a znode comes before its children, and
+    /// siblings are in byte order. `a`, `a/z` and `a-b` are thus in order, although `-` sorts
+    /// before `/`.
+    ///
+    /// [`Child::name`], [`Page::resume`] and [`after`](Self::after) are then paths relative to the
+    /// listed znode. The prefix, start and end still select its children. The descendants of a
+    /// znode that the caller may not read are left out.
+    #[must_use]
+    pub fn recursive(mut self) -> Self {
+        self.is_recursive = true;
         self
     }
 
@@ -95,6 +142,45 @@ impl List {
     pub fn with_data(mut self) -> Self {
         self.with_data = true;
         self
+    }
+
+    /// Counts the children whose names are within the bounds, in [`Page::count`]. The limit and the
+    /// kind do not affect the count, and descendants are not part of it.
+    ///
+    /// In a transaction, the children count against
+    /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max).
+    #[doc(alias = "count_only")]
+    #[must_use]
+    pub fn with_count(mut self) -> Self {
+        self.with_count = true;
+        self
+    }
+
+    /// Returns the bounds on the names of the children.
+    pub(crate) fn bounds(&self) -> NameBounds<'_> {
+        let after = self.after.as_deref();
+        let child = after.filter(|_| self.is_recursive).and_then(|path| path.split('/').next());
+        NameBounds {
+            prefix: &self.prefix,
+            start: self.start.as_deref(),
+            after: child.or(after),
+            end: self.end.as_deref(),
+        }
+    }
+
+    /// Returns the lengths of the path and of each bound.
+    pub(crate) fn name_bytes(&self) -> [usize; 5] {
+        let [prefix, start, _, end] = self.bounds().lengths();
+        [self.path.as_str().len(), prefix, start, self.after.as_ref().map_or(0, String::len), end]
+    }
+
+    /// Returns the oldest release that knows all options of this list.
+    pub(crate) fn min_release(&self) -> Release {
+        let has_range = self.start.is_some() || self.end.is_some();
+        if has_range || self.is_recursive || self.with_count {
+            return Release::V0_4;
+        }
+        Release::FIRST
     }
 
     /// Returns the effective limit.
@@ -129,13 +215,15 @@ pub struct Page {
     pub resume: Option<String>,
     /// The parent's stat.
     pub stat: Stat,
+    /// The number of children within the bounds, if [`List::with_count`] requested it.
+    pub count: Option<u64>,
 }
 
 /// One child of a [`Page`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Child {
-    /// The last component of the child's path.
+    /// The last component of the child's path, or its relative path in a recursive list.
     pub name: String,
     /// The child's stat, if it was requested and the caller may read the child.
     pub stat: Option<Stat>,

@@ -7,6 +7,7 @@ mod access;
 mod error;
 mod event;
 mod list;
+mod range;
 pub(crate) mod reserved;
 mod txn;
 
@@ -20,7 +21,6 @@ use crate::{
     release::Release,
 };
 
-pub(crate) use self::txn::{Body, Step};
 pub use self::{
     access::{
         AccessError, Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Subject,
@@ -29,7 +29,12 @@ pub use self::{
     error::{LimitName, OpError},
     event::{Content, Detail, Event, EventKind, Filter},
     list::{Child, Children, List, Page},
+    range::ChildRange,
     txn::{Check, Field, Guard, Relation, Txn},
+};
+pub(crate) use self::{
+    range::NameBounds,
+    txn::{Body, Step},
 };
 
 /// An operation on the tree. Operations are submitted in a [`Txn`].
@@ -73,7 +78,7 @@ pub enum Op {
     },
     /// Fails the transaction unless the guard is satisfied after the preceding operations.
     Check(Guard),
-    /// Reads a znode's data and stat.
+    /// Reads a znode's data and stat. Fails if it does not exist, unlike [`Op::GetIfPresent`].
     #[doc(alias = "getData")]
     Get {
         /// The path of the znode.
@@ -153,6 +158,44 @@ pub enum Op {
         /// The znode; not the root.
         path: Path,
     },
+    /// Reads a znode's data and stat, if it exists. The outcome is [`Outcome::Node`] or
+    /// [`Outcome::Absent`].
+    ///
+    /// Requires the rules of release 0.4.
+    GetIfPresent {
+        /// The znode.
+        path: Path,
+    },
+    /// Like [`Op::Put`], but the znode ends up owned by `lease`, as after etcd's put.
+    ///
+    /// A znode that already has that owner gets the data, and the outcome is [`Outcome::Set`]. A
+    /// missing one is created with its missing parents, which are persistent.
+    ///
+    /// A znode with another owner is moved: it is deleted and created again, with the events of
+    /// both and the outcome [`Outcome::Created`]. It keeps its ACL and quota, but gets a new
+    /// [`czxid`](Stat::czxid), so the fenced writes of its previous owner fail. It must have no
+    /// children. A move requires [`Rights::WRITE`] on the znode, and [`Rights::DELETE`] and
+    /// [`Rights::CREATE`] on its parent.
+    ///
+    /// Requires the rules of release 0.4.
+    PutLeased {
+        /// The znode.
+        path: Path,
+        /// The new data.
+        data: Bytes,
+        /// A lease of the transaction's session: [its own](SessionId::lease) or an additional one.
+        /// With `None`, the znode has no owner.
+        lease: Option<LeaseId>,
+    },
+    /// Deletes a range of a znode's children, in order, and each after its descendants. The outcome
+    /// is [`Outcome::DeletedRange`], also if the range is empty or the znode does not exist.
+    ///
+    /// Requires [`Rights::READ`] and [`Rights::DELETE`] on the znode, and the latter on each
+    /// descendant that has children. Unless the range has a [`limit`](ChildRange::limit), it must
+    /// have at most [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
+    ///
+    /// Requires the rules of release 0.4.
+    DeleteRange(ChildRange),
 }
 
 impl Op {
@@ -165,6 +208,8 @@ impl Op {
             | Self::Delete { .. }
             | Self::DeleteIfPresent { .. }
             | Self::DeleteTree { .. }
+            | Self::PutLeased { .. }
+            | Self::DeleteRange(_)
             | Self::SetAcl { .. }
             | Self::SetQuota { .. }
             | Self::Grant { .. }
@@ -172,6 +217,7 @@ impl Op {
             Self::GetAcl { .. }
             | Self::Check(_)
             | Self::Get { .. }
+            | Self::GetIfPresent { .. }
             | Self::Exists { .. }
             | Self::List(_) => false,
         }
@@ -185,30 +231,34 @@ impl Op {
         match self {
             Self::Create { mode, .. } => mode.min_release(),
             Self::Check(guard) => guard.check.min_release(),
+            Self::List(list) => list.min_release(),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::DeleteTree { .. }
             | Self::Get { .. }
             | Self::Exists { .. }
-            | Self::List(_)
             | Self::SetAcl { .. }
             | Self::GetAcl { .. }
             | Self::Grant { .. }
             | Self::Revoke { .. }
             | Self::SetQuota { .. } => Release::FIRST,
             Self::Put { .. } | Self::DeleteIfPresent { .. } => Release::V0_3,
+            Self::GetIfPresent { .. } | Self::PutLeased { .. } | Self::DeleteRange(_) => {
+                Release::V0_4
+            }
         }
     }
 
     /// Returns the length of each path and name in the operation, including a sequence number.
-    pub(crate) fn name_bytes(&self) -> [usize; 3] {
+    pub(crate) fn name_bytes(&self) -> [usize; 5] {
         let path = match self {
             Self::Create { path, mode, .. } => {
                 path.as_str().len() + if mode.is_sequential() { SEQUENCE_DIGITS } else { 0 }
             }
-            Self::List(list) => {
-                let after = list.after.as_ref().map_or(0, String::len);
-                return [list.path.as_str().len(), after, list.prefix.len()];
+            Self::List(list) => return list.name_bytes(),
+            Self::DeleteRange(range) => {
+                let [prefix, start, after, end] = range.bounds().lengths();
+                return [range.path.as_str().len(), prefix, start, after, end];
             }
             Self::Check(Guard { path, .. })
             | Self::Set { path, .. }
@@ -220,18 +270,21 @@ impl Op {
             | Self::Delete { path, .. }
             | Self::DeleteTree { path }
             | Self::Get { path }
+            | Self::GetIfPresent { path }
+            | Self::PutLeased { path, .. }
             | Self::Exists { path } => path.as_str().len(),
             Self::Grant { .. } | Self::Revoke { .. } => 0,
         };
-        [path, 0, 0]
+        [path, 0, 0, 0, 0]
     }
 
     /// Returns the size of the operation's payload, excluding paths.
     pub(crate) fn data_bytes(&self) -> usize {
         match self {
-            Self::Create { data, .. } | Self::Set { data, .. } | Self::Put { data, .. } => {
-                data.len()
-            }
+            Self::Create { data, .. }
+            | Self::Set { data, .. }
+            | Self::Put { data, .. }
+            | Self::PutLeased { data, .. } => data.len(),
             Self::Check(guard) => guard.check.data_bytes(),
             Self::SetAcl { acl, .. } => acl.bytes(),
             Self::GetAcl { .. }
@@ -243,6 +296,8 @@ impl Op {
             | Self::DeleteIfPresent { .. }
             | Self::DeleteTree { .. }
             | Self::Get { .. }
+            | Self::GetIfPresent { .. }
+            | Self::DeleteRange(_)
             | Self::Exists { .. } => 0,
         }
     }
@@ -480,7 +535,7 @@ pub enum Outcome {
         /// The number of deleted znodes.
         nodes: u64,
     },
-    /// The result of [`Op::Get`].
+    /// The result of [`Op::Get`], or of an [`Op::GetIfPresent`] that found its znode.
     Node {
         /// The znode's data.
         data: Bytes,
@@ -500,8 +555,15 @@ pub enum Outcome {
     },
     /// The session was closed and its ephemeral znodes were deleted.
     Closed,
-    /// [`Op::DeleteIfPresent`] found no znode and changed nothing.
+    /// [`Op::DeleteIfPresent`] or [`Op::GetIfPresent`] found no znode.
     Absent,
+    /// The result of [`Op::DeleteRange`].
+    DeletedRange {
+        /// The number of deleted znodes, including descendants.
+        nodes: u64,
+        /// Whether the range's [`limit`](ChildRange::limit) has left znodes in it.
+        more: bool,
+    },
 }
 
 /// The replicated state machine's response to a command.

@@ -1,6 +1,6 @@
 //! The znodes that members maintain themselves, and the operations that would interfere with them.
 
-use super::{CreateMode, Op};
+use super::{ChildRange, CreateMode, Op};
 
 /// The parent of all reserved znodes.
 pub(crate) const ROOT: &str = "/quorate";
@@ -33,6 +33,11 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
         {
             return Some(path.as_str());
         }
+        Op::DeleteRange(range) => return within(range),
+        Op::PutLeased { path, lease: Some(_), .. } if ZOOKEEPER.contains(&path.as_str()) => {
+            return Some(path.as_str());
+        }
+        Op::PutLeased { path, lease, .. } => (path.as_str(), lease.is_some()),
         Op::Create { path, mode, .. } => (path.as_str(), *mode != CreateMode::Persistent),
         Op::DeleteTree { path } => (path.as_str(), true),
         Op::SetQuota { path, quota } => (path.as_str(), quota.is_some()),
@@ -43,6 +48,7 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
         | Op::SetAcl { path, .. } => (path.as_str(), false),
         Op::Check(_)
         | Op::Get { .. }
+        | Op::GetIfPresent { .. }
         | Op::Exists { .. }
         | Op::List(_)
         | Op::GetAcl { .. }
@@ -50,4 +56,17 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
         | Op::Revoke { .. } => return None,
     };
     (contains(path) || (path == ROOT && affects_children)).then_some(path)
+}
+
+/// Returns a reserved path that `range` includes or lies below.
+fn within(range: &ChildRange) -> Option<&str> {
+    let parent = range.path.as_str();
+    if contains(parent) {
+        return Some(parent);
+    }
+    [ROOT, STOPPING, SUCCEEDED].into_iter().chain(ZOOKEEPER).find(|path| {
+        path.rsplit_once('/').is_some_and(|(above, name)| {
+            above == parent.trim_end_matches('/') && range.bounds().contains(name)
+        })
+    })
 }

@@ -19,7 +19,8 @@ pub struct Guard {
     pub check: Check,
 }
 
-/// The condition of a [`Guard`]. All except [`Check::Exists`] fail if the znode does not exist.
+/// The condition of a [`Guard`]. All except [`Check::Exists`] and [`Check::AbsentOr`] fail if the
+/// znode does not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Check {
@@ -47,11 +48,28 @@ pub enum Check {
         /// The right-hand side of the comparison.
         to: Bytes,
     },
+    /// The znode does not exist, or satisfies this condition. Requires the rules of release 0.4.
+    ///
+    /// ```
+    /// use quorate::{Check, Relation};
+    /// let different = Check::Value { is: Relation::NotEqual, to: "v1".into() };
+    /// let absent_or_different = Check::AbsentOr(Box::new(different));
+    /// ```
+    AbsentOr(Box<Check>),
 }
 
 impl Check {
+    /// Returns the condition on an existing znode, which is never [`Check::AbsentOr`].
+    pub(crate) fn if_present(&self) -> &Self {
+        let mut check = self;
+        while let Self::AbsentOr(inner) = check {
+            check = inner;
+        }
+        check
+    }
+
     pub(crate) fn data_bytes(&self) -> usize {
-        match self {
+        match self.if_present() {
             Self::Value { to, .. } => to.len(),
             _ => 0,
         }
@@ -66,6 +84,7 @@ impl Check {
             | Self::Owner(_)
             | Self::Compare { .. }
             | Self::Value { .. } => Release::FIRST,
+            Self::AbsentOr(_) => Release::V0_4,
         }
     }
 }
@@ -148,7 +167,7 @@ impl Relation {
 /// let path: Path = "/config".parse()?;
 /// let swap = Txn::all([Op::Set { path: path.clone(), data: "new".into(), version: None }])
 ///     .guard(Guard { path: path.clone(), check: Check::Version(3) })
-///     .or_else([Op::Get { path }]);
+///     .or_else([Op::GetIfPresent { path }]);
 /// assert_eq!(swap.ops().count(), 2);
 /// # Ok::<(), quorate::PathError>(())
 /// ```
@@ -197,8 +216,9 @@ impl From<Op> for Step {
 }
 
 impl Txn {
-    /// The maximum number of guards in one transaction.
-    pub const GUARDS_MAX: usize = 64;
+    /// The maximum number of guards in one transaction. More than 64 require the rules of release
+    /// 0.4.
+    pub const GUARDS_MAX: usize = 128;
 
     /// The maximum total length of the paths of all parents that the [`Op::Put`]s of one
     /// transaction create: 4 MiB, which is enough for any single path of up to 4,096 bytes.
@@ -350,7 +370,13 @@ impl Txn {
     pub(crate) fn min_release(&self) -> Release {
         let is_long = self.path_bytes() > Release::FIRST_PATH_BYTES_MAX
             || self.ops().count() > Release::FIRST_TXN_OPS_MAX;
-        let by_size = if is_long { Release::V0_2 } else { Release::FIRST };
+        let by_size = if self.guards.len() > Release::FIRST_GUARDS_MAX {
+            Release::V0_4
+        } else if is_long {
+            Release::V0_2
+        } else {
+            Release::FIRST
+        };
         let guards = self.guards.iter().map(|guard| guard.check.min_release());
         guards.chain(self.ops().map(Op::min_release)).fold(by_size, Release::max)
     }
@@ -417,8 +443,8 @@ fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
             let value = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             (!(1..=max).contains(&value)).then_some((LimitName::NodeTtl, value, max))
         }
-        Op::List(list) => {
-            let longest = list.after.as_ref().map_or(0, String::len).max(list.prefix.len());
+        Op::List(_) | Op::DeleteRange(_) => {
+            let longest = op.name_bytes().into_iter().max().unwrap_or(0);
             let (value, max) = (longest as u64, Path::BYTES_MAX as u64);
             (value > max).then_some((LimitName::PathBytes, value, max))
         }

@@ -144,7 +144,8 @@ pub enum SubmitError {
     /// The requested limits are invalid.
     #[error(transparent)]
     Limits(#[from] ConfigError),
-    /// The request requires a later release than the one whose rules are active in the cluster.
+    /// The request requires a later release than the one whose rules are active in the cluster, or
+    /// than the one that a remote client's member runs.
     /// [Finish the upgrade](crate::manual::upgrading#finishing-an-upgrade).
     #[error(
         "the request needs the rules of release {needed}, which are not active yet{}",

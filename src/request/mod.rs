@@ -260,6 +260,15 @@ pub enum ReadOp {
     /// Reads nothing and needs no permission. The zxid of the response shows how far the node has
     /// applied the log.
     Barrier,
+    /// Lists one page from a snapshot that the node keeps for the following pages. See
+    /// [`Client::scan`](crate::Client::scan).
+    Scan {
+        /// The page. A missing znode has no children.
+        list: List,
+        /// `None` for the first page, and then the snapshot of [`ReadOutcome::Scanned`]. On another
+        /// node, read with [`Consistency::AtLeast`] its zxid.
+        snapshot: Option<(Lineage, Zxid)>,
+    },
 }
 
 impl ReadOp {
@@ -318,6 +327,13 @@ pub enum ReadOutcome {
     View(Box<View>),
     /// The result of [`ReadOp::Barrier`].
     Barrier,
+    /// The result of [`ReadOp::Scan`].
+    Scanned {
+        /// The page.
+        page: Page,
+        /// The state that the page was read from.
+        snapshot: (Lineage, Zxid),
+    },
 }
 
 /// A request to watch znodes for changes.

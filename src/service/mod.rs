@@ -40,6 +40,7 @@ mod registration;
 mod registry;
 mod session;
 mod snapshots;
+mod subtrees;
 mod term;
 #[cfg(test)]
 mod tests;

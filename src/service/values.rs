@@ -11,7 +11,7 @@ use super::{
     writes::{Origin, Plan},
 };
 use crate::{
-    client::{Completion, Error, Written},
+    client::{Client, Completion, Error, Written},
     op::{Stat, Txn},
     path::Path,
     request::{Consistency, RequestError},
@@ -104,15 +104,26 @@ impl Inner {
         self: &Arc<Self>,
         path: Path,
     ) -> impl Future<Output = Result<Option<(Bytes, Stat)>, Error>> + Send + use<> {
+        let read = self.after_flush(move |client| client.get(&path, Consistency::Linearizable));
+        async move {
+            match read.await {
+                Err(error) if error.is_no_node() => Ok(None),
+                znode => znode.map(Some),
+            }
+        }
+    }
+
+    /// Makes a read after the earlier writes of this service. One timeout covers both.
+    pub(super) fn after_flush<T: Send, R: FnOnce(&Client) -> Completion<T> + Send>(
+        &self,
+        read: R,
+    ) -> impl Future<Output = Result<T, Error>> + Send + use<T, R> {
         let flushed = self.flush();
         let client = self.client.clone();
         async move {
             let read = async {
                 flushed.await?;
-                match client.get(&path, Consistency::Linearizable).await {
-                    Err(error) if error.is_no_node() => Ok(None),
-                    znode => znode.map(Some),
-                }
+                read(&client).await
             };
             let timeout = client.sleep(client.call_timeout());
             unless(timeout, read).await.map_err(|()| RequestError::TimedOut)?

@@ -175,7 +175,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize =
 /// The maximum size of the payloads and paths in a command. It allows three paths (as in a list
 /// operation) of the first release's maximum length for each guard and operation.
 pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
-    + (Txn::GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
+    + (Release::FIRST_GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
 /// An upper bound on the encoding overhead of a field or a record.
 const RECORD_BYTES: usize = 128;
 /// The version of the frame format.

@@ -23,7 +23,7 @@ import urllib.request
 
 TIMEOUT = 60
 # As `Release::NEWEST_RULES`.
-NEWEST_RULES = "0.3"
+NEWEST_RULES = "0.4"
 MEMBERS = range(3)
 ROOTS = (f"/checks/{number}" for number in itertools.count())
 

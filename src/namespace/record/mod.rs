@@ -27,7 +27,7 @@ use crate::{
 
 pub(super) use self::reply::reply_to_bytes;
 #[cfg(feature = "driver")]
-pub(crate) use self::reply::{limit_name, limit_named};
+pub(crate) use self::reply::{limit_name, limit_named, page_from_record, page_to_record};
 pub(crate) use self::reply::{reply_from_record, reply_to_record};
 
 pub(super) fn end_to_record(state: &Frozen, head_crc: u32) -> proto::SnapshotEnd {

@@ -64,6 +64,9 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
         Outcome::Set { stat } => Some(Record::Set(stat_to_record(stat))),
         Outcome::Deleted => Some(Record::Deleted(true)),
         Outcome::DeletedTree { nodes } => Some(Record::DeletedTree(*nodes)),
+        &Outcome::DeletedRange { nodes, more } => {
+            Some(Record::DeletedRange(proto::DeletedRangeRecord { nodes, more }))
+        }
         Outcome::Absent => Some(Record::Absent(true)),
         Outcome::Checked => Some(Record::Checked(true)),
         Outcome::AclSet { stat } => Some(Record::AclSet(stat_to_record(stat))),
@@ -112,6 +115,9 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
         Record::Set(stat) => Outcome::Set { stat: stat_from_record(&stat)? },
         Record::Deleted(_) => Outcome::Deleted,
         Record::DeletedTree(nodes) => Outcome::DeletedTree { nodes },
+        Record::DeletedRange(proto::DeletedRangeRecord { nodes, more }) => {
+            Outcome::DeletedRange { nodes, more }
+        }
         Record::Absent(_) => Outcome::Absent,
         Record::Checked(_) => Outcome::Checked,
         Record::AclSet(stat) => Outcome::AclSet { stat: stat_from_record(&stat)? },
@@ -146,7 +152,7 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
     })
 }
 
-fn page_to_record(page: &Page) -> proto::PageRecord {
+pub(crate) fn page_to_record(page: &Page) -> proto::PageRecord {
     let mut children = BytesMut::new();
     for child in &page.children {
         let record = proto::ChildRecord {
@@ -160,10 +166,11 @@ fn page_to_record(page: &Page) -> proto::PageRecord {
         children: children.freeze(),
         resume: page.resume.as_deref().map(text),
         stat: Some(stat_to_record(&page.stat)),
+        count: page.count,
     }
 }
 
-fn page_from_record(mut record: proto::PageRecord) -> Option<Page> {
+pub(crate) fn page_from_record(mut record: proto::PageRecord) -> Option<Page> {
     let name = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok();
     let mut children = Vec::new();
     while record.children.has_remaining() {
@@ -181,7 +188,7 @@ fn page_from_record(mut record: proto::PageRecord) -> Option<Page> {
         Some(resume) => Some(name(&resume)?),
         None => None,
     };
-    Some(Page { children, resume, stat: stat_from_record(&record.stat?)? })
+    Some(Page { children, resume, stat: stat_from_record(&record.stat?)?, count: record.count })
 }
 
 fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
@@ -232,6 +239,7 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::NoLease { lease } => plain(18, lease.as_u64(), 0),
         OpError::LeaseWithoutSession => plain(19, 0, 0),
         OpError::OtherIdentities { session } => plain(20, session.as_u64(), 0),
+        OpError::ScanExpired { zxid } => plain(22, zxid.as_u64(), 0),
         OpError::InTxn { index, cause } => {
             proto::OpErrorRecord { operation: index + 1, ..error_to_record(cause) }
         }
@@ -280,6 +288,7 @@ fn error_from_record(record: &proto::OpErrorRecord) -> Option<OpError> {
         18 => OpError::NoLease { lease: LeaseId::new(record.a)? },
         19 => OpError::LeaseWithoutSession,
         20 => OpError::OtherIdentities { session: session()? },
+        22 => OpError::ScanExpired { zxid: Zxid::new(record.a) },
         _ => return None,
     })
 }
@@ -364,6 +373,7 @@ mod tests {
             Err(OpError::OtherIdentities { session: SessionId::new(9).unwrap() }),
             Err(OpError::NoChildrenForEphemerals { path: path.clone() }),
             Err(OpError::Root),
+            Err(OpError::ScanExpired { zxid: Zxid::new(4) }),
             Err(OpError::EphemeralWithoutSession),
             Err(OpError::LeaseWithoutSession),
             Err(OpError::NoLease { lease: session.lease() }),
@@ -400,6 +410,7 @@ mod tests {
         let lease = LeaseId::new(9).unwrap();
         let outcomes = vec![
             Outcome::DeletedTree { nodes: 3 },
+            Outcome::DeletedRange { nodes: 3, more: true },
             Outcome::Absent,
             Outcome::Checked,
             Outcome::AclSet { stat },
@@ -410,8 +421,8 @@ mod tests {
             Outcome::Node { data: Bytes::from_static(b"x"), stat },
             Outcome::Exists(None),
             Outcome::Exists(Some(stat)),
-            Outcome::Listed(Page { children, resume: Some("d".into()), stat }),
-            Outcome::Listed(Page { children: Vec::new(), resume: None, stat }),
+            Outcome::Listed(Page { children, resume: Some("d".into()), stat, count: Some(0) }),
+            Outcome::Listed(Page { children: Vec::new(), resume: None, stat, count: None }),
         ];
         let mut results = outcomes.clone();
         results.extend([

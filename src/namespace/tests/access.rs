@@ -12,12 +12,15 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
         Op::Create { .. } => Some(("/p", Rights::CREATE)),
         Op::Set { .. } => Some(("/p/n", Rights::WRITE)),
         Op::Put { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
-        Op::Put { .. } => Some(("/p", Rights::CREATE)),
+        Op::PutLeased { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
+        Op::Put { .. } | Op::PutLeased { .. } => Some(("/p", Rights::CREATE)),
+        // It needs two permissions; see `ranges`.
+        Op::DeleteRange(_) => None,
         Op::Delete { .. } | Op::DeleteIfPresent { .. } | Op::DeleteTree { .. } => {
             Some(("/p", Rights::DELETE))
         }
         Op::Check(_) | Op::Get { .. } | Op::Exists { .. } => Some(("/p/n", Rights::READ)),
-        Op::List(_) => Some(("/p/n", Rights::READ)),
+        Op::List(_) | Op::GetIfPresent { .. } => Some(("/p/n", Rights::READ)),
         Op::SetAcl { .. } => Some(("/p/n", Rights::ADMIN)),
         // Either of two permissions suffices; see below.
         Op::GetAcl { .. } => None,
@@ -42,6 +45,9 @@ fn operations() -> Vec<Op> {
         Op::DeleteTree { path: at() },
         Op::Check(Guard { path: at(), check: Check::Exists(true) }),
         Op::Get { path: at() },
+        Op::GetIfPresent { path: at() },
+        Op::PutLeased { path: at(), data: "x".into(), lease: None },
+        Op::PutLeased { path: path("/p/new/a"), data: "x".into(), lease: None },
         Op::Exists { path: at() },
         Op::List(List::of(at())),
         Op::SetAcl { path: at(), acl: Acl::open(), version: None },

@@ -9,6 +9,8 @@ mod lifetime;
 pub(crate) mod model;
 mod put;
 mod random;
+mod ranges;
+mod scans;
 mod session;
 mod snapshot;
 mod tree;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     command::{Command, CommandError, Entry, KeepAlive},
     consensus::MembershipChange,
-    id::{LeaseId, Origin as OriginId, SessionId},
+    id::{LeaseId, Lineage, Origin as OriginId, SessionId, Zxid},
     mutant::Mutant,
     namespace::{Applied, SessionState},
     node::{
@@ -18,7 +18,7 @@ use crate::{
         requests::{pending::PlainCommand, reads::PendingRead},
         verification::digests::EntryDigest,
     },
-    op::{OpError, Outcome, Reply},
+    op::{List, OpError, Outcome, Page, Reply},
     request::{Attachment, Caller, Detach, Output, ReadOp, ReadOutcome, RequestError, Unknown},
     time::{as_micros, lease_deadline},
     wire::{DigestReport, EntryKind, LogEntry},
@@ -84,11 +84,15 @@ impl Node {
                 };
                 let result = who.and_then(|who| {
                     view.show_to(who.clone());
-                    look(&view, waiting.session(), &waiting.read.op)
+                    let scan = |list: &List, at| {
+                        self.scans.read(&self.namespace, who, list, at, self.clock.now.mono)
+                    };
+                    look(&view, waiting.session(), &waiting.read.op, scan)
                 });
                 let (ticket, result) = (waiting.ticket, result.map_err(RequestError::Op));
                 self.drain.outputs.push(Output::Read { ticket, zxid, result });
             }
+            self.drain.garbage.add(self.scans.take_dropped());
             unblocked.dedup();
             unblocked.into_iter().for_each(|session| self.unblock(session));
         }
@@ -111,6 +115,8 @@ impl Node {
         }
         self.tick_change(election, give_up);
         self.watches.tick(self.clock.tick, zxid, &mut self.drain.outputs);
+        self.scans.tick(self.clock.now.mono);
+        self.drain.garbage.add(self.scans.take_dropped());
         self.pin_members();
         if self.consensus.leader().is_some() {
             self.following.led_tick = self.clock.tick;
@@ -240,6 +246,7 @@ impl Node {
         let before = self.namespace.zxid();
         let applied = self.namespace.apply_telling(command, |changes, namespace| {
             self.watches.fire(changes, namespace, &mut self.drain.outputs);
+            self.scans.record(changes);
             if let Some(leadership) = &mut self.leadership {
                 leadership.reaper.record_changes(changes);
             }
@@ -426,6 +433,7 @@ fn look(
     view: &crate::node::View,
     session: Option<SessionId>,
     op: &ReadOp,
+    scan: impl FnOnce(&List, Option<(Lineage, Zxid)>) -> Result<(Page, (Lineage, Zxid)), OpError>,
 ) -> Result<ReadOutcome, OpError> {
     Ok(match op {
         ReadOp::Get(path) => {
@@ -451,6 +459,10 @@ fn look(
         }
         ReadOp::View => ReadOutcome::View(Box::new(view.clone())),
         ReadOp::Barrier => ReadOutcome::Barrier,
+        ReadOp::Scan { list, snapshot } => {
+            let (page, snapshot) = scan(list, *snapshot)?;
+            ReadOutcome::Scanned { page, snapshot }
+        }
     })
 }
 

@@ -253,7 +253,11 @@ const LIMITS_CHANGE: Release = Release::V0_2;
 /// Returns whether an operation can add data, and so is refused while the disk is full.
 fn grows(op: &Op) -> bool {
     match op {
-        Op::Create { .. } | Op::Set { .. } | Op::Put { .. } | Op::Grant { .. } => true,
+        Op::Create { .. }
+        | Op::Set { .. }
+        | Op::Put { .. }
+        | Op::PutLeased { .. }
+        | Op::Grant { .. } => true,
         Op::Delete { .. }
         | Op::DeleteIfPresent { .. }
         | Op::DeleteTree { .. }
@@ -262,6 +266,8 @@ fn grows(op: &Op) -> bool {
         | Op::SetQuota { .. }
         | Op::Check(_)
         | Op::Get { .. }
+        | Op::GetIfPresent { .. }
+        | Op::DeleteRange(_)
         | Op::GetAcl { .. }
         | Op::Exists { .. }
         | Op::List(_) => false,

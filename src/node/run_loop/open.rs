@@ -12,7 +12,7 @@ use crate::{
     config::{Backup, Config},
     consensus::{Consensus, Options, RestoredLog},
     id::Incarnation,
-    namespace::{Decoder, Namespace, RestoreKind},
+    namespace::{Decoder, Namespace, RestoreKind, Scans},
     node::{
         Node,
         cluster::fragments::Fragments,
@@ -257,6 +257,7 @@ impl Node {
             integrity: Integrity::new(digests, identity.diverged_at()),
             early: EarlyRequests::default(),
             pending: PendingCommands::default(),
+            scans: Scans::default(),
             reads: Reads::new(ReadRounds::new(&config, identity.own.boot.nonce)),
             freshness: Freshness::new(&config),
             watches: Watches::default(),

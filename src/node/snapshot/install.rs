@@ -51,6 +51,7 @@ impl Node {
     pub(in crate::node) fn switch_state(&mut self, index: u64, namespace: Namespace) {
         let old = mem::replace(&mut self.namespace, namespace);
         self.drain.garbage.add(Some(old));
+        self.scans.clear();
         self.log.applied = index;
         self.integrity.digests.restart(EntryDigest::new(index, &self.namespace));
     }

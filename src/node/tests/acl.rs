@@ -28,6 +28,7 @@ fn needed(op: &ReadOp) -> &'static [Rights] {
         ReadOp::Get(_)
         | ReadOp::Exists(_)
         | ReadOp::List(_)
+        | ReadOp::Scan { .. }
         | ReadOp::Quota(_)
         | ReadOp::Descendants { .. } => &[Rights::READ],
         ReadOp::GetAcl(_) => &[Rights::READ, Rights::ADMIN],
@@ -44,6 +45,7 @@ fn reads(at: &Path, session: SessionId) -> Vec<ReadOp> {
         ReadOp::Get(at.clone()),
         ReadOp::Exists(at.clone()),
         ReadOp::List(List::of(at.clone())),
+        ReadOp::Scan { list: List::of(at.clone()), snapshot: None },
         ReadOp::GetAcl(at.clone()),
         ReadOp::Quota(at.clone()),
         ReadOp::Owned { lease: session.lease(), after: None },
@@ -204,7 +206,7 @@ fn every_read_needs_its_permission_for_every_principal() {
                 let seen = match &op {
                     ReadOp::Get(path) => view.read(path).map(drop),
                     ReadOp::Exists(path) => view.stat(path).map(drop),
-                    ReadOp::List(list) => view.list(list).map(drop),
+                    ReadOp::List(list) | ReadOp::Scan { list, .. } => view.list(list).map(drop),
                     ReadOp::GetAcl(path) => view.acl(path).map(drop),
                     ReadOp::Quota(path) => view.quota(path).map(drop),
                     ReadOp::Owned { lease, .. } => view.owned(*lease, None).map(drop),

@@ -157,7 +157,7 @@ fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_
         let leader = cluster.elect();
         cluster.run(3);
         cluster.assert_agreement();
-        assert_eq!(cluster.nodes[&leader].namespace.release(), Release::NEWEST_RULES);
+        assert_eq!(cluster.nodes[&leader].namespace.release(), oldest.rules());
         cluster.nodes[&leader].status().limits.history_bytes_max
     };
     assert_eq!(history(|builder| builder, Release::OWN), 4 * MIB);

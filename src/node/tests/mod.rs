@@ -208,6 +208,8 @@ pub(super) struct Cluster {
     pub(super) earlier: BTreeSet<NodeId>,
     /// Members that run release 0.2.
     pub(super) on_0_2: BTreeSet<NodeId>,
+    /// Members that run release 0.3.
+    pub(super) on_0_3: BTreeSet<NodeId>,
 }
 
 pub(super) const TICK: Duration = Duration::from_millis(50);
@@ -239,6 +241,7 @@ impl Cluster {
             garbage: 0,
             earlier: BTreeSet::new(),
             on_0_2: BTreeSet::new(),
+            on_0_3: BTreeSet::new(),
         };
         for id in founders {
             let store = u8::try_from(id.as_u64()).expect("few");
@@ -303,6 +306,7 @@ impl Cluster {
         match self.earlier.contains(&member) {
             true => Config { release: Release::FIRST, ..config },
             false if self.on_0_2.contains(&member) => Config { release: Release::V0_2, ..config },
+            false if self.on_0_3.contains(&member) => Config { release: Release::V0_3, ..config },
             false => config,
         }
     }

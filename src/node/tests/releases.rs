@@ -4,7 +4,11 @@
 use prost::Message as _;
 
 use super::*;
-use crate::{CommandError, proto};
+use crate::{
+    CommandError,
+    op::{Check, ChildRange, Guard},
+    proto,
+};
 
 /// Proposes an entry of another release, and returns why each member stopped.
 fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
@@ -329,29 +333,54 @@ fn mixed_founders_start_with_the_rules_of_the_oldest_one() {
     }
 }
 
-#[test]
-fn a_cluster_of_0_4_keeps_the_rules_of_0_3() {
-    let mut cluster = Cluster::elected(3);
-    cluster.run(delay_ticks(&cluster) + 50);
-    let leader = cluster.elect();
-    assert_eq!(cluster.change(leader, Request::FinishUpgrade), Ok(()));
-    assert_eq!(in_force(&cluster), [Release::V0_3; 3]);
+/// Returns a transaction for each addition of release 0.4.
+fn txns_of_0_4() -> Vec<Txn> {
+    let path: crate::Path = "/new".parse().expect("valid");
+    let list = List::of(crate::Path::root());
+    let guard = |check| Guard { path: path.clone(), check };
+    let optional = guard(Check::AbsentOr(Box::new(Check::Exists(true))));
+    let ops = [
+        Op::GetIfPresent { path: path.clone() },
+        Op::DeleteRange(ChildRange::of(path.clone())),
+        Op::PutLeased { path: path.clone(), data: "x".into(), lease: None },
+        Op::Check(optional.clone()),
+        Op::List(list.clone().start("a")),
+        Op::List(list.clone().end("a")),
+        Op::List(list.clone().recursive()),
+        Op::List(list.with_count()),
+    ];
+    let places = |op: Op| [Txn::new(op.clone()), Txn::all([]).or_else([op])];
+    let guarded = [vec![optional], vec![guard(Check::Exists(true)); 65]];
+    let guarded = guarded.map(|guards| guards.into_iter().fold(Txn::all([]), Txn::guard));
+    ops.into_iter().flat_map(places).chain(guarded).collect()
+}
 
-    // A member that is rolled back holds nothing up.
-    let rolled_back = follower(&cluster);
-    let config = Config { release: Release::V0_3, ..cluster.config(rolled_back) };
-    cluster.kill(rolled_back);
-    let restored = cluster.disks.get_mut(&rolled_back).expect("a disk").open();
-    cluster.nodes.insert(rolled_back, Node::open(config, restored).expect("opens"));
-    cluster.run(50);
-    assert_eq!(cluster.node(leader).releases.of(rolled_back), Some(Release::V0_3));
-    assert_eq!(cluster.change(leader, Request::FinishUpgrade), Ok(()));
-    assert!(cluster.nodes.values().all(|node| node.status().upgrade.is_none()));
-    for command in cluster.logged(leader) {
-        if let Command::RaiseRelease { release, .. } = command {
-            assert_eq!(release, Release::V0_3);
-        }
+#[test]
+fn ranges_leased_puts_and_more_guards_wait_for_the_rules_of_0_4() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = (1..=3).map(id).collect();
+    cluster.on_0_3 = [id(3)].into();
+    (1..=3).for_each(|member| cluster.join(member));
+    cluster.elect();
+    cluster.run(delay_ticks(&cluster) + 50);
+    assert_eq!(in_force(&cluster), [Release::V0_3; 3]);
+    let session = cluster.open_session(id(1), 1, Duration::from_secs(10)).session;
+    let held_back_by = [id(3)].into();
+    let refused = Err(SubmitError::NeedsRelease { needed: Release::V0_4, held_back_by });
+    for txn in txns_of_0_4() {
+        assert_eq!(cluster.node(id(1)).submit(plain(txn.clone())), refused);
+        assert_eq!(cluster.submit_seq(id(1), session, 1, txn), refused);
     }
+
+    cluster.on_0_3.clear();
+    cluster.restart(id(3));
+    cluster.elect();
+    cluster.run(30);
+    cluster.change(id(1), Request::FinishUpgrade).expect("all members run 0.4");
+    for txn in txns_of_0_4() {
+        cluster.write(id(2), txn).expect("the rules of 0.4 are in force");
+    }
+    cluster.assert_agreement();
 }
 
 #[test]

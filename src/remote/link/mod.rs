@@ -310,11 +310,9 @@ impl Link {
                 break;
             };
             // The request may have been accepted before the member's version was known.
-            if let ClientPayload::Request(request) = &ask.what {
-                if let Err(error) = self.check_version(request) {
-                    self.refused(ask.number, error);
-                    continue;
-                }
+            if let Err(error) = self.check_payload(&ask.what) {
+                self.refused(ask.number, error);
+                continue;
             }
             ask.put(&mut frame);
             if let Some(pending) = self.pending.get_mut(&ask.number) {
@@ -591,7 +589,7 @@ impl Endpoint for Link {
             return Err(NO_VIEW);
         }
         check_caller(&read.caller)?;
-        self.take(requests::Operation::Read(read), 0)
+        self.take_read(read)
     }
 
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {

@@ -10,10 +10,11 @@ use crate::{
     id::{SessionId, Zxid},
     mutant::Mutant,
     op::{LimitName, OpError, Outcome},
+    path::Path,
     release::Release,
-    remote::{ClientMessage, ClientPayload},
+    remote::{ClientMessage, ClientPayload, PROTOCOL_VERSION},
     request::{
-        Caller, Consistency, Detach, Output, Read, ReadOutcome, Request, RequestError, Seq,
+        Caller, Consistency, Detach, Output, Read, ReadOp, ReadOutcome, Request, RequestError, Seq,
         SubmitError, Ticket, Unknown,
     },
 };
@@ -81,7 +82,7 @@ impl Operation {
 
 impl Link {
     pub(super) fn take_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
-        self.check_version(&request)?;
+        self.check_request_version(&request)?;
         if let Request::KeepAlive { session, acked, .. }
         | Request::SessionTxn { seq: Seq { session, acked, .. }, .. }
         | Request::CloseSession { seq: Seq { session, acked, .. } } = &mut request
@@ -128,22 +129,54 @@ impl Link {
         oldest.map_or(u64::MAX, |(_, seq)| seq.saturating_sub(1))
     }
 
-    /// Refuses operations that the connected member cannot decode: it would close the connection.
-    pub(super) fn check_version(&self, request: &Request) -> Result<(), SubmitError> {
+    pub(super) fn take_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+        self.check_version(read_release(&read.op))?;
+        if let ReadOp::List(list) | ReadOp::Scan { list, .. } = &read.op {
+            // A member cannot decode a longer bound, and would close the connection.
+            let value = list.name_bytes().into_iter().max().unwrap_or(0) as u64;
+            let max = Path::BYTES_MAX as u64;
+            if value > max {
+                return Err(SubmitError::Limit { limit: LimitName::PathBytes, value, max });
+            }
+        }
+        self.take(Operation::Read(read), 0)
+    }
+
+    /// Refuses a message that the connected member cannot decode.
+    pub(super) fn check_payload(&self, payload: &ClientPayload) -> Result<(), SubmitError> {
+        match payload {
+            ClientPayload::Request(request) => self.check_request_version(request),
+            ClientPayload::Read(read) => self.check_version(read_release(&read.op)),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_request_version(&self, request: &Request) -> Result<(), SubmitError> {
         match request {
             Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }
-                if self.member_version < 2 && txn.min_release() > Release::V0_2 =>
+                if self.member_version < PROTOCOL_VERSION =>
             {
-                Err(SubmitError::NeedsRelease {
-                    needed: txn.min_release(),
-                    held_back_by: [].into(),
-                })
+                self.check_version(txn.min_release())
             }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn take(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
+    /// Fails unless the connected member runs `needed` or a later release. An earlier one would
+    /// close the connection, or ignore a field.
+    fn check_version(&self, needed: Release) -> Result<(), SubmitError> {
+        let known = match self.member_version {
+            ..=1 => Release::V0_2,
+            2 => Release::V0_3,
+            3.. => Release::V0_4,
+        };
+        if needed > known {
+            return Err(SubmitError::NeedsRelease { needed, held_back_by: [].into() });
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
         let overloaded = |what, max| SubmitError::Overloaded { what, max: max as u64 };
         if self.pending.len() >= PENDING_MAX {
             return Err(overloaded("requests in flight", PENDING_MAX));
@@ -510,6 +543,23 @@ impl Link {
             session => session,
         };
         Read { caller, consistency, ..read }
+    }
+}
+
+/// Returns the oldest release that can answer a read.
+fn read_release(op: &ReadOp) -> Release {
+    match op {
+        ReadOp::List(list) => list.min_release(),
+        ReadOp::Scan { .. } => Release::V0_4,
+        ReadOp::Get(_)
+        | ReadOp::Exists(_)
+        | ReadOp::GetAcl(_)
+        | ReadOp::Quota(_)
+        | ReadOp::Lease(_)
+        | ReadOp::Owned { .. }
+        | ReadOp::Descendants { .. }
+        | ReadOp::View
+        | ReadOp::Barrier => Release::FIRST,
     }
 }
 

@@ -189,6 +189,33 @@ fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
     assert!(matches!(event, Some(LinkEvent::Refused(_, SubmitError::NeedsRelease { .. }))));
 }
 
+#[test]
+fn the_requests_of_0_4_are_not_sent_to_a_member_of_0_3() {
+    let list = crate::List::of(path("/a"));
+    let read = |op| Read { caller: Caller::world(), op, consistency: Consistency::Local };
+    let bounded = read(ReadOp::List(list.clone().end("b")));
+    let scan = read(ReadOp::Scan { list: list.clone(), snapshot: None });
+    let txn = Op::GetIfPresent { path: path("/a") }.into();
+    let write = Request::Txn { identities: Identities::none(), txn };
+    let is_refusal = |error| matches!(error, SubmitError::NeedsRelease { .. });
+
+    let mut link = link();
+    link.read(bounded.clone()).expect("the member is not known yet");
+    link.read(scan.clone()).expect("the member is not known yet");
+    link.submit(write.clone()).expect("the member is not known yet");
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(MemberState { version: 2, ..member("a", 1, &[]) }));
+    assert_eq!(link.send(1 << 20), None);
+    for _ in 0..3 {
+        let Some(LinkEvent::Refused(_, error)) = link.next_event() else { panic!("no refusal") };
+        assert!(is_refusal(error));
+    }
+    for result in [link.read(bounded), link.read(scan), link.submit(write)] {
+        assert!(result.is_err_and(is_refusal));
+    }
+    link.read(read(ReadOp::List(list))).expect("every release lists");
+}
+
 /// Connects to a serving member, and submits a read or a write without a session.
 fn waiting(link: &mut Link, is_write: bool) -> Ticket {
     link.connected();

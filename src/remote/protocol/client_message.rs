@@ -7,7 +7,10 @@ use prost::Message as _;
 
 use super::{ProtocolError, Records};
 use crate::{
-    command::{step_from_record, step_to_record, txn_from_record, txn_to_record},
+    command::{
+        list_from_record, list_to_record, step_from_record, step_to_record, txn_from_record,
+        txn_to_record,
+    },
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     op::{Detail, EventKind, Filter, Identities, Op, Step},
     path::Path,
@@ -229,6 +232,10 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         ReadOp::Descendants { path, max } => {
             Record::Descendants(proto::DescendantsAsk { path: text(path.as_str()), max })
         }
+        ReadOp::Scan { list, snapshot } => Record::Scan(proto::ScanAsk {
+            list: Some(list_to_record(&list)),
+            snapshot: snapshot.map(snapshot_to_record),
+        }),
         // Clients never send `View`: see `Link`.
         ReadOp::View | ReadOp::Barrier => Record::Barrier(true),
     };
@@ -256,6 +263,13 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
             after: it.after.map_or(Some(None), |after| self::path(&after).map(Some))?,
         },
         Record::Descendants(it) => ReadOp::Descendants { path: path(&it.path)?, max: it.max },
+        Record::Scan(scan) => ReadOp::Scan {
+            list: list_from_record(scan.list?).ok()?,
+            snapshot: match scan.snapshot {
+                Some(snapshot) => Some(snapshot_from_record(&snapshot)?),
+                None => None,
+            },
+        },
         Record::Barrier(_) => ReadOp::Barrier,
     };
     let consistency = match record.consistency {
@@ -350,6 +364,14 @@ fn secret_from_bytes(bytes: &[u8]) -> Option<Secret> {
 
 pub(super) fn lineage(bytes: &[u8]) -> Option<Lineage> {
     bytes.try_into().ok().map(Lineage::from_bytes)
+}
+
+pub(super) fn snapshot_to_record((lineage, zxid): (Lineage, Zxid)) -> proto::ScanSnapshot {
+    proto::ScanSnapshot { lineage: Bytes::copy_from_slice(lineage.as_bytes()), zxid: zxid.as_u64() }
+}
+
+pub(super) fn snapshot_from_record(record: &proto::ScanSnapshot) -> Option<(Lineage, Zxid)> {
+    Some((lineage(&record.lineage)?, Zxid::new(record.zxid)))
 }
 
 pub(super) fn kind_code(kind: EventKind) -> u32 {

@@ -44,5 +44,6 @@ impl<T> Iterator for Records<T> {
 }
 
 /// The protocol version. A member serves clients of all versions, and a client sends only requests
-/// that its member can decode. Version 2 adds the operations of release 0.3.
-pub(crate) const PROTOCOL_VERSION: u32 = 2;
+/// that its member can decode. Version 2 adds the operations of release 0.3, and version 3 those
+/// of release 0.4.
+pub(crate) const PROTOCOL_VERSION: u32 = 3;

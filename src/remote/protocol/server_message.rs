@@ -7,13 +7,18 @@ use prost::Message as _;
 
 use super::{
     ProtocolError, Records,
-    client_message::{kind_code, kind_from_code, lineage, path, text},
+    client_message::{
+        kind_code, kind_from_code, lineage, path, snapshot_from_record, snapshot_to_record, text,
+    },
     failure::{failed_from_record, failed_to_record, refused_from_record, refused_to_record},
 };
 use crate::{
     command::access::{quota_from_record, quota_to_record},
     id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
-    namespace::{reply_from_record, reply_to_record, stat_from_record, stat_to_record},
+    namespace::{
+        page_from_record, page_to_record, reply_from_record, reply_to_record, stat_from_record,
+        stat_to_record,
+    },
     op::{Content, Event, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
     proto::{self, found_record, tell_record},
@@ -352,6 +357,10 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
         ReadOutcome::Descendants { nodes, more } => {
             Record::Descendants(proto::DescendantsFound { nodes: *nodes, more: *more })
         }
+        ReadOutcome::Scanned { page, snapshot } => Record::Scan(proto::ScanFound {
+            page: Some(page_to_record(page)),
+            snapshot: Some(snapshot_to_record(*snapshot)),
+        }),
         _ => Record::Barrier(true),
     }
 }
@@ -379,6 +388,10 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
             })
         }
         Record::Descendants(it) => ReadOutcome::Descendants { nodes: it.nodes, more: it.more },
+        Record::Scan(scan) => ReadOutcome::Scanned {
+            page: page_from_record(scan.page?)?,
+            snapshot: snapshot_from_record(&scan.snapshot?)?,
+        },
         Record::Barrier(_) => ReadOutcome::Barrier,
     })
 }

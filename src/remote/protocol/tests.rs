@@ -9,8 +9,8 @@ use crate::{
     Acl, Check, CreateMode, Guard, LeaseId, LimitName, Lineage, List, NodeId, Op, OpError, Path,
     Quota, Release, Rights, Secret, SessionId, Stat, Txn, Zxid,
     op::{
-        Child, Content, Detail, Event, EventKind, Filter, Identities, LeaseStat, Outcome, Owned,
-        Page, Usage,
+        Child, ChildRange, Content, Detail, Event, EventKind, Filter, Identities, LeaseStat,
+        Outcome, Owned, Page, Usage,
     },
     request::{
         AdminRequest, Attachment, Caller, Consistency, Detach, MembershipError, Read, ReadOp,
@@ -174,7 +174,7 @@ fn found() -> Vec<ReadOutcome> {
 fn results() -> Vec<Result<Option<Outcome>, RequestError>> {
     let stat = Stat { version: 3, owner: Some(lease()), ..Stat::default() };
     let child = Child { name: "b".into(), stat: Some(stat), data: None };
-    let page = Page { children: vec![child], resume: Some("b".into()), stat };
+    let page = Page { children: vec![child], resume: Some("b".into()), stat, count: None };
     let no_auth = OpError::NoAuth { path: path("/a"), right: Rights::READ };
     vec![
         Ok(None),
@@ -290,21 +290,56 @@ fn truncated_messages_are_refused() {
 /// Add a line for a new message, and never change an existing one.
 #[test]
 fn the_encoding_of_version_1_is_unchanged() {
+    assert_encoding(asks(), tells(), include_str!("version_1.txt"));
+}
+
+#[test]
+fn the_encoding_of_the_additions_of_version_3_is_unchanged() {
+    let list = List::of(path("/a")).start("b").end("c").recursive().with_count();
+    let snapshot = (Lineage::from_bytes([2; 16]), Zxid::new(5));
+    let txn = Txn::all([
+        Op::GetIfPresent { path: path("/a") },
+        Op::PutLeased { path: path("/a"), data: "x".into(), lease: Some(lease()) },
+        Op::DeleteRange(ChildRange::of(path("/a")).prefix("b").start("c").end("d").limit(3)),
+    ]);
+    let check = Check::AbsentOr(Box::new(Check::Version(3)));
+    let txn = txn.guard(Guard { path: path("/c"), check });
+    let op = ReadOp::Scan { list, snapshot: Some(snapshot) };
+    let asks = vec![
+        ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
+        ClientPayload::Read(Read { caller: Caller::world(), op, consistency: Consistency::Local }),
+    ];
+    let zxid = Zxid::new(6);
+    let page = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: Some(2) };
+    let deleted = Outcome::DeletedRange { nodes: 3, more: true };
+    let tells = vec![
+        ServerPayload::Found { zxid, outcome: ReadOutcome::Scanned { page, snapshot } },
+        ServerPayload::Reply { zxid, result: Ok(Some(deleted)) },
+        ServerPayload::Reply { zxid, result: Err(OpError::ScanExpired { zxid }.into()) },
+    ];
+    assert_encoding(asks, tells, include_str!("version_3.txt"));
+}
+
+/// Asserts that the messages round-trip, and have the encodings in the lines of `known`.
+fn assert_encoding(asks: Vec<ClientPayload>, tells: Vec<ServerPayload>, known: &str) {
     let line = |kind: &str, frame: BytesMut| {
         let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{kind} {hex}")
     };
-    let asks = asks().into_iter().zip(1..).map(|(what, number)| {
+    let asks = asks.into_iter().zip(1..).map(|(what, number)| {
         let mut frame = BytesMut::new();
-        ClientMessage { number, what }.put(&mut frame);
+        let ask = ClientMessage { number, what };
+        ask.put(&mut frame);
+        assert_eq!(ClientMessage::all(frame.clone().freeze()).next(), Some(Ok(ask)));
         line("ask", frame)
     });
-    let tells = tells().into_iter().zip(1..).map(|(what, number)| {
+    let tells = tells.into_iter().zip(1..).map(|(what, number)| {
         let mut frame = BytesMut::new();
-        ServerMessage { number, what }.put(&mut frame);
+        let tell = ServerMessage { number, what };
+        tell.put(&mut frame);
+        assert_eq!(ServerMessage::all(frame.clone().freeze()).next(), Some(Ok(tell)));
         line("tell", frame)
     });
     let said: Vec<String> = asks.chain(tells).collect();
-    let known: Vec<&str> = include_str!("version_1.txt").lines().collect();
-    assert!(said == known, "what was said is said no more:\n{}", said.join("\n"));
+    assert!(known.lines().eq(&said), "what was said is said no more:\n{}", said.join("\n"));
 }

@@ -20,5 +20,6 @@ mod locks;
 mod memory;
 mod recipes;
 mod remote;
+mod scans;
 mod shutdown;
 mod writes;

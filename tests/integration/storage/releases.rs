@@ -137,10 +137,10 @@ fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
     let (data, _) = cluster.wait(read).expect("the log tail was applied");
     assert_eq!(data, "not in the snapshot");
 
-    // After the upgrade delay, the newest rules are in force. Release 0.4 has none of its own.
+    // After the upgrade delay, the newest rules are in force.
     (0..240).for_each(|_| cluster.step());
     for host in &cluster.hosts {
-        assert_eq!(host.node().status().release, V0_3);
+        assert_eq!(host.node().status().release, Release { major: 0, minor: 4 });
     }
     if release >= V0_3 {
         cluster.check_recipes();

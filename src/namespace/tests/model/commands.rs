@@ -10,8 +10,8 @@ use crate::{
     config::Parameters,
     id::{LeaseId, NodeId, Origin, Secret, SecretHash, SessionId, Zxid},
     op::{
-        Acl, Body, Check, Children, CreateMode, DigestId, Field, Grant, Guard, Identities,
-        Identity, List, Op, Principal, Quota, Relation, Rights, Step, Txn,
+        Acl, Body, Check, ChildRange, Children, CreateMode, DigestId, Field, Grant, Guard,
+        Identities, Identity, List, Op, Principal, Quota, Relation, Rights, Step, Txn,
     },
     path::Path,
 };
@@ -180,9 +180,15 @@ impl Random {
         let at = self.node(model);
         let crowded = model.nodes.len() > 60;
         match self.below(if crowded { 10 } else { 22 }) {
+            0 | 1 if self.one_in(4) => Op::PutLeased {
+                path: path(&self.descendant(&at)),
+                data: data.into(),
+                lease: (!self.one_in(3)).then(|| self.lease(model, session)),
+            },
             0 => put(&self.descendant(&at), &data),
             1 | 2 => set(&at, &data, version(self)),
             3 => delete_if_present(&self.descendant(&at)),
+            4 if self.one_in(3) => Op::DeleteRange(self.range(&at)),
             4 | 5 => delete(&at, version(self)),
             _ if self.one_in(15) => self.access(&at),
             _ if self.one_in(9) => match self.one_in(3) {
@@ -191,6 +197,7 @@ impl Random {
             },
             6 if self.one_in(3) => Op::DeleteTree { path: path(&at) },
             6 => Op::Check(self.guard(model, SessionId::new(1).unwrap())),
+            7 if self.one_in(2) => Op::GetIfPresent { path: path(&self.descendant(&at)) },
             7 => Op::Get { path: path(&at) },
             8 => Op::Exists { path: path(&at) },
             9 => Op::List(self.list(&at)),
@@ -322,6 +329,10 @@ impl Random {
                 Check::Compare { field, is, to: (value + self.below(3)).saturating_sub(1) }
             }
         };
+        if self.one_in(5) {
+            let check = Check::AbsentOr(Box::new(check));
+            return Guard { path: path(&self.descendant(&at)), check };
+        }
         Guard { path: path(&at), check }
     }
 
@@ -331,13 +342,32 @@ impl Random {
             list = list.prefix(["a", "a-", "b", "zz"][self.below(4) as usize]);
         }
         if self.one_in(2) {
-            list = list.after(["a", "a-0000000001", "b.", "zz"][self.below(4) as usize]);
+            let names = ["a", "a-0000000001", "b.", "zz", "", "a/a", "b/a-/b", "a//b"];
+            list = list.after(names[self.below(8) as usize]);
         }
+        list.start = self.bound();
+        list.end = self.bound();
+        list.is_recursive = self.one_in(2);
+        list.with_count = self.one_in(3);
         list.only =
             [Children::All, Children::Persistent, Children::Ephemeral][self.below(3) as usize];
         list.with_stat = self.one_in(2);
         list.with_data = self.one_in(2);
         list
+    }
+
+    fn range(&mut self, at: &str) -> ChildRange {
+        ChildRange {
+            path: path(at),
+            prefix: self.bound().unwrap_or_default(),
+            start: self.bound(),
+            end: self.bound(),
+            limit: self.one_in(2).then(|| self.below(12) as u32),
+        }
+    }
+
+    fn bound(&mut self) -> Option<Box<str>> {
+        self.one_in(4).then(|| NAMES[self.below(NAMES.len() as u64) as usize].into())
     }
 
     /// Returns a path, usually of an existing znode.

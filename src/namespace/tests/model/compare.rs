@@ -53,6 +53,15 @@ fn compare_tree(view: &View, model: &Model, random: &mut Random) {
         let quota = model.quota(text).map(|quota| (quota, model.usage(text)));
         assert_eq!(view.quota(&path), Ok(quota));
     }
+    let mut list = List::of(Path::root()).recursive().limit(1 + random.below(4) as u32);
+    let mut paths = vec!["/".to_owned()];
+    loop {
+        let page = view.list(&list).unwrap();
+        paths.extend(page.children.iter().map(|child| format!("/{}", child.name)));
+        let Some(resume) = page.resume else { break };
+        list = list.after(resume);
+    }
+    assert_eq!(paths, model.subtree("/"));
     assert_eq!(view.descendants(&Path::root(), u64::MAX).unwrap().0, model.nodes.len() as u64 - 1);
     for id in model.sessions.keys() {
         let owned = model.ephemerals(id.lease()).iter().map(|it| path(it)).collect();

@@ -5,6 +5,7 @@ pub(in crate::namespace) mod commands;
 pub(in crate::namespace) mod compare;
 mod lease;
 mod put;
+mod range;
 mod session;
 mod txn;
 

@@ -1,10 +1,11 @@
-//! `Put` and `DeleteIfPresent`, expressed through the model's create, set and delete.
+//! The puts and `DeleteIfPresent`, expressed through the model's create, set and delete.
 
 use bytes::Bytes;
 
-use super::{Change, Model, before};
+use super::{Change, Model, acl_of, before};
 use crate::{
-    op::{CreateMode, Identities, Lifetime, LimitName, Op, OpError, Outcome, Rights},
+    id::{LeaseId, SessionId},
+    op::{Acl, CreateMode, Identities, Lifetime, LimitName, Op, OpError, Outcome, Rights},
     path::Path,
 };
 
@@ -19,6 +20,50 @@ impl Model {
         if self.nodes.contains_key(path.as_str()) {
             return self.overwrite(path, data, who, done);
         }
+        self.create_with_parents((path, data, CreateMode::Persistent), None, who, done)
+    }
+
+    pub(super) fn put_leased(
+        &mut self,
+        (path, data, lease): (&Path, &Bytes, Option<LeaseId>),
+        actor: Option<SessionId>,
+        who: &Identities,
+        done: &mut Vec<Change>,
+    ) -> Result<Outcome, OpError> {
+        if let Some(lease) = lease {
+            let actor = actor.ok_or(OpError::EphemeralWithoutSession)?;
+            if lease != actor.lease() && !self.leases(actor).contains(&lease) {
+                return Err(OpError::NoLease { lease });
+            }
+        }
+        let mode = lease.map_or(CreateMode::Persistent, CreateMode::Leased);
+        let Some(old) = self.nodes.get(path.as_str()).cloned() else {
+            return self.create_with_parents((path, data, mode), actor, who, done);
+        };
+        if old.stat.owner == lease {
+            return self.overwrite(path, data, who, done);
+        }
+        self.right(path.as_str(), who, Rights::WRITE)?;
+        self.quotas(path.as_str(), (0, data.len().saturating_sub(old.data.len()) as u64), who)?;
+        self.step(&Op::Delete { path: path.clone(), version: None }.into(), actor, who, done)?;
+        let acl = Some(acl_of(&old).unwrap_or_else(Acl::open));
+        let create = Op::Create { path: path.clone().into(), data: data.clone(), mode, acl };
+        let created = self.step(&create.into(), actor, who, done)?;
+        if old.quota.is_some() {
+            // Keeping the quota is free.
+            self.nodes_left += 1;
+            self.set_quota(path, old.quota, &Identities::superuser(), done)?;
+        }
+        Ok(created)
+    }
+
+    fn create_with_parents(
+        &mut self,
+        (path, data, mode): (&Path, &Bytes, CreateMode),
+        actor: Option<SessionId>,
+        who: &Identities,
+        done: &mut Vec<Change>,
+    ) -> Result<Outcome, OpError> {
         let mut missing = vec![path.as_str()];
         while !self.nodes.contains_key(before(missing[0])) {
             missing.insert(0, before(missing[0]));
@@ -40,18 +85,15 @@ impl Model {
         }
         self.quotas(base, (count, data.len() as u64), who)?;
         self.nodes_left -= count - 1;
-        let mut outcome = None;
-        for text in missing {
-            let create = Op::Create {
-                path: text.parse::<Path>().unwrap().into(),
-                data: if text == path.as_str() { data.clone() } else { Bytes::new() },
-                mode: CreateMode::Persistent,
-                acl: None,
-            };
+        for parent in &missing[..missing.len() - 1] {
+            let create = super::commands::create(parent, "", CreateMode::Persistent);
             let created = self.step(&create.into(), None, who, done);
-            outcome = Some(created.expect("a put must not fail after its first change"));
+            created.expect("a put must not fail after its first change");
         }
-        Ok(outcome.unwrap())
+        let create = Op::Create { path: path.clone().into(), data: data.clone(), mode, acl: None };
+        let created = self.step(&create.into(), actor, who, done);
+        assert!(created.is_ok() || mode.is_ephemeral(), "only a limit of the owner is left");
+        created
     }
 
     fn overwrite(

@@ -6,8 +6,8 @@ use super::{Change, Model, Node, acl::resolved, acl_of, before, outcome_bytes};
 use crate::{
     id::{SessionId, Zxid},
     op::{
-        Acl, Body, Check, Child, Children, CreateMode, EventKind, Field, Guard, Identities,
-        Lifetime, LimitName, List, Op, OpError, Outcome, Page, Relation, Rights, Stat, Step, Txn,
+        Acl, Body, Check, CreateMode, EventKind, Field, Guard, Identities, Lifetime, LimitName, Op,
+        OpError, Outcome, Page, Relation, Rights, Stat, Step, Txn,
     },
     path::Path,
 };
@@ -31,8 +31,12 @@ impl Model {
             index: index as u64,
             path: txn.guards()[index].path.clone(),
         });
-        // A single operation validates before it changes anything, so it needs no copy.
-        let copy = matches!(txn.body(), Body::Many { .. }).then(|| self.clone());
+        // Any other single operation validates before it changes anything, so it needs no copy.
+        let may_fail_midway = matches!(
+            txn.body(),
+            Body::Many { .. } | Body::One(Step { op: Op::PutLeased { .. }, .. })
+        );
+        let copy = may_fail_midway.then(|| self.clone());
         let mut done = Vec::new();
         self.quiet = false;
         self.nodes_left = self.parameters.subtree_nodes_max;
@@ -96,12 +100,15 @@ impl Model {
             _ => Ok(()),
         };
         let payload_max = self.parameters.payload_bytes_max;
-        check(LimitName::Guards, txn.guards().len(), 64)?;
+        check(LimitName::Guards, txn.guards().len(), 128)?;
         check(LimitName::Operations, txn.ops().count(), self.parameters.txn_ops_max)?;
         let mut sum = 0;
         for op in txn.ops() {
             let bytes = match op {
-                Op::Create { data, .. } | Op::Set { data, .. } | Op::Put { data, .. } => data.len(),
+                Op::Create { data, .. }
+                | Op::Set { data, .. }
+                | Op::Put { data, .. }
+                | Op::PutLeased { data, .. } => data.len(),
                 Op::Check(guard) => value_bytes(guard),
                 Op::SetAcl { acl, .. } => acl.bytes(),
                 _ => 0,
@@ -185,6 +192,17 @@ impl Model {
                 Ok(Outcome::Deleted)
             }
             Op::Put { path, data } => self.put(path, data, who, done),
+            Op::PutLeased { path, data, lease } => {
+                self.put_leased((path, data, *lease), actor, who, done)
+            }
+            Op::DeleteRange(range) => self.delete_range(range, who, done),
+            Op::List(_) => {
+                let outcome = self.look(op, who)?;
+                if let Outcome::Listed(Page { count: Some(count), .. }) = outcome {
+                    self.spend(count)?;
+                }
+                Ok(outcome)
+            }
             Op::DeleteIfPresent { path } => self.delete_if_present(path, who, done),
             Op::DeleteTree { path } => self.delete_tree(path, who, done),
             Op::SetAcl { path, acl, version } => {
@@ -205,7 +223,8 @@ impl Model {
         match op {
             Op::Check(guard) if self.asked(guard, who)? => Ok(Outcome::Checked),
             Op::Check(guard) => Err(OpError::GuardFailed { index: 0, path: guard.path.clone() }),
-            Op::Get { path } => {
+            Op::GetIfPresent { path } if self.stat(path.as_str()).is_none() => Ok(Outcome::Absent),
+            Op::Get { path } | Op::GetIfPresent { path } => {
                 let stat = self.existing(path)?;
                 self.right(path.as_str(), who, Rights::READ)?;
                 let data = Bytes::from(self.nodes[path.as_str()].data.clone());
@@ -359,40 +378,6 @@ impl Model {
         paths
     }
 
-    pub(in crate::namespace) fn list(&self, list: &List, who: &Identities) -> Page {
-        let top = list.path.as_str();
-        let mut children = Vec::new();
-        let (mut resume, mut last) = (None, None::<String>);
-        for child in self.children(top) {
-            let path = format!("{}/{child}", top.trim_end_matches('/'));
-            let stat = self.stat(&path).unwrap();
-            let readable = self.right(&path, who, Rights::READ).is_ok();
-            let wanted = match list.only {
-                Children::All => true,
-                Children::Persistent => readable && stat.owner.is_none(),
-                Children::Ephemeral => readable && stat.owner.is_some(),
-            };
-            let later = list.after.as_ref().is_none_or(|after| child > *after);
-            if !later || !child.starts_with(&list.prefix) {
-                continue;
-            }
-            if children.len() == list.limit as usize {
-                resume = Some(last.unwrap());
-                break;
-            }
-            last = Some(child.clone());
-            if wanted {
-                let data = Bytes::from(self.nodes[&path].data.clone());
-                children.push(Child {
-                    name: child,
-                    stat: (list.with_stat && readable).then_some(stat),
-                    data: (list.with_data && readable).then_some(data),
-                });
-            }
-        }
-        Page { children, resume, stat: self.stat(top).unwrap() }
-    }
-
     /// Evaluates a guard, if the caller has permission to.
     fn asked(&self, guard: &Guard, who: &Identities) -> Result<bool, OpError> {
         self.right(guard.path.as_str(), who, Rights::READ)?;
@@ -401,6 +386,10 @@ impl Model {
 
     fn holds(&self, guard: &Guard) -> bool {
         let stat = self.stat(guard.path.as_str());
+        if let Check::AbsentOr(check) = &guard.check {
+            return stat.is_none()
+                || self.holds(&Guard { path: guard.path.clone(), check: (**check).clone() });
+        }
         if let Check::Exists(exists) = guard.check {
             return stat.is_some() == exists;
         }
@@ -414,7 +403,7 @@ impl Model {
             Relation::Greater => order.is_gt(),
         };
         match &guard.check {
-            Check::Exists(_) => unreachable!("it was looked at"),
+            Check::Exists(_) | Check::AbsentOr(_) => unreachable!("it was looked at"),
             Check::Version(version) => self.same(stat.version, *version),
             Check::Czxid(czxid) => stat.czxid == *czxid,
             Check::Owner(owner) => stat.owner == Some(*owner),
@@ -463,7 +452,7 @@ impl Model {
 }
 
 fn value_bytes(guard: &Guard) -> usize {
-    match &guard.check {
+    match guard.check.if_present() {
         Check::Value { to, .. } => to.len(),
         _ => 0,
     }

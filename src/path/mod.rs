@@ -2,6 +2,8 @@
 //!
 //! The rules are those of ZooKeeper (Programmer's Guide, "The ZooKeeper Data Model"; `PathUtils`).
 
+mod key;
+
 use std::{borrow::Borrow, fmt, str, sync::Arc};
 
 use thiserror::Error;

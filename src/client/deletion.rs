@@ -1,0 +1,98 @@
+//! Deletions that may take several transactions.
+
+use crate::{
+    client::{Completion, Error, Written},
+    id::Zxid,
+    op::{ChildRange, LimitName, Op, OpError, Outcome, Txn},
+    path::Path,
+};
+
+/// The result of a deletion that may take several transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Deletion {
+    /// The number of deleted znodes.
+    pub nodes: u64,
+    /// The number of transactions that deleted them. With more than one, the deletion was not
+    /// atomic.
+    pub steps: u64,
+    /// The cluster's zxid after the last transaction, or 0 if the subtree did not exist.
+    pub zxid: Zxid,
+}
+
+impl Deletion {
+    /// Deletes a range, in one transaction if it fits. That one is submitted before this returns.
+    pub(crate) fn of_range<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
+        range: ChildRange,
+        submit: S,
+    ) -> impl Future<Output = Result<Self, Error>> + Send {
+        let first = submit(Op::DeleteRange(range.clone()).into());
+        async move {
+            let mut deletion = Self::default();
+            let more = match first.await {
+                Err(error) if is_too_large(&error) => true,
+                written => deletion.add(&written?),
+            };
+            if more {
+                deletion.finish_range(range, &submit).await?;
+            }
+            Ok(deletion)
+        }
+    }
+
+    /// Like [`of_range`](Self::of_range), for a znode and its descendants.
+    pub(crate) fn of_tree<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
+        path: Path,
+        submit: S,
+    ) -> impl Future<Output = Result<Self, Error>> + Send {
+        let whole = Txn::new(Op::DeleteTree { path: path.clone() });
+        let mut attempt = submit(whole.clone());
+        async move {
+            let mut deletion = Self::default();
+            loop {
+                match attempt.await {
+                    Err(error) if is_too_large(&error) => {
+                        deletion.finish_range(ChildRange::of(path.clone()), &submit).await?;
+                    }
+                    Err(error) if error.is_no_node() => return Ok(deletion),
+                    written => {
+                        deletion.add(&written?);
+                        return Ok(deletion);
+                    }
+                }
+                attempt = submit(whole.clone());
+            }
+        }
+    }
+
+    async fn finish_range(
+        &mut self,
+        range: ChildRange,
+        submit: &impl Fn(Txn) -> Completion<Written>,
+    ) -> Result<(), Error> {
+        let nodes = range.limit.filter(|&nodes| nodes > 0).unwrap_or(STEP_NODES);
+        let step = Txn::new(Op::DeleteRange(range.limit(nodes)));
+        while self.add(&submit(step.clone()).await?) {}
+        Ok(())
+    }
+
+    /// Counts a transaction. Returns whether it has left znodes to delete.
+    fn add(&mut self, written: &Written) -> bool {
+        let (nodes, more) = match written.outcome {
+            Outcome::DeletedRange { nodes, more } => (nodes, more),
+            Outcome::DeletedTree { nodes } => (nodes, false),
+            _ => (0, false),
+        };
+        self.nodes += nodes;
+        self.steps += u64::from(nodes > 0);
+        self.zxid = written.zxid;
+        more
+    }
+}
+
+fn is_too_large(error: &Error) -> bool {
+    matches!(error.op(), Some(OpError::Limit { limit: LimitName::SubtreeNodes, .. }))
+}
+
+/// The number of znodes per step. Other writes wait for a step, and a watch buffers about as many.
+const STEP_NODES: u32 = 1_000;

@@ -1,0 +1,161 @@
+//! The stream of a scan's znodes.
+
+use std::{
+    fmt,
+    future::{Future, poll_fn},
+    pin::Pin,
+    task::{Context, Poll, ready},
+    vec,
+};
+
+use crate::{
+    client::{Client, Completion, Error, answer::found, call::Call, streams::impl_stream},
+    id::{Lineage, Zxid},
+    op::{Child, List, Page},
+    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome},
+};
+
+/// The znodes that a [`List`] selects, all from one snapshot. See [`Client::scan`].
+///
+/// Read them as an iterator, as a stream, or with [`next_async`](Self::next_async). Pages are
+/// requested as they are needed, and each waits for at most the request timeout. The scan ends
+/// after an error.
+///
+/// The member keeps the snapshot until the last page is read, or no page was read for 60 s. All
+/// snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond that, it drops
+/// the least recently used. A member without the snapshot, such as the next one after a failover,
+/// rebuilds it from its history. If too many writes have followed, the scan fails with
+/// [`OpError::ScanExpired`](crate::OpError::ScanExpired).
+pub struct Scan {
+    client: Client,
+    caller: Caller,
+    /// The request for the next page.
+    list: List,
+    snapshot: (Lineage, Zxid),
+    total: Option<u64>,
+    children: vec::IntoIter<Child>,
+    next_page: NextPage,
+}
+
+enum NextPage {
+    /// The second page is requested only when it is needed, because many callers stop earlier.
+    Deferred,
+    Requested(Completion<Page>),
+    None,
+}
+
+impl Scan {
+    /// Requests the first page.
+    pub(crate) fn start(
+        client: &Client,
+        caller: Caller,
+        list: List,
+        consistency: Consistency,
+    ) -> Completion<Self> {
+        let op = ReadOp::Scan { list: list.clone(), snapshot: None };
+        let read = Read { caller: caller.clone(), op, consistency };
+        let handle = client.clone();
+        let decode = move |output| {
+            let (page, snapshot) = scanned(output)?;
+            let mut scan = Self {
+                client: handle.clone(),
+                caller: caller.clone(),
+                list: List { with_count: false, ..list.clone() },
+                snapshot,
+                total: page.count,
+                children: vec::IntoIter::default(),
+                next_page: NextPage::None,
+            };
+            scan.accept(page);
+            Ok(scan)
+        };
+        client.request(decode, |reply| Call::Read { read, reply })
+    }
+
+    /// Waits for the next znode. Returns `None` after the last one, and after an error.
+    pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Child, Error>>> + '_ {
+        poll_fn(|cx| self.poll_next(cx))
+    }
+
+    /// Returns the zxid of the snapshot. A [watch](Client::watch) from it reports every later
+    /// change, provided that the history still has them; for a long scan, start the watch first.
+    #[doc(alias = "revision")]
+    pub fn zxid(&self) -> Zxid {
+        self.snapshot.1
+    }
+
+    /// Returns the lineage of [`zxid`](Self::zxid), for
+    /// [`Watch::lineage`](crate::node::Watch::lineage).
+    pub fn lineage(&self) -> Lineage {
+        self.snapshot.0
+    }
+
+    /// Returns the number of children within the bounds, if [`List::with_count`] requested it.
+    pub fn total(&self) -> Option<u64> {
+        self.total
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Child, Error>>> {
+        loop {
+            if let Some(child) = self.children.next() {
+                return Poll::Ready(Some(Ok(child)));
+            }
+            self.request_page();
+            let NextPage::Requested(page) = &mut self.next_page else { return Poll::Ready(None) };
+            let page = ready!(Pin::new(page).poll(cx));
+            self.next_page = NextPage::None;
+            self.accept(page?);
+            self.request_page();
+        }
+    }
+
+    fn accept(&mut self, page: Page) {
+        self.children = page.children.into_iter();
+        self.list.after = page.resume;
+        if self.list.after.is_some() {
+            self.next_page = NextPage::Deferred;
+        }
+    }
+
+    fn request_page(&mut self) {
+        if matches!(self.next_page, NextPage::Deferred) {
+            let list = List { after: self.list.after.take(), ..self.list.clone() };
+            let read = Read {
+                caller: self.caller.clone(),
+                op: ReadOp::Scan { list, snapshot: Some(self.snapshot) },
+                consistency: Consistency::AtLeast(self.zxid()),
+            };
+            let decode = |output| scanned(output).map(|(page, _)| page);
+            let page = self.client.request(decode, |reply| Call::Read { read, reply });
+            self.next_page = NextPage::Requested(page);
+        }
+    }
+}
+
+impl Iterator for Scan {
+    type Item = Result<Child, Error>;
+
+    /// Blocks until the next znode. Panics in a simulation if that needs another page.
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some(child) = self.children.next() {
+            return Some(Ok(child));
+        }
+        self.client.clone().block_on(self.next_async())
+    }
+}
+
+impl_stream!(Scan, Result<Child, Error>, poll_next);
+
+impl fmt::Debug for Scan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut scan = f.debug_struct("Scan");
+        scan.field("path", &self.list.path).field("zxid", &self.zxid()).finish_non_exhaustive()
+    }
+}
+
+fn scanned(output: Result<Output, Error>) -> Result<(Page, (Lineage, Zxid)), Error> {
+    match found(output)?.outcome {
+        ReadOutcome::Scanned { page, snapshot } => Ok((page, snapshot)),
+        _ => Err(Error::unexpected_response(false)),
+    }
+}

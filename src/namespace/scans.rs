@@ -1,0 +1,206 @@
+//! The snapshots that a member keeps for scans (docs/design/watches.md, "Scans").
+//!
+//! They are not replicated, and belong to no client: each page names its snapshot by zxid. They
+//! are only a cache, so dropping one fails a scan at worst.
+
+use std::{collections::BTreeMap, mem, time::Duration};
+
+use crate::{
+    id::{Lineage, Zxid},
+    mutant::Mutant,
+    namespace::{Change, Namespace, View, history::VALUE_BYTES},
+    op::{Identities, List, OpError, Page, Stat},
+};
+
+/// The snapshots of the scans that are in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Scans {
+    snapshots: BTreeMap<Zxid, Snapshot>,
+    /// The number of changes that were undone since the last tick.
+    undone: usize,
+    /// Views to be dropped outside the run loop.
+    dropped: Vec<View>,
+}
+
+#[derive(Debug)]
+struct Snapshot {
+    view: View,
+    /// The number of scans that have not read their last page.
+    readers: u64,
+    /// Whether a page other than the first was read. Many scans are abandoned before that.
+    is_continued: bool,
+    read_at: Duration,
+    /// The number of changes between this snapshot and the next.
+    changes: u64,
+    /// The size of the values of this snapshot that those changes replaced.
+    replaced_bytes: u64,
+}
+
+impl Scans {
+    /// Reads a page from the snapshot `at`, or from a new one. Returns the page and its snapshot.
+    pub(crate) fn read(
+        &mut self,
+        namespace: &Namespace,
+        who: &Identities,
+        list: &List,
+        at: Option<(Lineage, Zxid)>,
+        now: Duration,
+    ) -> Result<(Page, (Lineage, Zxid)), OpError> {
+        let (lineage, zxid) = at.unwrap_or((namespace.lineage(), namespace.zxid()));
+        if lineage != namespace.lineage() {
+            return Err(OpError::ScanExpired { zxid });
+        }
+        let kept = self.snapshots.remove(&zxid);
+        let is_new_reader = at.is_none() || kept.is_none();
+        let snapshot = kept.or_else(|| self.rewind(namespace, zxid));
+        let mut snapshot = snapshot.ok_or(OpError::ScanExpired { zxid })?;
+        let sees_writes = Mutant::ScanSeesWrites.active();
+        let view = if sees_writes { namespace.view() } else { snapshot.view.clone() };
+        let today = (namespace.acls_replaced > zxid).then_some(&namespace.state.tree);
+        let page = read_page(&view.seen_today_by(who.clone(), today), list);
+        snapshot.readers += u64::from(is_new_reader);
+        snapshot.readers -= u64::from(!page.as_ref().is_ok_and(|page| page.resume.is_some()));
+        snapshot.is_continued |= at.is_some();
+        snapshot.read_at = now;
+        if snapshot.readers == 0 {
+            self.discard(snapshot);
+        } else {
+            self.snapshots.insert(zxid, snapshot);
+        }
+        if self.snapshots.len() > SNAPSHOTS_MAX {
+            self.evict();
+        }
+        Ok((page?, (lineage, zxid)))
+    }
+
+    /// Accounts for the memory that the snapshots no longer share with the tree after `changes`.
+    pub(crate) fn record(&mut self, changes: &[Change]) {
+        if let Some(newest) = self.snapshots.values_mut().next_back() {
+            changes.iter().for_each(|change| newest.record(change));
+        }
+    }
+
+    /// Drops the snapshots that are idle, and those that exceed the bound on memory.
+    pub(crate) fn tick(&mut self, now: Duration) {
+        self.undone = 0;
+        let is_idle = |snapshot: &&Snapshot| now.saturating_sub(snapshot.read_at) >= IDLE_MAX;
+        let idle = self.snapshots.values().filter(is_idle).map(|snapshot| snapshot.view.zxid());
+        for zxid in idle.collect::<Vec<_>>() {
+            self.remove(zxid);
+        }
+        while self.holds_too_much() {
+            self.evict();
+        }
+    }
+
+    /// Drops all snapshots, because the state that they share memory with is being replaced.
+    pub(crate) fn clear(&mut self) {
+        let snapshots = mem::take(&mut self.snapshots).into_values();
+        self.dropped.extend(snapshots.map(|snapshot| snapshot.view));
+    }
+
+    /// Takes the views that are no longer kept, if there are any. Dropping them can be slow.
+    pub(crate) fn take_dropped(&mut self) -> Option<Vec<View>> {
+        (!self.dropped.is_empty()).then(|| mem::take(&mut self.dropped))
+    }
+
+    /// Returns the tree at `zxid`, unless that takes more than the history or this tick allows.
+    fn rewind(&mut self, namespace: &Namespace, zxid: Zxid) -> Option<Snapshot> {
+        let later = || namespace.state.history.back_to(zxid);
+        let allowed = UNDONE_MAX - self.undone;
+        if zxid < namespace.history_floor() || later().nth(allowed).is_some() {
+            return None;
+        }
+        let mut snapshot = Snapshot {
+            view: namespace.past().at(zxid).ok()?.without_sessions(),
+            readers: 0,
+            is_continued: false,
+            read_at: Duration::ZERO,
+            changes: 0,
+            replaced_bytes: 0,
+        };
+        later().for_each(|change| snapshot.record(change));
+        self.undone += later().count();
+        Some(snapshot)
+    }
+
+    fn holds_too_much(&self) -> bool {
+        let held: u64 = self.snapshots.values().map(Snapshot::held_bytes).sum();
+        let tree = |snapshot: &Snapshot| snapshot.values_bytes() + snapshot.index_bytes();
+        held > self.snapshots.values().map(tree).max().unwrap_or(0) + SPARE_BYTES
+    }
+
+    /// Drops the snapshot that is least likely to be read again.
+    fn evict(&mut self) {
+        let snapshots = self.snapshots.values();
+        let least = snapshots.min_by_key(|snapshot| (snapshot.is_continued, snapshot.read_at));
+        if let Some(zxid) = least.map(|snapshot| snapshot.view.zxid()) {
+            self.remove(zxid);
+        }
+    }
+
+    fn remove(&mut self, zxid: Zxid) {
+        if let Some(snapshot) = self.snapshots.remove(&zxid) {
+            self.discard(snapshot);
+        }
+    }
+
+    /// Drops a snapshot that is not in the map. The previous one may hold the same old values.
+    fn discard(&mut self, snapshot: Snapshot) {
+        if let Some((_, previous)) = self.snapshots.range_mut(..snapshot.view.zxid()).next_back() {
+            previous.changes += snapshot.changes;
+            previous.replaced_bytes += snapshot.replaced_bytes;
+        }
+        // Otherwise it shares everything with the next one, or with the tree.
+        if snapshot.changes > 0 {
+            self.dropped.push(snapshot.view);
+        }
+    }
+}
+
+impl Snapshot {
+    fn record(&mut self, change: &Change) {
+        self.changes += 1;
+        if change.before.as_ref().is_some_and(|value| value.mzxid <= self.view.zxid()) {
+            self.replaced_bytes += change.replaced_bytes();
+        }
+    }
+
+    /// Estimates the memory that this snapshot does not share with the next one, or with the tree.
+    fn held_bytes(&self) -> u64 {
+        let index = self.changes.saturating_mul(COPIED_BYTES).min(self.index_bytes());
+        index + self.replaced_bytes.min(self.values_bytes())
+    }
+
+    fn values_bytes(&self) -> u64 {
+        let tree = self.view.tree();
+        tree.weight.bytes + tree.len() as u64 * VALUE_BYTES
+    }
+
+    fn index_bytes(&self) -> u64 {
+        self.view.tree().len() as u64 * INDEX_BYTES
+    }
+}
+
+/// Reads a page. A missing znode has no children, so that its scan has a zxid to watch from.
+fn read_page(view: &View, list: &List) -> Result<Page, OpError> {
+    match view.list(list) {
+        Err(OpError::NoNode { .. }) => {
+            let count = list.with_count.then_some(0);
+            Ok(Page { children: Vec::new(), resume: None, stat: Stat::default(), count })
+        }
+        page => page,
+    }
+}
+
+const SNAPSHOTS_MAX: usize = 1_024;
+/// The time for which a snapshot is kept after a page was read from it.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The memory that all snapshots may hold in addition to one copy of the tree.
+const SPARE_BYTES: u64 = 64 << 20;
+/// The number of changes that may be undone per tick, on the run loop.
+const UNDONE_MAX: usize = 10_000;
+/// The approximate size of the parts of the table and the name sets that one change copies.
+const COPIED_BYTES: u64 = 2 << 10;
+/// The approximate size of the table and the name sets, per znode.
+const INDEX_BYTES: u64 = 64;

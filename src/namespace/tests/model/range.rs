@@ -1,0 +1,130 @@
+//! The model's lists and ranges, which filter all paths.
+
+use bytes::Bytes;
+
+use super::{Change, Model, before};
+use crate::op::{
+    Child, ChildRange, Children, Identities, LimitName, List, OpError, Outcome, Page, Rights,
+};
+
+impl Model {
+    pub(in crate::namespace) fn list(&self, list: &List, who: &Identities) -> Page {
+        let top = list.path.as_str();
+        let selected = self.selected(top, &list.prefix, [&list.start, &list.end]);
+        let split = |name: &str| -> Vec<String> {
+            let parts = if list.is_recursive { usize::MAX } else { 1 };
+            name.splitn(parts, '/').map(str::to_owned).collect()
+        };
+        let is_later =
+            |name: &&String| list.after.as_ref().is_none_or(|at| split(name) > split(at));
+        let count = list.with_count.then(|| selected.iter().filter(is_later).count() as u64);
+        let mut names = selected;
+        if list.is_recursive {
+            names = names.iter().flat_map(|name| self.visible(top, name, who)).collect();
+        }
+        let mut page =
+            Page { children: vec![], resume: None, stat: self.stat(top).unwrap(), count };
+        let mut last = None;
+        for name in names.iter().filter(is_later) {
+            if page.children.len() == list.limit as usize {
+                page.resume = last;
+                break;
+            }
+            last = Some(name.clone());
+            page.children.extend(self.listed(list, name, who));
+        }
+        page
+    }
+
+    fn listed(&self, list: &List, name: &str, who: &Identities) -> Option<Child> {
+        let path = join(list.path.as_str(), name);
+        let stat = self.stat(&path).unwrap();
+        let readable = self.right(&path, who, Rights::READ).is_ok();
+        let wanted = match list.only {
+            Children::All => true,
+            Children::Persistent => readable && stat.owner.is_none(),
+            Children::Ephemeral => readable && stat.owner.is_some(),
+        };
+        let data = Bytes::from(self.nodes[&path].data.clone());
+        wanted.then(|| Child {
+            name: name.to_owned(),
+            stat: (list.with_stat && readable).then_some(stat),
+            data: (list.with_data && readable).then_some(data),
+        })
+    }
+
+    /// Returns `name` and the descendants that `who` can find, relative to `top` and in pre-order.
+    fn visible(&self, top: &str, name: &str, who: &Identities) -> Vec<String> {
+        let path = join(top, name);
+        let mut names = vec![name.to_owned()];
+        if self.right(&path, who, Rights::READ).is_ok() {
+            for child in self.children(&path) {
+                names.extend(self.visible(top, &join(name, &child), who));
+            }
+        }
+        names
+    }
+
+    pub(super) fn delete_range(
+        &mut self,
+        range: &ChildRange,
+        who: &Identities,
+        done: &mut Vec<Change>,
+    ) -> Result<Outcome, OpError> {
+        let top = range.path.as_str();
+        self.right(top, who, Rights::READ)?;
+        self.right(top, who, Rights::DELETE)?;
+        let names = self.selected(top, &range.prefix, [&range.start, &range.end]);
+        let mut paths: Vec<_> =
+            names.iter().flat_map(|name| self.post_order(join(top, name))).collect();
+        let max = range.limit.map_or(self.nodes_left, |limit| self.nodes_left.min(limit.into()));
+        let more = paths.len() as u64 > max;
+        paths.truncate(max as usize);
+        for path in &paths {
+            // The topmost parent that refuses is found first.
+            let inner = path.match_indices('/').map(|(end, _)| &path[..end]);
+            let mut inner = inner.filter(|parent| parent.len() > top.len()).chain([before(path)]);
+            if let Some(parent) = inner.find(|at| self.right(at, who, Rights::DELETE).is_err()) {
+                let path = self.known(top, parent, who).parse().unwrap();
+                return Err(OpError::NoAuth { path, right: Rights::DELETE });
+            }
+        }
+        let nodes = paths.len() as u64;
+        self.spend(nodes + u64::from(more && range.limit.is_none()))?;
+        done.extend(paths.iter().map(|path| self.unlink(path)));
+        Ok(Outcome::DeletedRange { nodes, more })
+    }
+
+    fn post_order(&self, path: String) -> Vec<String> {
+        let children = self.children(&path).into_iter();
+        let mut paths: Vec<_> =
+            children.flat_map(|name| self.post_order(join(&path, &name))).collect();
+        paths.push(path);
+        paths
+    }
+
+    fn selected(
+        &self,
+        top: &str,
+        prefix: &str,
+        [start, end]: [&Option<Box<str>>; 2],
+    ) -> Vec<String> {
+        let mut names = self.children(top);
+        names.retain(|name| name.starts_with(prefix));
+        names.retain(|name| start.as_deref().is_none_or(|start| name.as_str() >= start));
+        names.retain(|name| end.as_deref().is_none_or(|end| name.as_str() < end));
+        names
+    }
+
+    /// Takes `nodes` from the transaction's allowance.
+    pub(super) fn spend(&mut self, nodes: u64) -> Result<(), OpError> {
+        let max = self.parameters.subtree_nodes_max;
+        let excess = OpError::Limit { limit: LimitName::SubtreeNodes, value: max + 1, max };
+        self.nodes_left = self.nodes_left.checked_sub(nodes).ok_or(excess)?;
+        Ok(())
+    }
+}
+
+fn join(parent: &str, name: &str) -> String {
+    format!("{}/{name}", parent.trim_end_matches('/'))
+}

@@ -1,0 +1,129 @@
+//! Tests of the bounds on the snapshots that are kept for scans.
+
+use std::time::Duration;
+
+use super::*;
+use crate::op::List;
+
+type Snapshot = (Lineage, Zxid);
+
+/// A member with the znodes `/a` to `/c`, whose scans have pages of one znode.
+struct Member {
+    fixture: Fixture,
+    scans: Scans,
+    now: Duration,
+}
+
+impl Member {
+    fn new(history_count_max: u64) -> Self {
+        let mut fixture = Fixture::with(Parameters { history_count_max, ..parameters() });
+        fixture.plain(Txn::all(["/a", "/b", "/c"].map(|at| put(at, "old"))));
+        fixture.ns.drain_changes();
+        Self { fixture, scans: Scans::default(), now: Duration::ZERO }
+    }
+
+    fn write(&mut self, txn: impl Into<Txn>) {
+        self.fixture.plain(txn).result.unwrap();
+        self.scans.record(&self.fixture.ns.drain_changes());
+    }
+
+    /// Makes changes that a short history does not retain.
+    fn overwrite(&mut self) {
+        self.write(Txn::all(["/a", "/b", "/c"].map(|at| put(at, "new"))));
+    }
+
+    fn begin(&mut self) -> Snapshot {
+        let list = List::of(Path::root()).limit(1);
+        self.scans.read(&self.fixture.ns, &Identities::none(), &list, None, self.now).unwrap().1
+    }
+
+    /// Returns the data of the znode after `name`.
+    fn next(&mut self, snapshot: Snapshot, name: &str) -> Result<Bytes, OpError> {
+        let list = List::of(Path::root()).limit(1).with_data().after(name);
+        let who = Identities::none();
+        let (page, _) = self.scans.read(&self.fixture.ns, &who, &list, Some(snapshot), self.now)?;
+        Ok(page.children[0].data.clone().unwrap())
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        self.now += Duration::from_secs(seconds);
+        self.scans.tick(self.now);
+    }
+
+    fn dropped(&mut self) -> usize {
+        self.scans.take_dropped().map_or(0, |views| views.len())
+    }
+}
+
+fn expired((_, zxid): Snapshot) -> Result<Bytes, OpError> {
+    Err(OpError::ScanExpired { zxid })
+}
+
+#[test]
+fn a_snapshot_is_kept_until_its_last_scan_has_ended() {
+    let mut member = Member::new(1);
+    let [one, other] = [member.begin(), member.begin()];
+    member.overwrite();
+    assert_eq!(member.next(one, "b").unwrap(), "old");
+    assert_eq!(member.dropped(), 0);
+    assert_eq!(member.next(other, "b").unwrap(), "old");
+    assert_eq!(member.dropped(), 1);
+}
+
+#[test]
+fn only_an_idle_snapshot_expires() {
+    let mut member = Member::new(1);
+    let snapshot = member.begin();
+    member.overwrite();
+    for _ in 0..3 {
+        member.pass(59);
+        assert_eq!(member.next(snapshot, "a").unwrap(), "old");
+    }
+    member.pass(60);
+    assert_eq!(member.dropped(), 1);
+    assert_eq!(member.next(snapshot, "b"), expired(snapshot));
+}
+
+#[test]
+fn abandoned_scans_are_bounded_in_number_and_do_not_displace_a_running_one() {
+    let mut member = Member::new(1);
+    let running = member.begin();
+    member.next(running, "a").unwrap();
+    for _ in 0..1_100 {
+        member.overwrite();
+        member.begin();
+    }
+    assert_eq!(member.dropped(), 1_101 - 1_024);
+    assert_eq!(member.next(running, "b").unwrap(), "old");
+}
+
+#[test]
+fn abandoned_scans_are_bounded_in_memory_and_do_not_displace_a_running_one() {
+    let mut member = Member::new(1);
+    let running = member.begin();
+    member.next(running, "a").unwrap();
+    let large = Op::Put { path: path("/c"), data: vec![0; 1_000_000].into() };
+    for _ in 0..100 {
+        member.write(large.clone());
+        member.begin();
+        member.pass(0);
+    }
+    let dropped = member.dropped();
+    assert!((25..40).contains(&dropped), "{dropped} of 100 MB were dropped");
+    assert_eq!(member.next(running, "b").unwrap(), "old");
+}
+
+#[test]
+fn a_missing_snapshot_is_rebuilt_from_the_history_with_bounded_work_per_tick() {
+    let mut member = Member::new(100_000);
+    let snapshot = member.begin();
+    member.write(Txn::all(vec![put("/c", "new"); 6_000]));
+    member.scans.clear();
+    assert_eq!(member.next(snapshot, "b").unwrap(), "old");
+    assert_eq!(member.next(snapshot, "b"), expired(snapshot));
+    member.pass(0);
+    assert_eq!(member.next(snapshot, "b").unwrap(), "old");
+    member.pass(0);
+    let foreign = (Lineage::from_bytes([7; 16]), snapshot.1);
+    assert_eq!(member.next(foreign, "b"), expired(foreign));
+}

@@ -1,0 +1,173 @@
+//! Scans, bounded lists and range deletions.
+
+use quorate::{
+    Acl, Bytes, Check, Consistency, Error, Filter, Grant, Guard, LimitName, Limits, List, Op,
+    OpError, Outcome, Principal, Relation, Rights, Txn, client::Scan, node::SubmitError,
+    tree::ChildRange,
+};
+
+use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
+
+fn put_all(names: impl IntoIterator<Item = impl AsRef<str>>, data: &'static str) -> Txn {
+    let at = |name: &str| path(&format!("/kv/{name}"));
+    let put = |name: &str| Op::Put { path: at(name), data: data.into() };
+    Txn::all(names.into_iter().map(|name| put(name.as_ref())))
+}
+
+fn numbered(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|number| format!("{number:04}"))
+}
+
+/// Returns a request for the whole subtree, in pages of two znodes.
+fn subtree() -> List {
+    List::of(path("/kv")).recursive().with_data().limit(2)
+}
+
+fn finish(sim: &mut Sim, mut scan: Scan) -> Result<Vec<(String, Option<Bytes>)>, Error> {
+    let mut found = Vec::new();
+    while let Some(child) = sim.wait(scan.next_async()) {
+        found.push(child.map(|child| (child.name, child.data))?);
+    }
+    Ok(found)
+}
+
+fn with_short_history(access: Access) -> Sim {
+    let mut limits = Limits::default();
+    limits.history_count_max = 4;
+    Sim::with_limits(access, limits)
+}
+
+#[test]
+fn a_scan_is_one_snapshot_in_tree_order_and_a_watch_continues_it() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        drop(service.txn(put_all(["a/z", "a-b", "b/c/d"], "old")));
+        let scan = sim.wait(service.scan(subtree())).unwrap();
+        let zxid = scan.zxid();
+        let deleted = sim.wait(service.delete_tree("/kv/b")).unwrap();
+        sim.wait(service.txn(put_all(["a-b", "new"], "new"))).unwrap();
+        let old = [("a", ""), ("a/z", "old"), ("a-b", "old"), ("b", ""), ("b/c", "")];
+        let old = old.into_iter().chain([("b/c/d", "old")]);
+        let old: Vec<_> = old.map(|(name, data)| (name.to_owned(), value(data))).collect();
+        assert_eq!(finish(&mut sim, scan), Ok(old));
+
+        let watch = service.client().watch(Filter::Subtree(path("/kv")), Some(zxid));
+        let mut watcher = sim.wait(watch).unwrap();
+        let first = sim.wait(watcher.next_async()).unwrap().unwrap();
+        assert_eq!((first.zxid, first.events.len()), (deleted.zxid, 3));
+    });
+}
+
+#[test]
+fn a_scan_outlasts_the_history_but_not_a_long_pause() {
+    for access in [Access::Member, Access::Remote] {
+        let mut sim = with_short_history(access);
+        let service = sim.service(sim.local);
+        sim.wait(service.txn(put_all(numbered(6), "old"))).unwrap();
+        let prompt = sim.wait(service.scan(subtree())).unwrap();
+        let mut paused = sim.wait(service.scan(subtree())).unwrap();
+        sim.wait(service.txn(put_all(numbered(6), "new"))).unwrap();
+        let old: Vec<_> = numbered(6).map(|name| (name, value("old"))).collect();
+        assert_eq!(finish(&mut sim, prompt), Ok(old));
+
+        sim.run_for(65 * SECOND);
+        let error =
+            [(); 3].map(|()| sim.wait(paused.next_async()).unwrap())[2].clone().unwrap_err();
+        assert_eq!(error.op(), Some(&OpError::ScanExpired { zxid: paused.zxid() }));
+        assert!(error.is_transient());
+        assert_eq!(sim.wait(paused.next_async()), None);
+    }
+}
+
+#[test]
+fn a_scan_hides_what_the_caller_could_not_read_then_or_cannot_read_now() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let client = service.client();
+        sim.wait(service.txn(put_all(["a", "b", "now/x", "then/x"], "secret"))).unwrap();
+        sim.wait(client.set_acl(&path("/kv/then"), acl_without(Rights::READ), None)).unwrap();
+        let scan = sim.wait(service.scan(subtree())).unwrap();
+        let hidden = Acl::new([Grant { principal: Principal::World, rights: Rights::NONE }]);
+        sim.wait(client.set_acl(&path("/kv/now"), hidden.unwrap(), None)).unwrap();
+        sim.wait(client.set_acl(&path("/kv/then"), Acl::open(), None)).unwrap();
+        let found = finish(&mut sim, scan).unwrap();
+        assert_eq!(found[2..], [("now".to_owned(), None), ("then".to_owned(), None)]);
+
+        let inside = sim.wait(service.scan(subtree().after("now/a").end("o"))).unwrap();
+        assert_eq!(finish(&mut sim, inside), Ok(Vec::new()));
+    });
+}
+
+#[test]
+fn a_list_has_bounds_and_a_count_and_a_missing_znode_has_no_children() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        assert_eq!(sim.wait(service.list("/kv")), Ok(Vec::new()));
+        drop(service.txn(put_all(numbered(1_100), "")));
+        assert_eq!(sim.wait(service.list("/kv")), Ok(numbered(1_100).collect()));
+
+        let range = List::of(path("/kv")).start("0099").end("1001").limit(2).with_count();
+        let page = sim.wait(service.client().list(range.clone(), Consistency::Local)).unwrap();
+        let names: Vec<_> = page.children.iter().map(|child| child.name.as_str()).collect();
+        assert_eq!((names, page.count), (vec!["0099", "0100"], Some(902)));
+        assert_eq!(sim.wait(service.scan(range)).unwrap().total(), Some(902));
+    });
+}
+
+#[test]
+fn a_range_above_the_limit_is_refused_whole_or_deleted_in_steps() {
+    let mut limits = Limits::default();
+    limits.subtree_nodes_max = 4;
+    for access in [Access::Member, Access::Remote] {
+        let mut sim = Sim::with_limits(access, limits.clone());
+        let service = sim.service(sim.local);
+        let client = service.client();
+        sim.wait(service.txn(put_all(numbered(20).chain(["x/y/z".into()]), ""))).unwrap();
+        let range = ChildRange::of(path("/kv")).prefix("000");
+        let error = sim.wait(client.delete_range(range.clone())).unwrap_err();
+        let limit = LimitName::SubtreeNodes;
+        assert_eq!(error.op(), Some(&OpError::Limit { limit, value: 5, max: 4 }));
+
+        let small = sim.wait(service.delete_range_in_steps(range.clone().end("0003"))).unwrap();
+        assert_eq!((small.nodes, small.steps), (3, 1));
+        let large = sim.wait(client.delete_range_in_steps(range)).unwrap();
+        assert_eq!((large.nodes, large.steps), (7, 2));
+        let tree = sim.wait(service.delete_tree("/kv")).unwrap();
+        assert_eq!((tree.nodes, tree.steps), (14, 5));
+        assert_eq!(sim.wait(service.delete_tree("/kv")).unwrap().nodes, 0);
+    }
+}
+
+#[test]
+fn reserved_znodes_are_neither_deleted_as_a_range_nor_leased() {
+    let mut sim = Sim::new(Access::Member);
+    let service = sim.service(sim.local);
+    let lease = quorate::LeaseId::new(1);
+    for op in [
+        Op::DeleteRange(ChildRange::of(path("/"))),
+        Op::DeleteRange(ChildRange::of(path("/")).prefix("zoo")),
+        Op::DeleteRange(ChildRange::of(path("/quorate")).start("s")),
+        Op::DeleteRange(ChildRange::of(path("/quorate/succeeded"))),
+        Op::PutLeased { path: path("/quorate"), data: Bytes::new(), lease },
+        Op::PutLeased { path: path("/zookeeper/config"), data: Bytes::new(), lease },
+    ] {
+        let error = sim.wait(service.txn(op.into())).unwrap_err();
+        assert!(matches!(error, Error::Submit(SubmitError::Reserved { .. })), "{error}");
+    }
+    sim.wait(service.client().delete_range(ChildRange::of(path("/")).end("q"))).unwrap();
+}
+
+#[test]
+fn a_transaction_has_128_optional_guards_and_an_optional_read() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let different = Check::Value { is: Relation::NotEqual, to: "v".into() };
+        let guard = Guard { path: path("/kv/a"), check: Check::AbsentOr(Box::new(different)) };
+        let txn = put_all(["a"], "v").or_else([Op::GetIfPresent { path: path("/none") }]);
+        let txn = vec![guard; 128].into_iter().fold(txn, Txn::guard);
+        let first = sim.wait(service.txn(txn.clone())).unwrap().outcome;
+        assert!(matches!(first, Outcome::Txn { held: true, .. }), "{first:?}");
+        let second = sim.wait(service.txn(txn)).unwrap().outcome;
+        assert_eq!(second, Outcome::Txn { held: false, results: vec![Outcome::Absent] });
+    });
+}
