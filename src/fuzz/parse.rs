@@ -81,6 +81,14 @@ pub(super) fn path(data: &[u8]) {
     let text = std::str::from_utf8(data);
     let taken = Path::from_bytes(data);
     assert_eq!(taken.is_ok(), text.is_ok_and(is_path), "{text:?}");
+    let name = Path::encode_key(data);
+    assert!(is_path(&format!("/{name}")) || name.len() >= Path::BYTES_MAX, "{name}");
+    assert_eq!(Path::decode_key(&name).as_deref(), Some(data));
+    let (front, back) = data.split_at(data.len() / 2);
+    assert_eq!(Path::encode_key(front).cmp(&Path::encode_key(back)), front.cmp(back));
+    if let Some(key) = text.ok().and_then(Path::decode_key) {
+        assert_eq!(Path::encode_key(key).as_bytes(), data, "a key has one name");
+    }
     if let Ok(path) = taken {
         assert_eq!(path.as_str().as_bytes(), data);
         let parts = path.parent().map(|parent| parent.join(path.name()));

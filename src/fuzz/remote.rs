@@ -26,9 +26,10 @@ fn read(frame: Bytes) -> Reading {
     Reading::new(frame.len(), move || ClientMessage::all(frame).for_each(drop))
 }
 
-/// Returns every message of protocol version 1.
+/// Returns every message of protocol version 1, and the additions of version 3.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let lines = include_str!("../remote/protocol/version_1.txt").lines();
+    let lines = lines.chain(include_str!("../remote/protocol/version_3.txt").lines());
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
     let digit = |it: u8| char::from(it).to_digit(16).unwrap_or(0) as u8;
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()

@@ -14,7 +14,7 @@ use crate::{
     id::{Boot, ClusterId, Incarnation, NodeId, Origin, Secret, SessionId, StoreId, Zxid},
     namespace::{Encoder, Frozen, Namespace},
     node::{Restored, Write},
-    op::{CreateMode, Identities, Op, Txn},
+    op::{Check, ChildRange, CreateMode, Guard, Identities, List, Op, Txn},
     path::Path,
     release::Release,
     wal::{Fs, MemoryFs, Wal, WalError, WalOptions},
@@ -134,7 +134,21 @@ pub(super) fn entries() -> Vec<Vec<u8>> {
     let one = |part: &Bytes| Entry::encode(1, 2, std::slice::from_ref(part)).to_vec();
     let mut seeds: Vec<_> = parts.iter().map(one).collect();
     seeds.push(Entry::encode(50_000, 1_000, &parts).to_vec());
+    seeds.extend(session.zip(some_path()).map(|(session, path)| one(&ranges(session, path))));
     seeds
+}
+
+/// Returns a command with the operations and the guard of release 0.4.
+fn ranges(session: SessionId, path: Path) -> Bytes {
+    let check = Check::AbsentOr(Box::new(Check::Exists(true)));
+    let txn = Txn::all([
+        Op::GetIfPresent { path: path.clone() },
+        Op::List(List::of(Path::root()).start("a").end("b").after("a/a").recursive().with_count()),
+        Op::DeleteRange(ChildRange::of(path.clone()).start("a").end("z").limit(100)),
+        Op::PutLeased { path: path.clone(), data: Bytes::new(), lease: Some(session.lease()) },
+    ]);
+    let txn = txn.guard(Guard { path, check });
+    Command::SessionTxn { session, epoch: 1, seq: 1, acked: 0, txn }.encode()
 }
 
 /// Returns a state with a session, ephemeral and sequential znodes, and a history.

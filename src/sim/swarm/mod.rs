@@ -15,6 +15,7 @@ mod records;
 mod recovery;
 mod report;
 mod responsiveness;
+mod scans;
 pub(super) mod services;
 mod single_faults;
 mod subtrees;

@@ -25,6 +25,7 @@ use super::{
     expiry::{LEASED, Lifetime},
     moving_client::ClientPosition,
     progress::Bounds,
+    scans::{SCANNED, Versions},
     subtrees,
 };
 
@@ -47,6 +48,8 @@ pub(super) struct Records {
     /// The same, each with the last log index at the time when it was abandoned.
     abandoned_at_index: Vec<(u64, LeaseId, Duration)>,
     pub(super) transactions: Transactions,
+    /// The versions of the subtree that is scanned.
+    pub(super) versions: Versions,
     pub(super) moves: Moves,
     pub(super) leaks: Leaks,
     /// Expiring znodes that have not yet been seen to disappear.
@@ -106,6 +109,7 @@ impl Records {
             newly_abandoned: Vec::new(),
             abandoned_at_index: Vec::new(),
             transactions: Transactions::new(),
+            versions: Versions::default(),
             moves: Moves::new(),
             leaks: Leaks::new(),
             lifetimes: Vec::new(),
@@ -303,7 +307,7 @@ impl Records {
         if let Some((path, due)) = late.into_iter().find(|(path, _)| view.stat(path) != Ok(None)) {
             return Err(("lifetimes", format!("{path} still exists, but was due at {due:?}")));
         }
-        for path in self.contenders.keys().chain([&LEASED]) {
+        for path in self.contenders.keys().chain([&LEASED, &SCANNED]) {
             if let Some(name) = ownerless(&view, path) {
                 return Err(("orphans", format!("{name} below {path} outlives its owner")));
             }

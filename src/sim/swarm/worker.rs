@@ -34,6 +34,7 @@ use super::{
     moving_client::MovingClient,
     queue::Queue,
     records::{QUEUE, Records, watch_of},
+    scans::ScanWorkload,
     subtrees::{QUOTA_ROOT, Subtrees},
     transactions::TxnWorkload,
 };
@@ -65,6 +66,7 @@ pub(super) struct Worker {
     abandoned: AbandonedSessions,
     expiry: ExpiryWorkload,
     subtrees: Subtrees,
+    scans: ScanWorkload,
     /// Views requested after an event, each with the minimum zxid that it must reflect.
     views: Vec<(Zxid, Completion<View>)>,
     /// A watch of the session.
@@ -104,6 +106,7 @@ impl Worker {
             abandoned: AbandonedSessions::default(),
             expiry: ExpiryWorkload::default(),
             subtrees: Subtrees::default(),
+            scans: ScanWorkload::default(),
             views: Vec::new(),
             own_watch: None,
         }
@@ -305,7 +308,8 @@ impl Worker {
             _ => None,
         };
         match what {
-            0..30 if self.reads.len() < IN_FLIGHT_MAX => {
+            0 => self.scans.submit(&records, at),
+            1..30 if self.reads.len() < IN_FLIGHT_MAX => {
                 // A stale read is most likely to miss the latest write of any worker.
                 let register = if at.rng.chance(500_000) { records.fresh } else { register };
                 let path: Path = format!("/register-{register}").parse().expect("valid");
@@ -388,6 +392,7 @@ impl Worker {
             () if self.moving_client.is_waiting() => Some("a read with a minimum zxid"),
             () if self.expiry.is_waiting() => Some("a lease or an expiring znode"),
             () if self.subtrees.is_waiting() => Some("a subtree"),
+            () if self.scans.is_waiting() => Some("a scan"),
             () if self.abandoned.is_waiting() => Some("a session to abandon"),
             () if matches!(self.own_watch, Some(Err(_))) => Some("a watch of its session"),
             () if !matches!(self.watch, Watching::On(..)) => Some("a watch"),
@@ -414,6 +419,10 @@ impl Worker {
             SessionState::Open(session, _) => Some(session),
             _ => None,
         };
+        let scanned = self.scans.poll(session, &mut self.records.borrow_mut(), at);
+        if let Err(why) = scanned {
+            self.records.borrow_mut().broken("scans", why);
+        }
         let over = self.records.borrow().over;
         for (resource, contender) in &self.contenders {
             let mut contender = contender.borrow_mut();

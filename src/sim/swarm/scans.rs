@@ -1,0 +1,221 @@
+//! A workload of scans, which must each equal one version of a subtree.
+//!
+//! A transaction takes the subtree from one version to the next, and its operations depend only on
+//! that number. The model therefore knows every version, even if the writer got no response.
+
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    task::{Context, Poll, Waker},
+};
+
+use bytes::Bytes;
+
+use super::records::Records;
+use crate::{
+    client::{Completion, Error, Scan, Session, Written},
+    id::{LeaseId, Zxid},
+    op::{Check, Child, ChildRange, Guard, List, Op, OpError, Outcome, Relation, Txn},
+    path::Path,
+    request::Consistency,
+    sim::{Instance, Rng},
+};
+
+/// The versions that the workers have seen, each with the zxid that created it.
+#[derive(Debug, Default)]
+pub(super) struct Versions(BTreeMap<u64, Zxid>);
+
+impl Versions {
+    fn latest(&self) -> u64 {
+        self.0.last_key_value().map_or(0, |(&version, _)| version)
+    }
+}
+
+/// One member's state in this workload.
+#[derive(Debug, Default)]
+pub(super) struct ScanWorkload {
+    scan: Option<Scanning>,
+    write: Option<Completion<Written>>,
+}
+
+#[derive(Debug)]
+struct Scanning {
+    /// The latest version that was seen before the scan began.
+    version_min: u64,
+    first_page: Completion<Scan>,
+    scan: Option<Scan>,
+    found: Vec<Child>,
+}
+
+impl ScanWorkload {
+    pub(super) fn submit(&mut self, records: &Records, at: &Instance<'_>) {
+        self.scan.get_or_insert_with(|| {
+            let list = List::of(path("")).end(LEASED).recursive().with_data().with_stat();
+            Scanning {
+                version_min: records.versions.latest(),
+                first_page: at.client.scan(list.limit(PAGE), Consistency::Linearizable),
+                scan: None,
+                found: Vec::new(),
+            }
+        });
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.scan.is_some() || self.write.is_some()
+    }
+
+    /// Takes the next step of a scan. The second page is read after a write, so that it is stale.
+    pub(super) fn poll(
+        &mut self,
+        session: Option<&Session>,
+        records: &mut Records,
+        at: &Instance<'_>,
+    ) -> Result<(), String> {
+        if let Some(write) = &mut self.write {
+            let Some(result) = write.try_take() else { return Ok(()) };
+            self.write = None;
+            record_write(result, &mut records.versions)?;
+        }
+        let Some(scanning) = &mut self.scan else { return Ok(()) };
+        let Some(scan) = &mut scanning.scan else {
+            match scanning.first_page.try_take() {
+                None => {}
+                Some(Err(_)) => self.scan = None,
+                Some(Ok(scan)) => {
+                    scanning.scan = Some(scan);
+                    let txn =
+                        advance(records.versions.latest(), session.map(|own| own.id().lease()));
+                    self.write = Some(match session {
+                        Some(session) => session.txn(txn),
+                        None => at.client.txn(txn),
+                    });
+                }
+            }
+            return Ok(());
+        };
+        let zxid = scan.zxid();
+        let result = loop {
+            let next = pin!(scan.next_async()).poll(&mut Context::from_waker(Waker::noop()));
+            match next {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(Some(Ok(child))) => scanning.found.push(child),
+                Poll::Ready(Some(Err(_))) => break Ok(()),
+                Poll::Ready(None) => break scanning.check(zxid, &mut records.versions),
+            }
+        };
+        self.scan = None;
+        result
+    }
+}
+
+impl Scanning {
+    /// Checks that a complete scan has the version that the subtree had at `zxid`.
+    fn check(&self, zxid: Zxid, versions: &mut Versions) -> Result<(), String> {
+        let marker = self.found.first().filter(|child| child.name == MARKER);
+        let version = marker.and_then(|marker| marker.data.as_deref()).map_or(0, number);
+        let created = marker.and_then(|marker| marker.stat).map_or(Zxid::ZERO, |stat| stat.mzxid);
+        let next = versions.0.range(version + 1..).next();
+        if version < self.version_min || created > zxid || next.is_some_and(|(_, &at)| at <= zxid) {
+            return Err(format!("a scan at {zxid} has version {version} of {versions:?}"));
+        }
+        versions.0.insert(version, created);
+        let entry = |child: &Child| (child.name.clone(), child.data.clone().unwrap_or_default());
+        let found: Vec<_> = self.found.iter().map(entry).collect();
+        let expected = model(version);
+        if found != expected {
+            return Err(format!("a scan at {zxid} has {found:?}, not {expected:?}"));
+        }
+        Ok(())
+    }
+}
+
+/// The change that leads to a version: a range of groups is deleted, and then keys are put.
+struct Step {
+    deleted: [String; 2],
+    put: [String; 3],
+}
+
+impl Step {
+    fn to(version: u64) -> Self {
+        let mut rng = Rng::new(version);
+        let start = rng.below(2 * GROUPS);
+        Self {
+            deleted: [start, start + 1 + rng.below(2)].map(|group| format!("g{group}")),
+            put: [(); 3].map(|()| format!("g{}/k{}", rng.below(GROUPS), rng.below(2))),
+        }
+    }
+}
+
+/// Returns the transaction that follows `version`, and otherwise reads the current one.
+fn advance(version: u64, lease: Option<LeaseId>) -> Txn {
+    let Step { deleted: [start, end], put } = Step::to(version + 1);
+    let put_leased =
+        |name: &str, lease| Op::PutLeased { path: path(name), data: data(version + 1), lease };
+    let is_current = Check::Value { is: Relation::Equal, to: data(version) };
+    let ops = [
+        put_leased(MARKER, None),
+        // The first is moved between sessions. The second loses its owner again below.
+        put_leased(LEASED, lease),
+        Op::DeleteRange(ChildRange::of(path("")).start(start).end(end)),
+        put_leased(&put[0], lease),
+    ];
+    Txn::all(ops.into_iter().chain(put.iter().map(|name| put_leased(name, None))))
+        .guard(Guard { path: path(MARKER), check: Check::AbsentOr(Box::new(is_current)) })
+        .or_else([Op::GetIfPresent { path: path(MARKER) }])
+}
+
+/// Returns the znodes of a version, in the order of a scan.
+fn model(version: u64) -> Vec<(String, Bytes)> {
+    let mut znodes = BTreeMap::new();
+    for version in 1..=version {
+        let Step { deleted: [start, end], put } = Step::to(version);
+        znodes.retain(|name: &String, _| !(&start..&end).contains(&name));
+        znodes.insert(MARKER.to_owned(), data(version));
+        for name in put {
+            znodes.insert(name[..2].to_owned(), Bytes::new());
+            znodes.insert(name, data(version));
+        }
+    }
+    znodes.into_iter().collect()
+}
+
+fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Result<(), String> {
+    let written = match result {
+        Ok(written) => written,
+        Err(error) if matches!(error.op(), Some(OpError::InTxn { .. })) => {
+            return Err(format!("a valid transaction failed: {error}"));
+        }
+        Err(_) => return Ok(()),
+    };
+    let Outcome::Txn { results, .. } = &written.outcome else { return Ok(()) };
+    match &results[..] {
+        [Outcome::Node { data, stat }] => versions.0.insert(number(data), stat.mzxid),
+        [Outcome::Created { stat, .. } | Outcome::Set { stat }, ..] => {
+            versions.0.insert(stat.version + 1, written.zxid)
+        }
+        _ => return Err(format!("unexpected results {results:?}")),
+    };
+    Ok(())
+}
+
+fn path(name: &str) -> Path {
+    format!("{SCANNED}/{name}").trim_end_matches('/').parse().expect("valid")
+}
+
+fn data(version: u64) -> Bytes {
+    version.to_string().into()
+}
+
+fn number(data: &[u8]) -> u64 {
+    String::from_utf8_lossy(data).parse().expect("the marker holds a number")
+}
+
+/// The root of the subtree.
+pub(super) const SCANNED: &str = "/scanned";
+/// The first child, which holds the version.
+const MARKER: &str = "a";
+/// The last child. It ends with a session, so scans leave it out.
+const LEASED: &str = "z";
+/// Small enough for the name of every bound to have one digit.
+const GROUPS: u64 = 3;
+const PAGE: u32 = 4;
