@@ -1,0 +1,257 @@
+//! An etcd server on loopback, and the small part of gRPC that its tests and benchmark need.
+//!
+//! It uses only the standard library, `bytes` and `tempfile`. A gRPC library would add an HTTP
+//! stack and `protoc` to every build of the tests, and etcd's JSON gateway is too slow to measure.
+
+use std::{
+    io::{self, BufReader, Read, Write},
+    net::{TcpListener, TcpStream},
+    process::{Child, Command, Stdio},
+    thread,
+    time::Duration,
+};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+/// A cluster of one etcd member, which is killed when this is dropped.
+pub(crate) struct Etcd {
+    process: Child,
+    address: String,
+    _data: tempfile::TempDir,
+}
+
+impl Etcd {
+    /// Starts the `etcd` in `PATH`, and waits until it serves reads.
+    pub(crate) fn start() -> io::Result<Self> {
+        let data = tempfile::tempdir()?;
+        let [address, peer] = free_addresses()?;
+        let process = Command::new("etcd")
+            .arg(format!("--data-dir={}/etcd", data.path().display()))
+            .arg(format!("--listen-client-urls=http://{address}"))
+            .arg(format!("--advertise-client-urls=http://{address}"))
+            .arg(format!("--listen-peer-urls=http://{peer}"))
+            .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
+            .arg(format!("--initial-cluster=default=http://{peer}"))
+            .arg("--max-txn-ops=1000")
+            .stderr(Stdio::null())
+            .spawn()
+            .map_err(|error| io::Error::other(format!("cannot start etcd: {error}")))?;
+        let etcd = Self { process, address, _data: data };
+        let probe = Message::new().bytes(1, "probe");
+        for _ in 0..300 {
+            if etcd.connect().and_then(|mut client| client.call("KV/Range", &probe)).is_ok() {
+                return Ok(etcd);
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
+        Err(io::Error::other("etcd did not become ready"))
+    }
+
+    pub(crate) fn connect(&self) -> io::Result<Connection> {
+        let socket = TcpStream::connect(&self.address)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(Duration::from_secs(120)))?;
+        let mut connection = Connection {
+            socket: BufReader::with_capacity(1 << 16, socket),
+            stream: 0,
+            credit: 65_535,
+            received: BytesMut::new(),
+        };
+        connection.socket.get_mut().write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
+        let initial_window = [&[0, 4][..], &WINDOW.to_be_bytes()].concat();
+        connection.send(SETTINGS, 0, 0, &initial_window)?;
+        connection.send(WINDOW_UPDATE, 0, 0, &WINDOW.to_be_bytes())?;
+        Ok(connection)
+    }
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Returns different loopback addresses that are free at the moment.
+pub(crate) fn free_addresses<const N: usize>() -> io::Result<[String; N]> {
+    let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0"));
+    let listeners = listeners.into_iter().collect::<io::Result<Vec<_>>>()?;
+    let mut addresses = [const { String::new() }; N];
+    for (address, listener) in addresses.iter_mut().zip(&listeners) {
+        *address = listener.local_addr()?.to_string();
+    }
+    Ok(addresses)
+}
+
+/// An HTTP/2 connection with one call at a time.
+pub(crate) struct Connection {
+    socket: BufReader<TcpStream>,
+    /// The stream of the current call.
+    stream: u32,
+    /// The number of bytes that the server accepts on this connection.
+    credit: usize,
+    received: BytesMut,
+}
+
+impl Connection {
+    /// Sends a request of less than 64 KiB to a method such as `KV/Range`, and returns the first
+    /// response.
+    pub(crate) fn call(&mut self, method: &str, request: &Message) -> io::Result<Fields> {
+        self.stream = (self.stream + 1) | 1;
+        let path = format!("/etcdserverpb.{method}");
+        let mut headers = Vec::new();
+        for (name, value) in [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":path", &path),
+            (":authority", "etcd"),
+            ("content-type", "application/grpc"),
+        ] {
+            // A literal field without indexing (RFC 7541, 6.2.2).
+            headers.extend([0, name.len() as u8].iter().chain(name.as_bytes()));
+            headers.extend([value.len() as u8].iter().chain(value.as_bytes()));
+        }
+        self.send(HEADERS, END_HEADERS, self.stream, &headers)?;
+        let body = [&[0][..], &(request.0.len() as u32).to_be_bytes(), &request.0].concat();
+        for part in body.chunks(16_384) {
+            while self.credit < part.len() {
+                self.receive()?;
+            }
+            self.credit -= part.len();
+            self.send(DATA, 0, self.stream, part)?;
+        }
+        if !method.starts_with("Watch") {
+            self.send(DATA, END_STREAM, self.stream, &[])?;
+        }
+        self.response()
+    }
+
+    /// Returns the next response of the current call.
+    pub(crate) fn response(&mut self) -> io::Result<Fields> {
+        loop {
+            let length = self.received.get(1..5).map(|mut length| length.get_u32() as usize);
+            if let Some(length) = length.filter(|length| self.received.len() >= 5 + length) {
+                return Ok(Fields(self.received.split_to(5 + length).freeze().slice(5..)));
+            }
+            self.receive()?;
+        }
+    }
+
+    /// Handles one frame.
+    fn receive(&mut self) -> io::Result<()> {
+        let mut head = [0; 9];
+        self.socket.read_exact(&mut head)?;
+        let mut payload = vec![0; (&head[..3]).get_uint(3) as usize];
+        self.socket.read_exact(&mut payload)?;
+        let flags = head[4];
+        let stream = (&head[5..]).get_u32();
+        match head[3] {
+            DATA => self.received.extend_from_slice(&payload),
+            HEADERS if flags & END_STREAM != 0 && stream == self.stream => {
+                return Err(io::Error::other("etcd refused the request"));
+            }
+            kind @ (SETTINGS | PING) if flags & ACK == 0 => {
+                self.send(kind, ACK, 0, if kind == PING { &payload } else { &[] })?;
+            }
+            WINDOW_UPDATE if stream == 0 => self.credit += (&payload[..]).get_u32() as usize,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> io::Result<()> {
+        let mut frame = Vec::new();
+        frame.put_uint(payload.len() as u64, 3);
+        frame.put_slice(&[kind, flags]);
+        frame.put_u32(stream);
+        frame.put_slice(payload);
+        self.socket.get_mut().write_all(&frame)
+    }
+}
+
+/// A protobuf message that is being written. The field numbers are those of etcd's `rpc.proto`.
+#[derive(Clone, Default)]
+pub(crate) struct Message(Vec<u8>);
+
+impl Message {
+    pub(crate) fn new() -> Self {
+        Self::default()
+    }
+
+    pub(crate) fn number(self, field: u64, value: u64) -> Self {
+        self.varint(field << 3).varint(value)
+    }
+
+    pub(crate) fn bytes(mut self, field: u64, value: impl AsRef<[u8]>) -> Self {
+        self = self.varint(field << 3 | 2).varint(value.as_ref().len() as u64);
+        self.0.extend_from_slice(value.as_ref());
+        self
+    }
+
+    fn varint(mut self, mut value: u64) -> Self {
+        while value >= 0x80 {
+            self.0.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.0.push(value as u8);
+        self
+    }
+}
+
+impl AsRef<[u8]> for Message {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// A protobuf message that was received.
+#[derive(Clone, Default)]
+pub(crate) struct Fields(pub(crate) Bytes);
+
+impl Fields {
+    pub(crate) fn number(&self, field: u64) -> u64 {
+        self.all().find(|(number, ..)| *number == field).map_or(0, |(_, value, _)| value)
+    }
+
+    /// Returns a field of bytes or a nested message, which is empty if it is absent.
+    pub(crate) fn get(&self, field: u64) -> Self {
+        self.repeated(field).next().unwrap_or_default()
+    }
+
+    pub(crate) fn repeated(&self, field: u64) -> impl Iterator<Item = Self> {
+        let matching = self.all().filter(move |(number, ..)| *number == field);
+        matching.map(|(_, _, range)| Self(self.0.slice(range)))
+    }
+
+    /// Returns the number of each field, with its value or the position of its bytes.
+    fn all(&self) -> impl Iterator<Item = (u64, u64, std::ops::Range<usize>)> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let tag = take_varint(&mut rest)?;
+            let value = take_varint(&mut rest)?;
+            let start = self.0.len() - rest.len();
+            let length = if tag & 7 == 2 { value as usize } else { 0 };
+            rest.advance(length);
+            Some((tag >> 3, value, start..start + length))
+        })
+    }
+}
+
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let length = bytes.iter().position(|&byte| byte < 0x80)? + 1;
+    let value = bytes[..length].iter().rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f));
+    bytes.advance(length);
+    Some(value)
+}
+
+// Frame types and flags of HTTP/2 (RFC 9113, section 6).
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
+const ACK: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+/// The number of bytes that a connection can receive in all. The window is never replenished.
+const WINDOW: u32 = 2_000_000_000;

@@ -1,0 +1,211 @@
+//! The calls of the adapter, made to etcd.
+//!
+//! Its results are translated only where docs/comparison.md lists a difference:
+//! - Revisions have other numbers. Each is mapped to the zxid of the same change.
+//! - A key that moves to another lease is deleted and created again, so its version restarts.
+
+use std::{collections::BTreeMap, io};
+
+use quorate::{
+    Zxid,
+    tree::{LeaseId, Relation},
+};
+
+use crate::{
+    etcd::{Connection, Etcd, Fields, Message},
+    store::{Compare, Entry, Event, Key, Keys, Range, Request, Response},
+};
+
+pub(crate) struct Reference {
+    calls: Connection,
+    watch: Connection,
+    /// The revision of the latest response.
+    revision: u64,
+    /// The zxid of each revision whose events were taken.
+    zxids: BTreeMap<u64, Zxid>,
+    /// For each key, the revisions that created or moved it, with etcd's version before them.
+    beginnings: BTreeMap<Key, Vec<(u64, u64)>>,
+    _server: Etcd,
+}
+
+impl Reference {
+    pub(crate) fn start() -> io::Result<Self> {
+        let server = Etcd::start()?;
+        let mut watch = server.connect()?;
+        let with_previous = bounds(&Keys::Prefix(Key::new())).number(6, 1);
+        let created = watch.call("Watch/Watch", &Message::new().bytes(1, with_previous))?;
+        let revision = created.get(1).number(3);
+        Ok(Self {
+            calls: server.connect()?,
+            watch,
+            revision,
+            zxids: BTreeMap::from([(revision, Zxid::ZERO)]),
+            beginnings: BTreeMap::new(),
+            _server: server,
+        })
+    }
+
+    pub(crate) fn range(&mut self, keys: &Keys, limit: u32) -> io::Result<Range> {
+        let response = self.call("KV/Range", &bounds(keys).number(3, limit.into()))?;
+        Ok(self.to_range(&response))
+    }
+
+    pub(crate) fn delete_range(&mut self, keys: &Keys) -> io::Result<u64> {
+        Ok(self.call("KV/DeleteRange", &bounds(keys))?.number(2))
+    }
+
+    pub(crate) fn grant(&mut self, lease: LeaseId) -> io::Result<()> {
+        let request = Message::new().number(1, 3_600).number(2, lease.as_u64());
+        self.call("Lease/LeaseGrant", &request).map(drop)
+    }
+
+    pub(crate) fn revoke(&mut self, lease: LeaseId) -> io::Result<()> {
+        self.call("Lease/LeaseRevoke", &Message::new().number(1, lease.as_u64())).map(drop)
+    }
+
+    /// Runs a transaction. Pass its result to [`responses`](Self::responses) after its events.
+    pub(crate) fn txn(
+        &mut self,
+        conditions: &[Compare],
+        then: &[Request],
+        otherwise: &[Request],
+    ) -> io::Result<Fields> {
+        let mut txn = Message::new();
+        for condition in conditions {
+            txn = txn.bytes(1, self.compare(condition)?);
+        }
+        let txn = then.iter().fold(txn, |txn, request| txn.bytes(2, operation(request)));
+        let txn = otherwise.iter().fold(txn, |txn, request| txn.bytes(3, operation(request)));
+        self.call("KV/Txn", &txn)
+    }
+
+    pub(crate) fn responses(
+        &self,
+        txn: &Fields,
+        branches: [&[Request]; 2],
+    ) -> (bool, Vec<Response>) {
+        let held = txn.number(2) == 1;
+        let response = |(request, response): (&Request, Fields)| match request {
+            Request::Get(_) => Response::Get(self.to_range(&response.get(1)).entries.pop()),
+            Request::Range(..) => Response::Range(self.to_range(&response.get(1))),
+            Request::Put(..) => Response::Put,
+            Request::Delete(_) | Request::DeleteRange(_) => {
+                Response::Deleted(response.get(3).number(2))
+            }
+        };
+        (held, branches[usize::from(!held)].iter().zip(txn.repeated(3)).map(response).collect())
+    }
+
+    /// Returns whether the last call has changed anything.
+    pub(crate) fn has_events(&self) -> bool {
+        !self.zxids.contains_key(&self.revision)
+    }
+
+    /// Returns the events of the last call, which corresponds to the transaction `zxid`.
+    pub(crate) fn events(&mut self, zxid: Zxid) -> io::Result<Vec<Event>> {
+        self.zxids.insert(self.revision, zxid);
+        let mut events = Vec::new();
+        for event in self.watch.response()?.repeated(11) {
+            let mut before = event.repeated(3).next().map(|previous| self.to_entry(&previous));
+            if event.number(1) == 1 {
+                events.push(Event { before, after: None });
+                continue;
+            }
+            let put = event.get(2);
+            if before.is_some() && event.get(3).number(6) != put.number(6) {
+                events.push(Event { before: before.take(), after: None });
+            }
+            if before.is_none() {
+                let beginnings = self.beginnings.entry(put.get(1).0.to_vec()).or_default();
+                beginnings.push((put.number(3), put.number(4) - 1));
+            }
+            events.push(Event { before, after: Some(self.to_entry(&put)) });
+        }
+        Ok(events)
+    }
+
+    fn call(&mut self, method: &str, request: &Message) -> io::Result<Fields> {
+        let response = self.calls.call(method, request)?;
+        self.revision = response.get(1).number(3);
+        Ok(response)
+    }
+
+    fn compare(&mut self, condition: &Compare) -> io::Result<Message> {
+        let key = condition.key();
+        let current = self.call("KV/Range", &Message::new().bytes(1, key))?.repeated(2).next();
+        let compare = |is: &Relation| {
+            let relations =
+                [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
+            let code = relations.iter().position(|relation| relation == is).expect("one of four");
+            Message::new().number(1, code as u64).bytes(3, key)
+        };
+        Ok(match (condition, current) {
+            // etcd has no disjunction. Nothing else writes, so the read above decides it.
+            (Compare::AbsentOrValue(..), None) => compare(&Relation::Equal).number(4, 0),
+            (Compare::Value(_, is, to) | Compare::AbsentOrValue(_, is, to), _) => {
+                compare(is).number(2, 3).bytes(7, to)
+            }
+            (Compare::Version(_, is, to), current) => {
+                let earlier = current.map_or(0, |current| self.beginning(&current).1);
+                compare(is).number(4, to + earlier)
+            }
+        })
+    }
+
+    fn to_range(&self, response: &Fields) -> Range {
+        let entries = response.repeated(2).map(|entry| self.to_entry(&entry)).collect();
+        Range { entries, count: response.number(4) }
+    }
+
+    fn to_entry(&self, entry: &Fields) -> Entry {
+        let (created, earlier_versions) = self.beginning(entry);
+        // Unless the key has moved, this is etcd's own creation revision.
+        assert!(earlier_versions > 0 || created == entry.number(2));
+        Entry {
+            key: entry.get(1).0.to_vec(),
+            value: entry.get(5).0,
+            version: entry.number(4) - earlier_versions,
+            created: self.zxids[&created],
+            modified: self.zxids[&entry.number(3)],
+            lease: LeaseId::new(entry.number(6)),
+        }
+    }
+
+    fn beginning(&self, entry: &Fields) -> (u64, u64) {
+        let mut beginnings = self.beginnings[&entry.get(1).0[..]].iter().copied();
+        beginnings.rfind(|(revision, _)| *revision <= entry.number(3)).expect("it was created")
+    }
+}
+
+fn operation(request: &Request) -> Message {
+    let single = |key| Message::new().bytes(1, key);
+    let (field, operation) = match request {
+        Request::Get(key) => (1, single(key)),
+        Request::Range(keys, limit) => (1, bounds(keys).number(3, u64::from(*limit))),
+        Request::Put(key, value, lease) => {
+            (2, single(key).bytes(2, value).number(3, lease.map_or(0, LeaseId::as_u64)))
+        }
+        Request::Delete(key) => (3, single(key)),
+        Request::DeleteRange(keys) => (3, bounds(keys)),
+    };
+    Message::new().bytes(field, operation)
+}
+
+/// Returns the first key of a range, and the key that ends it, if any.
+pub(crate) fn interval(keys: &Keys) -> (Key, Option<Key>) {
+    match keys.clone() {
+        Keys::Between(start, end) => (start, Some(end)),
+        Keys::From(start) => (start, None),
+        Keys::Prefix(prefix) => {
+            let last = prefix.iter().rposition(|&byte| byte < u8::MAX);
+            let end = last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
+            (prefix, end)
+        }
+    }
+}
+
+/// Returns a request with the fields `key` and `range_end`, in which a zero byte is no bound.
+fn bounds(keys: &Keys) -> Message {
+    let (start, end) = interval(keys);
+    Message::new().bytes(1, start.max(vec![0])).bytes(2, end.unwrap_or(vec![0]))
+}
