@@ -26,13 +26,11 @@ fn main() -> ExitCode {
 
 fn trace() -> Result<(), BoxError> {
     for (seed, outside, harsh_world) in [(1, false, false), (2, true, false), (3, false, true)] {
-        let swarm = Swarm {
-            nodes: Some(3),
-            faulty: Duration::from_secs(4),
-            outside: Some(outside),
-            harsh_world,
-            ..Swarm::default()
-        };
+        let mut swarm = Swarm::default();
+        swarm.nodes = Some(3);
+        swarm.faulty = Duration::from_secs(4);
+        swarm.outside = Some(outside);
+        swarm.harsh_world = harsh_world;
         let report = swarm.run(&Plan::new(seed)).map_err(|violation| violation.to_string())?;
         println!("seed {seed}: {} turns, trace {:016x}", report.turns, report.trace_hash);
     }
