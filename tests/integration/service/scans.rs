@@ -2,8 +2,8 @@
 
 use quorate::{
     Acl, Bytes, Check, Consistency, Error, Filter, Grant, Guard, LimitName, Limits, List, Op,
-    OpError, Outcome, Principal, Relation, Rights, Txn, client::Scan, node::SubmitError,
-    tree::ChildRange,
+    OpError, Outcome, Principal, Relation, Rights, Txn, client::Scan, member::TestCluster,
+    node::SubmitError, tree::ChildRange,
 };
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
@@ -170,4 +170,26 @@ fn a_transaction_has_128_optional_guards_and_an_optional_read() {
         let second = sim.wait(service.txn(txn)).unwrap().outcome;
         assert_eq!(second, Outcome::Txn { held: false, results: vec![Outcome::Absent] });
     });
+}
+
+#[test]
+fn a_remote_scan_keeps_its_snapshot_while_every_member_restarts() {
+    let cluster = TestCluster::start(3).wait().unwrap();
+    let client = cluster.connect().start().unwrap();
+    client.txn(put_all(numbered(20), "old")).wait().unwrap();
+    let scan = client.scan(subtree(), Consistency::Linearizable).wait().unwrap();
+    client.txn(put_all(numbered(30), "new")).wait().unwrap();
+    for index in 0..3 {
+        cluster.restart(index).wait().unwrap().ready().wait().unwrap();
+    }
+    let found: Vec<_> = scan.map(|child| child.unwrap().data).collect();
+    assert_eq!(found, vec![value("old"); 20]);
+}
+
+#[test]
+fn a_remote_client_refuses_a_bound_that_no_member_can_decode() {
+    let mut sim = Sim::new(Access::Remote);
+    let service = sim.service(sim.local);
+    let error = sim.wait(service.scan(subtree().start("x".repeat(70_000)))).unwrap_err();
+    assert!(matches!(error, Error::Submit(SubmitError::Limit { .. })), "{error}");
 }
