@@ -161,9 +161,15 @@ impl<'a> Cursor<'a> {
         if level.prefetched == 0 {
             let (base, name) = self.path.split_at(level.base);
             let rest = NameBounds { start: Some(name), ..NameBounds::default() };
-            let names = level.parent.names_in(rest).take(PATHS_AHEAD);
-            let paths: Vec<String> = names.map(|name| [base, name].concat()).collect();
-            self.tree.look_ahead(&paths.iter().map(String::as_str).collect::<Vec<_>>());
+            let mut text = String::with_capacity(PATHS_AHEAD * self.path.len());
+            let mut ends = Vec::with_capacity(PATHS_AHEAD + 1);
+            ends.push(0);
+            for name in level.parent.names_in(rest).take(PATHS_AHEAD) {
+                text.extend([base, name]);
+                ends.push(text.len());
+            }
+            let paths: Vec<&str> = ends.windows(2).map(|ends| &text[ends[0]..ends[1]]).collect();
+            self.tree.look_ahead(&paths);
             level.prefetched = PATHS_AHEAD;
         }
         level.prefetched -= 1;

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
-use prost::Message as _;
+use bytes::{Buf, Bytes};
+use prost::{
+    Message as _,
+    encoding::{WireType, encode_varint, encoded_len_varint},
+};
 
 use super::{path, stat_from_record, stat_to_record, text};
 use crate::{
     command::access::{acl_from_bytes, acl_to_bytes},
     id::{LeaseId, SessionId, Zxid},
-    namespace::znode::own,
+    namespace::{list::child_bytes, znode::own},
     op::{Child, LimitName, OpError, Outcome, Page, Reply, Rights, Stat},
     path::Path,
     proto::{self, outcome_record, reply_record},
@@ -153,21 +156,40 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
 }
 
 pub(crate) fn page_to_record(page: &Page) -> proto::PageRecord {
-    let mut children = BytesMut::new();
-    for child in &page.children {
-        let record = proto::ChildRecord {
-            name: text(&child.name),
-            stat: child.stat.as_ref().map(stat_to_record),
-            data: child.data.clone(),
-        };
-        put_delimited(&mut children, &record);
-    }
+    let mut children = Vec::with_capacity(page.children.iter().map(child_bytes).sum());
+    page.children.iter().for_each(|child| put_child(child, &mut children));
     proto::PageRecord {
-        children: children.freeze(),
+        children: children.into(),
         resume: page.resume.as_deref().map(text),
         stat: Some(stat_to_record(&page.stat)),
         count: page.count,
     }
+}
+
+/// Appends a length-delimited `ChildRecord`. Building that record would allocate for each znode of
+/// a scan, on the run loop.
+fn put_child(child: &Child, out: &mut Vec<u8>) {
+    let name = Some(child.name.as_bytes()).filter(|name| !name.is_empty());
+    let stat = child.stat.as_ref().map(stat_to_record);
+    let lengths = [
+        name.map(<[u8]>::len),
+        stat.as_ref().map(proto::StatRecord::encoded_len),
+        child.data.as_ref().map(Bytes::len),
+    ];
+    let field_bytes = |length: usize| 1 + encoded_len_varint(length as u64) + length;
+    encode_varint(lengths.into_iter().flatten().map(field_bytes).sum::<usize>() as u64, out);
+    let put_head = |field: u8, out: &mut Vec<u8>| {
+        if let Some(length) = lengths[usize::from(field - 1)] {
+            out.push(field << 3 | WireType::LengthDelimited as u8);
+            encode_varint(length as u64, out);
+        }
+    };
+    put_head(1, out);
+    out.extend_from_slice(child.name.as_bytes());
+    put_head(2, out);
+    stat.iter().for_each(|stat| stat.encode_raw(out));
+    put_head(3, out);
+    out.extend_from_slice(child.data.as_deref().unwrap_or_default());
 }
 
 pub(crate) fn page_from_record(mut record: proto::PageRecord) -> Option<Page> {
@@ -395,6 +417,20 @@ mod tests {
         for result in results {
             let reply = Reply { zxid: Zxid::new(5), result };
             assert_eq!(reply_from_record(reply_to_record(&reply)), Some(reply.clone()));
+        }
+    }
+
+    #[test]
+    fn a_child_has_the_bytes_of_its_generated_record() {
+        let stats = [None, Some(Stat::default()), Some(Stat { version: 300, ..Stat::default() })];
+        for (name, stat) in ["", "a"].into_iter().flat_map(|name| stats.map(|stat| (name, stat))) {
+            for data in [None, Some(Bytes::new()), Some(vec![7; 200].into())] {
+                let mut bytes = Vec::new();
+                put_child(&Child { name: name.into(), stat, data: data.clone() }, &mut bytes);
+                let stat = stat.as_ref().map(stat_to_record);
+                let record = proto::ChildRecord { name: text(name), stat, data };
+                assert_eq!(bytes, record.encode_length_delimited_to_vec());
+            }
         }
     }
 
