@@ -19,9 +19,11 @@ pub(crate) fn open_private(_: &Path) -> io::Result<File> {
 }
 
 pub(crate) fn create(path: &Path) -> io::Result<File> {
-    // A removed file keeps its name until it is closed, and cannot be opened in that time.
+    // A removed file can keep its name until all programs have closed it.
     let is_transient = |error: &io::Error| match error.kind() {
-        io::ErrorKind::AlreadyExists => File::open(path).is_err(),
+        io::ErrorKind::AlreadyExists => {
+            File::options().read(true).share_mode(0).open(path).is_err()
+        }
         _ => is_in_use(error),
     };
     retry(IN_USE_TIMEOUT, is_transient, || File::create_new(path))
