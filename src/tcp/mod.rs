@@ -24,11 +24,6 @@
 //! `docs/securing.md` has the commands.
 //!
 //! This module treats frames as opaque bytes, and does not depend on Raft or the znode tree.
-#![expect(
-    clippy::disallowed_types,
-    reason = "this module implements the transport on real \
-    sockets"
-)]
 
 mod client;
 pub(crate) mod dialing;
