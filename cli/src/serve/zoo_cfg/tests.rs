@@ -12,7 +12,8 @@ fn parse_with(text: &str, myid: &str, ignored: &[&str], flags: Options) -> Resul
     if !myid.is_empty() {
         std::fs::write(dir.path().join("myid"), myid).unwrap();
     }
-    let lines = properties::parse(&format!("dataDir={}\n{text}", dir.path().display())).unwrap();
+    let data = dir.path().display().to_string().replace('\\', "/");
+    let lines = properties::parse(&format!("dataDir={data}\n{text}")).unwrap();
     let ignored: Vec<_> = ignored.iter().map(|it| (*it).to_owned()).collect();
     let cfg = ZooCfg::parse(Keys::new(lines), &ignored, flags)?;
     cfg.check_restrictions(cfg.http.is_some()).map(|()| cfg)
