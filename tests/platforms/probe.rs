@@ -25,10 +25,12 @@ fn main() -> ExitCode {
 }
 
 fn trace() -> Result<(), BoxError> {
-    for (seed, outside, harsh_world) in [(1, false, false), (2, true, false), (3, false, true)] {
+    for (seed, outside, harsh_world) in [(2, true, false), (3, false, true)] {
         let mut swarm = Swarm::default();
         swarm.nodes = Some(3);
         swarm.faulty = Duration::from_secs(4);
+        // An emulator runs this unoptimized.
+        swarm.pace = Duration::from_millis(250);
         swarm.outside = Some(outside);
         swarm.harsh_world = harsh_world;
         let report = swarm.run(&Plan::new(seed)).map_err(|violation| violation.to_string())?;

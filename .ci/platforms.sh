@@ -1,0 +1,72 @@
+#!/usr/bin/env bash
+# .ci/platforms.sh TARGET [FILTER...]
+#
+# Checks one target from Debian on x86-64, as far as that is possible (docs/building.md). Filters
+# select tests by name, in place of the target's default.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. .ci/steps.sh
+. .ci/toolchain.sh
+
+target=${1:?usage: .ci/platforms.sh TARGET [FILTER...]}
+filters=("${@:2}")
+output=${CARGO_TARGET_DIR:-target}
+# One selection for all commands, so that the dependencies are compiled once.
+packages=(--target "$target" --package quorate --package quorate-cli --all-features)
+
+# run_tests CARGO_OPTION...
+run_tests() {
+    cargo test "${packages[@]}" --no-fail-fast "$@" -- "${filters[@]}"
+}
+
+quickstart() {
+    cargo build "${packages[@]}" --example quickstart
+    "${runner[@]}" "$output/$target/debug/examples/quickstart$suffix"
+}
+
+# Compares trace hashes, exchanges stores, and runs a cluster together with the native build.
+exchange() {
+    cargo build --workspace --all-features --example platform_probe
+    cargo build "${packages[@]}" --example platform_probe
+    python3 -B tests/platforms/exchange.py "$output/debug/examples/platform_probe" \
+        "$output/$target/debug/examples/platform_probe$suffix" "${runner[@]}"
+}
+
+# type_check CARGO_OPTION...
+type_check() {
+    # The build script of ring needs a C compiler for the target, and only linking needs its output.
+    local library
+    library=$(cargo metadata --format-version 1 --all-features | grep -o -m1 '"links":"ring_core[^"]*')
+    cargo clippy --config "target.$target.${library##*\"}.rustc-link-lib=[]" "$@" -- -D warnings
+}
+
+use_target "$target"
+case $target in
+*-windows-*)
+    # Wine has one server process for all system calls, so concurrent tests starve each other.
+    export RUST_TEST_THREADS=1
+    run_tests --lib --bins --test integration --test commands
+    quickstart
+    exchange
+    ;;
+x86_64-*-linux-* | i686-*-linux-*)
+    run_tests --lib --test integration
+    exchange
+    ;;
+*-linux-*)
+    # Emulation is too slow for the tests that run in real time.
+    [ ${#filters[@]} -gt 0 ] || filters=(platform:: wal::fs:: command:: storage::releases::)
+    run_tests --lib --test integration
+    exchange
+    ;;
+wasm32-*)
+    cargo rustc --target "$target" --lib --no-default-features -- -D warnings
+    ;;
+*-apple-*)
+    command -v "${PROTOC:-protoc}" >/dev/null || missing "protoc" "apt-get install protobuf-compiler"
+    type_check --target "$target" --workspace --all-features --all-targets
+    ;;
+*)
+    type_check "${packages[@]}"
+    ;;
+esac
