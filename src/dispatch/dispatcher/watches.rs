@@ -108,7 +108,7 @@ impl Dispatcher {
             Some(Watching::Handle(stream, _)) if cause == WatchEnd::Fired => stream.finish(),
             Some(Watching::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
             Some(Watching::Recipe(id)) => {
-                self.recipes.watch_ended(id, watch);
+                self.recipes.watch_ended(id, watch, cause);
                 if cause == WatchEnd::RolledBack {
                     let error = Error::WatchEnded(cause);
                     self.recipes.end_observer(id, error, endpoint, &mut self.routes);

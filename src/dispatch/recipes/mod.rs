@@ -25,13 +25,13 @@ use crate::{
         sessions::over,
     },
     id::{SessionId, Zxid},
-    op::{Event, Filter, Identities, List, OpError},
+    op::{Event, EventKind, Filter, Identities, List, OpError},
     recipes::{
         Action, Failure, Input, Leadership, Observer, contender::Contender, queue::SharedQueue,
     },
     request::{
         Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
-        SubmitError, Watch, WatchId,
+        SubmitError, Watch, WatchEnd, WatchId,
     },
 };
 
@@ -195,11 +195,10 @@ impl Recipes {
     }
 
     /// Handles the end of a recipe's watch.
-    pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId) {
-        let Some(recipe) = self.running.get_mut(&id) else {
-            return;
-        };
-        if let Some(ArmedWatch { filter, .. }) = recipe.take_watch(watch) {
+    pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId, cause: WatchEnd) {
+        let armed = self.running.get_mut(&id).and_then(|recipe| recipe.take_watch(watch));
+        // A watch that has fired has missed nothing.
+        if let Some(ArmedWatch { filter, .. }) = armed.filter(|_| cause != WatchEnd::Fired) {
             self.feed(id, Input::WatchEnded(filter));
         }
     }
@@ -382,6 +381,19 @@ impl Recipes {
 }
 
 impl Machine {
+    fn watch(&self, filter: Filter, from: Zxid) -> Watch {
+        let watch = Watch { caller: self.caller(), from: Some(from), ..Watch::of(filter, CREDIT) };
+        match self {
+            // A watch that outlived its znode would read the rest of the history, so a burst of
+            // short claims would take quadratic time.
+            Self::Contender(_) | Self::Orphan(..) => {
+                Watch { kinds: vec![EventKind::Deleted], once: true, ..watch }
+            }
+            Self::Observer(..) => watch,
+            Self::Queue(..) => Watch { credit: u32::MAX, ..watch },
+        }
+    }
+
     fn action(&mut self) -> Option<Action> {
         match self {
             Self::Contender(contention) => contention.contender.action(),
@@ -450,10 +462,7 @@ impl Recipe {
                 self.read(ReadOp::Get(path), at_least, RecipeRequest::Get, endpoint, routes)
             }
             Action::Watch { filter, from } => {
-                let caller = self.machine.caller();
-                let credit =
-                    if matches!(self.machine, Machine::Queue(..)) { u32::MAX } else { CREDIT };
-                let watch = Watch { caller, from: Some(from), ..Watch::of(filter.clone(), credit) };
+                let watch = self.machine.watch(filter.clone(), from);
                 match endpoint.watch(watch) {
                     Ok(id) => {
                         self.watches.push(ArmedWatch { id, filter, from });
