@@ -112,7 +112,8 @@ impl Probes {
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
     /// when the member has restarted and its [`health`](Self::health) is ready. Learners may always
-    /// stop. Voters of releases before 0.4 count as down.
+    /// stop, except those that self-healing will promote. Voters of releases before 0.4 count as
+    /// down.
     ///
     /// Usually blocks for one write and two exchanges with the other voters. It waits for a voter
     /// that is running but has not caught up, for at most the request timeout (10 s by default).
@@ -132,7 +133,7 @@ impl Probes {
     /// Checks as [`may_stop`](Self::may_stop) does, without blocking the caller.
     ///
     /// Concurrent calls share one check. Dropping the future does not cancel it, so the member may
-    /// still get the permission.
+    /// still get the permission. Its timeout passes only while the host is turned.
     ///
     /// # Errors
     ///
@@ -146,7 +147,10 @@ impl Probes {
     fn request_to_stop(&self) -> Result<Option<Arc<Decision>>, String> {
         let mut state = self.shared.state.lock();
         self.shared.check_alive(&state).map_err(|why| why.to_string())?;
-        if !stopping::voters(&state.status).any(|id| id == state.status.id) {
+        // A self-healing server may be promoted at any moment.
+        let is_own = |id: &NodeId| numbered::server(*id) == self.shared.address.as_u64();
+        let will_vote = self.shared.is_numbered && state.status.configured.iter().any(is_own);
+        if !will_vote && !stopping::voters(&state.status).any(|id| id == state.status.id) {
             return Ok(None);
         }
         if let Some(open) = state.request.as_ref().filter(|open| open.result.get().is_none()) {
@@ -274,8 +278,8 @@ impl Shared {
     fn describe(&self, waiting: &Waiting) -> String {
         if self.is_numbered && *waiting == Waiting::Admission {
             return "waiting for the leader to admit this server, whose storage is empty: start a \
-                    majority of the voters. If this server is new or was removed, add the member \
-                    id in its status as a learner"
+                    majority of the voters, all with `self_healing`. If this server is new or was \
+                    removed, add the member id in its status as a learner"
                 .to_owned();
         }
         waiting.describe(|ids| self.name(ids))

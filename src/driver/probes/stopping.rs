@@ -129,7 +129,11 @@ impl<V: Voters> StopRequest<V> {
             return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
         }
         if holder == own.as_bytes() {
-            return Ok(());
+            // The permission may be about to expire.
+            let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
+            let renew = Op::Set { path: stopping(), data: holder, version: None };
+            let renewal = self.in_time(self.znodes.txn(Txn::new(renew).guard(unchanged))).await?;
+            return renewal.map(drop).map_err(|error| format!("retry: {error}"));
         }
         let holder = String::from_utf8_lossy(&holder).parse().ok().and_then(NodeId::new);
         let holder = holder.map_or("another member".to_owned(), |id| self.voters.name(id));
@@ -232,6 +236,10 @@ impl Remainder {
 
         if is_quorum_without(&missing) {
             Self::Quorum
+        } else if voters == 0 {
+            Self::Undecided("this member has not joined its cluster yet: retry".to_owned())
+        } else if !is_quorum_without(&[]) && voters < status.configured.len() {
+            Self::Undecided(format!("{}: wait until all configured members vote", shortage(&[])))
         } else if !is_quorum_without(&[]) {
             Self::NoQuorum(format!("{}: run at least three founders", shortage(&[])))
         } else if !is_quorum_without(&down) {

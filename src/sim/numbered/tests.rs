@@ -179,6 +179,31 @@ fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
 }
 
 #[test]
+fn asking_again_renews_the_permission_to_stop() {
+    let mut world = healthy(NEAR);
+    assert_eq!(world.may_stop(0).unwrap(), Ok(()));
+    world.run_for(55 * SECOND).unwrap();
+    assert_eq!(world.may_stop(0).unwrap(), Ok(()));
+    world.run_for(10 * SECOND).unwrap();
+    assert!(world.may_stop(1).unwrap().is_err());
+}
+
+#[test]
+fn a_server_that_is_being_healed_needs_the_permission_to_stop() {
+    let mut world = healthy(Conditions { delay: 50 * MILLISECOND, ..NEAR });
+    let at = follower(&world);
+    world.replace_disk(at).unwrap();
+    let has_new_id = |world: &mut World| {
+        let server = &world.servers[at];
+        server.status().filter(|status| status.id != server.number).map(drop)
+    };
+    world.wait("it takes a new id", has_new_id).unwrap();
+    let is_granted = world.may_stop(at).unwrap().is_ok();
+    world.settle().unwrap();
+    assert_eq!(world.may_stop((at + 1) % 3).unwrap().is_ok(), !is_granted);
+}
+
+#[test]
 fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
     let mut world = World::new(0, NEAR);
     world.start_all().unwrap();
