@@ -46,9 +46,9 @@ impl Healing {
             config.configured_voters = config.configured_members.len();
         }
         if config.backup.is_some() && config.configured_members.len() > 1 {
-            // The others join. Their greetings would keep a sole founder listening for ever.
+            // The others join. It listens first, because it may have restored the backup before.
             config.founders = Some(BTreeSet::from([config.id]));
-            config.found_at_once = true;
+            config.found_at_once = false;
         }
         Ok(())
     }

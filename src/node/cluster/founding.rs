@@ -97,6 +97,10 @@ impl Node {
             self.end_wiped(known);
         }
         let founds = hello.is_some_and(|it| it.founder && !it.founded);
+        if founds && self.is_numbered() && self.identity.is_of_backup() {
+            // The other servers are empty, and will join this one.
+            return Err(StepError::Refused { from, why: "this server is restoring a backup" });
+        }
         let contact = if founds { Contact::Founder(from) } else { Contact::Member(from) };
         let is_new = self.founding.contact.replace(contact) != Some(contact);
         self.founding.due_tick = self.clock.tick + self.founding.ticks;
@@ -117,10 +121,8 @@ impl Node {
     /// This member stops if it bootstrapped its cluster alone, is still the only voter, and the
     /// other cluster is older. Otherwise neither is known to be the wrong one, and both continue.
     fn handle_duplicate_cluster(&mut self, from: NodeId, hello: &Hello, known: StoreId) {
-        let alone = self.identity.founded_alone()
-            && self.membership.voters().iter().all(|it| *it == self.config.id);
         let (since, theirs) = (self.identity.member_since_ms(), hello.member_since_ms);
-        if alone && 0 < theirs && theirs < since {
+        if self.is_alone() && 0 < theirs && theirs < since {
             self.identity.set_second();
             return self.end_wiped(known);
         }
@@ -129,6 +131,20 @@ impl Node {
                 name that treats this member as its peer: rename one of the clusters, or give \
                 their members distinct addresses"; "peer" => from.as_u64(), "knows" => %known);
         }
+    }
+
+    /// Marks the store of a sole voter whose id another cluster has removed. Its server has been
+    /// replaced there before, and has now founded a second cluster.
+    pub(super) fn note_removal(&mut self, ended: &Ended) {
+        if matches!(ended, Ended::Removed { .. }) && self.is_numbered() && self.is_alone() {
+            self.identity.set_second();
+        }
+    }
+
+    /// Returns whether this member has bootstrapped its cluster alone, and is still its only voter.
+    fn is_alone(&self) -> bool {
+        self.identity.founded_alone()
+            && self.membership.voters().iter().all(|voter| *voter == self.config.id)
     }
 
     fn end_wiped(&mut self, known: StoreId) {

@@ -100,7 +100,7 @@ impl Node {
         }
     }
 
-    fn is_numbered(&self) -> bool {
+    pub(super) fn is_numbered(&self) -> bool {
         self.fragments.addressing.modulus.is_some()
     }
 }

@@ -35,6 +35,8 @@ impl Node {
         let logged = self.namespace.ancestry().awaited_voters?;
         let required = match self.config.configured_voters {
             0 => usize::try_from(logged).unwrap_or(usize::MAX),
+            // A server that loses its disk may restore again, and so count in two majorities.
+            configured if self.is_numbered() => configured,
             configured => configured / 2 + 1,
         };
         (required > 0 && !Mutant::RestoredServesAlone.active()).then_some(required)

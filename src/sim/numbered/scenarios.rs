@@ -124,6 +124,7 @@ impl World {
             self.servers[at].start(&self.environment, backup.clone().filter(|_| at == restorer))?;
             self.run_up_to(2 * SECOND)?;
         }
+        self.run_up_to(8 * SECOND)?;
         let restarted = self.any_server();
         let has_restored = self.servers[restorer].status().is_some_and(|status| status.applied > 1);
         // Until its first write, a restored server needs the backup again.
