@@ -4,7 +4,7 @@ use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use crate::{
@@ -33,11 +33,12 @@ enum Source {
 
 impl Storage {
     /// Opens the storage. Its id and boot nonce come from `entropy` instead of the system, if
-    /// given.
+    /// given. A `Store` gets no further commit once `is_closed` is set.
     pub(super) fn open(
         self,
         config: &Config,
         entropy: Option<[u8; 32]>,
+        is_closed: Arc<AtomicBool>,
     ) -> Result<(Log, Restored), HostError> {
         let cluster = config.cluster();
         let id = config.id();
@@ -49,7 +50,8 @@ impl Storage {
             }
             Source::Opened(opened) => (Log::Wal(Box::new(opened.0)), opened.1),
             Source::Store(store) => {
-                let (log, restored) = StoreLog::open_seeded(store, cluster, id, entropy)?;
+                let (log, restored) =
+                    StoreLog::open_seeded(store, cluster, id, entropy, is_closed)?;
                 (Log::Store(Box::new(log)), restored)
             }
         })

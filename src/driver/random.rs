@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 
 use crate::dispatch::Entropy;
 
@@ -13,8 +14,10 @@ pub(super) struct RandomSource(Option<Arc<Mutex<Generator>>>);
 type Generator = dyn FnMut() -> [u8; 16] + Send;
 
 impl RandomSource {
-    pub(super) fn new(generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
-        Self(Some(Arc::new(Mutex::new(generate))))
+    pub(super) fn new(mut generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
+        // A counter is a valid source, and some uses take only a part of each draw.
+        let mixed = move || *Sha256::digest(generate()).first_chunk().expect("it has 32 bytes");
+        Self(Some(Arc::new(Mutex::new(mixed))))
     }
 
     pub(super) fn bytes(&self) -> Result<[u8; 16], String> {

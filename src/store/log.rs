@@ -103,7 +103,7 @@ impl StoreLog {
         cluster: ClusterId,
         node: NodeId,
     ) -> Result<(Self, Restored), StoreError> {
-        Self::open_seeded(store, cluster, node, None)
+        Self::open_seeded(store, cluster, node, None, Arc::default())
     }
 
     /// Opens a store. Its id and the boot nonce come from `seed` instead of the system, if given.
@@ -112,6 +112,7 @@ impl StoreLog {
         cluster: ClusterId,
         node: NodeId,
         seed: Option<[u8; 32]>,
+        is_closed: Arc<AtomicBool>,
     ) -> Result<(Self, Restored), StoreError> {
         let seed = seed.map_or_else(random, Ok)?;
         let new_id = StoreId::from_bytes(*seed.first_chunk().expect("it has 32 bytes"));
@@ -132,7 +133,7 @@ impl StoreLog {
             recent_writes: 0,
             failure: None,
             is_poisoned: false,
-            is_closed: Arc::default(),
+            is_closed,
         };
         let restored = log.replay(records, boot)?;
         if log.header.digest != header.digest {

@@ -1,6 +1,12 @@
 //! The options of a host, and the order in which they take effect.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use super::{
     Host, HostError,
@@ -73,14 +79,16 @@ impl HostBuilder {
     ///   stay valid, but a call of a [`Client`](crate::Client) that is in flight when the id
     ///   changes fails as it would without a leader.
     /// - **A cluster that was [restored](Config::restoring) on one server** adds and promotes the
-    ///   others, which start with empty storage and their usual configuration.
+    ///   others, which start with empty storage and their usual configuration. It serves clients
+    ///   once all of them vote. Then change that server to [`Config::founding`].
     ///
     /// The transport and [`Host::id`] use only numbers. The [status](crate::node::Status) and the
     /// calls that change the membership use member ids.
     ///
     /// Storage that is damaged, was rolled back or belongs to a removed member is never erased. The
     /// host ends or does not open; move the storage away, and start again. A server that was
-    /// removed with [`Client::remove`](crate::Client::remove) is not added again automatically.
+    /// removed with [`Client::remove`](crate::Client::remove) is not added again automatically,
+    /// but a configured one that was demoted may be promoted again.
     ///
     /// The [configured members](crate::ConfigBuilder::configured_members) are the servers that
     /// should vote. They default to the founders, so list them on a server that has
@@ -161,11 +169,15 @@ impl HostBuilder {
     /// Fails if the storage cannot be opened, or if it or the transport does not match the
     /// configuration.
     pub fn open(self, storage: impl Into<Storage>) -> Result<Host, HostError> {
+        self.open_unless(storage.into(), Arc::default())
+    }
+
+    fn open_unless(self, storage: Storage, is_closed: Arc<AtomicBool>) -> Result<Host, HostError> {
         let Self { mut config, heals, spawn, clock, random, transport } = self;
         if heals {
             Healing::configure(&mut config)?;
         }
-        let (log, restored) = storage.into().open(&config, random.store_seed())?;
+        let (log, restored) = storage.open(&config, random.store_seed(), is_closed)?;
         let outbox = transport.is_none().then(Outbox::default);
         let (transport, inbox) = transport
             .or_else(|| Some((Box::new(outbox.clone()?), Inbox::new())))
@@ -188,7 +200,7 @@ impl HostBuilder {
     /// Opens the host like [`open`](Self::open), but in one of the [disk jobs](Self::disk_jobs).
     /// Without that option, the first poll blocks.
     ///
-    /// Dropping the future does not interrupt the job, which still uses the storage for a moment.
+    /// After the future is dropped, no commit starts. A load or a commit may still be running.
     ///
     /// # Errors
     ///
@@ -197,8 +209,27 @@ impl HostBuilder {
         let storage = storage.into();
         let Some(spawn) = self.spawn.clone() else { return self.open(storage) };
         let (opened, promise) = Completion::pair();
-        spawn(Box::new(move || promise.fill(Ok(self.open(storage)))));
-        opened.await.unwrap_or_else(|_| Err(StoreError::Load(JOB_LOST.into()).into()))
+        let is_closed = Arc::<AtomicBool>::default();
+        let mut guard = CloseOnDrop(Some(Arc::clone(&is_closed)));
+        spawn(Box::new(move || {
+            if !is_closed.load(Ordering::Acquire) {
+                promise.fill(Ok(self.open_unless(storage, is_closed)));
+            }
+        }));
+        let result = opened.await;
+        guard.0 = None;
+        result.unwrap_or_else(|_| Err(StoreError::Load(JOB_LOST.into()).into()))
+    }
+}
+
+/// A guard that keeps an abandoned open from writing to the store of its successor.
+struct CloseOnDrop(Option<Arc<AtomicBool>>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        if let Some(is_closed) = &self.0 {
+            is_closed.store(true, Ordering::Release);
+        }
     }
 }
 

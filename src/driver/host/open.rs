@@ -75,7 +75,7 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
-        let (log, restored) = storage.into().open(&config, None)?;
+        let (log, restored) = storage.into().open(&config, None, Arc::default())?;
         Self::new(config, log, restored, transport, inbox)
     }
 

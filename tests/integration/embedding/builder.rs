@@ -5,7 +5,9 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering},
+        mpsc,
     },
+    task::{Context, Waker},
     thread,
     time::Duration,
 };
@@ -52,6 +54,18 @@ fn create(host: &Host, path: &str) -> Completion<impl Sized + use<>> {
 
 fn exists(host: &Host, path: &str) -> bool {
     host.node().view().stat(&path.parse().unwrap()).unwrap().is_some()
+}
+
+#[test]
+fn an_abandoned_open_starts_no_commit() {
+    let store = Stalling::default();
+    let (sender, jobs) = mpsc::channel();
+    let builder = Host::builder(alone()).disk_jobs(move |job| sender.send(job).unwrap());
+    let mut open = Box::pin(builder.open_async(store.clone()));
+    assert!(open.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    drop(open);
+    jobs.try_recv().unwrap()();
+    assert_eq!(store.started.load(Ordering::SeqCst), 0);
 }
 
 #[test]
