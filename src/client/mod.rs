@@ -295,7 +295,8 @@ impl Client {
     ///
     /// It also waits for an election or another change of the membership. Dropping the result stops
     /// the waiting, but not a promotion that has been submitted. After the timeout, it fails with
-    /// the last refusal of [`promote`](Self::promote).
+    /// the last refusal of [`promote`](Self::promote). It awaits the attempt in progress, which
+    /// takes the request timeout if there is no leader.
     pub fn promote_when_ready(&self, id: NodeId, timeout: Duration) -> Completion<()> {
         let client = self.clone();
         self.await_write(async move {

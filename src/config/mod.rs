@@ -349,7 +349,8 @@ impl ConfigBuilder {
     }
 
     /// Sets the resource limits. Default: [`Limits::default`], except that a new cluster keeps only
-    /// 4 MiB of [history](Limits::history_bytes_max).
+    /// 4 MiB of [history](Limits::history_bytes_max). Its first leader decides that, so call this
+    /// on all founders or on none.
     pub fn limits(mut self, limits: Limits) -> Self {
         self.config.retention = Retention::new(&limits);
         self.config.is_history_configured = true;

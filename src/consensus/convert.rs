@@ -11,6 +11,11 @@ use crate::{
 
 use super::{codec, membership::Members};
 
+/// Returns whether `message` extends a follower's log.
+pub(crate) fn is_append(message: &RaftMessage) -> bool {
+    message.kind == raft::eraftpb::MessageType::MsgAppend as u32
+}
+
 /// Converts a validated peer message to a raft message.
 pub(super) fn incoming(
     kind: eraftpb::MessageType,

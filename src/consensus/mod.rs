@@ -37,6 +37,7 @@ mod suspicion;
 mod tests;
 mod timeout;
 mod validate;
+mod window;
 
 use std::{
     any::Any,
@@ -65,10 +66,12 @@ use self::{
     storage::TailStore,
     suspicion::Suspicion,
     validate::{Ignored, Verdict},
+    window::Windows,
 };
 
 pub(crate) use self::{
     command::ChangeError,
+    convert::is_append,
     ended::Ended,
     membership::{AppliedChange, MembershipChange},
     open::{OpenError, Options, RestoredLog},
@@ -99,6 +102,7 @@ pub(crate) struct Consensus {
     grace: Grace,
     rivals: Rivals,
     log_ends: LogEnds,
+    windows: Windows,
     /// The index after which some member lacks entries, according to the leader, or 0 if unknown.
     needed_after: u64,
     suspicion: Option<Suspicion>,
@@ -204,6 +208,7 @@ impl Consensus {
             grace: Grace::default(),
             rivals: Rivals::default(),
             log_ends: LogEnds::default(),
+            windows: Windows::new(),
             needed_after: 0,
             suspicion: None,
             early_pre_vote: None,
@@ -230,6 +235,7 @@ impl Consensus {
         if self.is_blocked() || (undrained && self.role() != Role::Leader) {
             return;
         }
+        self.tick_windows();
         self.tick_suspicion();
         if self.backoff.skips_tick(self.term()) {
             return;
@@ -384,9 +390,13 @@ impl Consensus {
         let log_end = (message.log_term, message.index);
         let message = convert::incoming(kind, from, self.id, message);
         let waiting = self.raw.raft.msgs.len();
+        let progress = self.progress(from).filter(|_| kind == MessageType::MsgAppendResponse);
         match self.call("step", |raw| raw.step(message)) {
             Some(Ok(())) => {
                 self.note_acknowledged(kind, only_commits, waiting);
+                if let Some(before) = progress {
+                    self.adapt_window(from, &before);
+                }
                 if kind == MessageType::MsgRequestPreVote {
                     self.give_way(from, log_end, waiting);
                 }

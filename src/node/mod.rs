@@ -98,6 +98,7 @@ use crate::{
         cluster::heard::PeerActivity,
         cluster::identity::Identity,
         cluster::membership::Membership,
+        cluster::order::Order,
         cluster::peers::Refusals,
         cluster::releases::Releases,
         replication::leader::Leadership,
@@ -135,6 +136,7 @@ pub struct Node {
     peers: BTreeMap<NodeId, Peer>,
     drain: Drain,
     fragments: Fragments,
+    order: Order,
     mistakes: Mistakes,
     /// The identity of this member's store, and the pinned stores of its peers.
     identity: Identity,
@@ -220,6 +222,7 @@ impl Node {
         self.tick_disks();
         self.tick_mistakes();
         self.fragments.tick(&mut self.drain.messages);
+        self.handle_held_frames();
         Ok(())
     }
 

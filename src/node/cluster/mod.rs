@@ -9,6 +9,7 @@ pub(super) mod heard;
 pub(super) mod identity;
 pub(super) mod membership;
 pub(super) mod numbered;
+pub(super) mod order;
 pub(super) mod peers;
 pub(super) mod releases;
 pub(super) mod restore;

@@ -94,7 +94,7 @@ impl Node {
             return Err(StepError::Ended(ended.clone()));
         }
         let result = match self.fragments.receive(from, bytes, &mut self.drain.messages) {
-            Ok(Some(frame)) => self.handle_frame(from, &frame),
+            Ok(Some(frame)) => self.receive_frame(from, &frame),
             Ok(None) => Ok(()),
             Err(error) => Err(error.into()),
         };
@@ -102,10 +102,20 @@ impl Node {
         if result.is_err() {
             self.refusals.frames += 1;
         }
+        self.handle_held_frames();
         result
     }
 
-    fn handle_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
+    /// Processes the frames that no longer wait for an earlier one.
+    pub(in crate::node) fn handle_held_frames(&mut self) {
+        while let Some(frame) = self.take_held() {
+            if self.ended.is_none() && self.handle_frame(frame).is_err() {
+                self.refusals.frames += 1;
+            }
+        }
+    }
+
+    fn receive_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
         let here = self.config.id;
         // Use the protocol maximum, because the sender's limits may differ from this member's.
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
@@ -121,6 +131,12 @@ impl Node {
             self.answer_for_other_id(from);
             return Ok(());
         }
+        let frame = self.hold_if_early(peer, frame, bytes.len());
+        frame.map_or(Ok(()), |frame| self.handle_frame(frame))
+    }
+
+    fn handle_frame(&mut self, frame: Frame) -> Result<(), StepError> {
+        let from = frame.from;
         if let Body::PeerProbe(probe) = frame.body {
             // The sender need not be a member, so its store is neither checked nor pinned.
             self.handle_probe(from, probe);
@@ -134,6 +150,7 @@ impl Node {
             }
             let ended = self.identity.refused(reason, known, promise);
             if let Some(ended) = ended.filter(|_| !stranger) {
+                self.note_removal(&ended);
                 self.end_rolled_back(ended);
             }
             return Ok(());

@@ -304,7 +304,7 @@ impl Node {
             // order. A full window drains as keep-alives deliver acknowledgements.
             Err(OpError::Gap { .. }) => {
                 if is_attached {
-                    self.pending.gap(session, seq);
+                    self.pending.gap(session);
                 }
                 return;
             }

@@ -46,11 +46,13 @@ pub enum NotReady {
     },
     /// The leader has not confirmed a read of this member within `limit`, or the writes in this
     /// member's log have not been committed for that long. Check that the members reach each other
-    /// in both directions, and that the voters' disks have space.
+    /// in both directions, that the voters' disks have space, and that a size limit of the
+    /// transport is declared.
     #[error(
         "waiting for the leader to confirm a read or commit the pending writes: if this takes \
          over {limit:?} and the member is not catching up, check that the members can reach each \
-         other in both directions, and that the disks of the voters have space"
+         other in both directions, that the disks of the voters have space, and that a size limit \
+         of the transport is declared with `frame_bytes_max`"
     )]
     #[non_exhaustive]
     Unconfirmed {

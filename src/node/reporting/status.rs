@@ -353,7 +353,8 @@ pub enum Ended {
     /// This member was removed from the cluster. Its id is never reused. A `Member` rejoins by
     /// itself; otherwise join again under a new id.
     #[error(
-        "member {id} was removed from the cluster; it can rejoin only as a learner under a new id"
+        "member {id} was removed from the cluster; it can rejoin only as a learner under a new \
+         id, which a `Member` or a self-healing host takes once its storage is empty"
     )]
     Removed {
         /// The id of this member.

@@ -16,6 +16,7 @@ use crate::{
     node::{
         Node,
         cluster::fragments::Fragments,
+        cluster::order::Order,
         cluster::{
             configured::ConfiguredPeers,
             founding::ClusterDetector,
@@ -239,6 +240,7 @@ impl Node {
             disk: Disk::new(owner, config.election_ticks, next_write),
             drain: Drain { is_due: true, ..Drain::default() },
             fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce),
+            order: Order::default(),
             mistakes: Mistakes::default(),
             refusals: Refusals::default(),
             heard: PeerActivity::default(),

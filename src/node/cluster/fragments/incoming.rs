@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
+    ops::RangeInclusive,
 };
 
 use bytes::Bytes;
@@ -102,6 +103,13 @@ impl Incoming {
             self.take(*stalest.expect("an empty map is within the bounds").0);
         }
         whole
+    }
+
+    pub(super) fn incomplete(&self, from: NodeId) -> Option<RangeInclusive<u64>> {
+        let of_sender = self.frames.keys().filter(|(sender, _)| *sender == from);
+        let mut ids = of_sender.map(|(_, split)| split.id);
+        let first = ids.next()?;
+        Some(first..=ids.next_back().unwrap_or(first))
     }
 
     pub(super) fn tick(&mut self, out: &mut Vec<Message>) {

@@ -10,6 +10,8 @@
 mod incoming;
 mod outgoing;
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use self::{incoming::Incoming, outgoing::Outgoing};
@@ -60,6 +62,11 @@ impl Fragments {
                 None
             }
         })
+    }
+
+    /// Returns the lowest and the highest id of the frames of `from` that lack pieces.
+    pub(super) fn incomplete(&self, from: NodeId) -> Option<RangeInclusive<u64>> {
+        self.incoming.incomplete(from)
     }
 
     /// Discards old frames, and requests the pieces of those that have stalled.

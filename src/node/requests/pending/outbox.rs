@@ -116,13 +116,16 @@ impl PendingCommands {
         }
     }
 
-    /// Schedules a resend of all commands of a session after `seq` arrived out of order and had no
-    /// effect. Does nothing if a resend from the same sequence number is in flight.
-    pub(crate) fn gap(&mut self, session: SessionId, seq: u64) {
-        let Some(queue) = self.sessions.get(&session) else { return };
-        queue.position_of(seq).into_iter().for_each(|position| self.window.release(position));
-        if !queue.is_repeated() {
-            self.resend.insert(session);
+    /// Queues the commands of a session again after one arrived out of order and had no effect.
+    /// Does nothing if a resend from the same sequence number is in flight.
+    pub(crate) fn gap(&mut self, session: SessionId) {
+        let Some(queue) = self.sessions.get_mut(&session).filter(|queue| !queue.is_repeated())
+        else {
+            return;
+        };
+        // The copies pass the window, which would otherwise admit new commands behind the gap.
+        for seq in queue.rewind(&mut self.window).rev() {
+            self.outbox.push_front(CommandKey::Session { session, seq });
         }
     }
 
@@ -398,13 +401,13 @@ mod tests {
         (1..=3).for_each(|seq| push(&mut pending, session, seq));
         assert_eq!(sent(&mut pending), [1, 2, 3]);
         (4..=6).for_each(|seq| push(&mut pending, session, seq));
-        pending.gap(session, 3);
+        pending.gap(session);
         assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
         // The others that were behind the gap: the repeat is on its way.
-        pending.gap(session, 3);
+        pending.gap(session);
         assert!(sent(&mut pending).is_empty());
         answer(&mut pending, session, 1);
-        pending.gap(session, 3);
+        pending.gap(session);
         assert_eq!(sent(&mut pending), [2, 3, 4, 5, 6]);
     }
 

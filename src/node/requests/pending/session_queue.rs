@@ -1,6 +1,6 @@
 //! The pending commands of one session: sequence numbers, limits and retry timing.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 
@@ -205,6 +205,18 @@ impl SessionQueue {
         self.repeats += 1;
         self.repeated_from = 0;
         Some(newest.command.clone())
+    }
+
+    /// Marks the commands in flight as lost, and returns their sequence numbers.
+    pub(super) fn rewind(&mut self, window: &mut Window) -> Range<u64> {
+        let newest = self.pending.range(..self.in_flight).next_back();
+        let Some(&SessionCommand { seq: last, sent: Some((_, position)), .. }) = newest else {
+            return 0..0;
+        };
+        window.lose(position);
+        self.in_flight = 0;
+        self.repeated_from = self.pending[0].seq;
+        self.repeated_from..last + 1
     }
 
     /// Marks all commands as unsent.

@@ -73,6 +73,13 @@ impl Window {
         self.active_at = self.now;
     }
 
+    /// Records that the commands up to `position` will have no effect, and halves the window.
+    pub(super) fn lose(&mut self, position: Position) {
+        self.release(position);
+        self.answered.iter_mut().for_each(|(_, bytes)| *bytes /= 2);
+        self.answered_bytes = self.answered.iter().map(|(_, bytes)| bytes).sum();
+    }
+
     pub(super) fn answer(&mut self, position: Position) {
         self.release(position);
         let latency = self.now.saturating_sub(position.sent_at);

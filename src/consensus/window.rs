@@ -1,0 +1,83 @@
+//! The number of appends in flight to a peer that has lost one (docs/design/raft.md, "Lost
+//! appends").
+//!
+//! After a loss, raft refills its whole window at once. A transport with a short queue drops most
+//! of that burst, so the peer would never catch up under load.
+
+use std::collections::BTreeMap;
+
+use super::{Consensus, Replication, Role, status::Progress};
+use crate::id::NodeId;
+
+/// The reduced windows. All other peers have the configured one.
+pub(super) type Windows = BTreeMap<NodeId, Window>;
+
+#[derive(Debug)]
+pub(super) struct Window {
+    messages: usize,
+    /// The size up to which it doubles with each round trip.
+    threshold: usize,
+    acknowledgements: usize,
+    ticks_since_loss: u32,
+}
+
+impl Consensus {
+    /// Adapts the window of `peer` to its response to an append. `before` is its earlier progress.
+    pub(super) fn adapt_window(&mut self, peer: NodeId, before: &Progress) {
+        let Some(after) = self.progress(peer) else { return };
+        let max = self.options.inflight_max;
+        let is_loss =
+            before.replication == Replication::Replicate && after.replication == Replication::Probe;
+        if is_loss {
+            let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
+            self.windows.insert(peer, Window::after_loss(messages));
+        }
+        let Some(window) = self.windows.get_mut(&peer) else { return };
+        if after.matched > before.matched {
+            window.grow();
+        }
+        let messages = window.messages.min(max);
+        self.set_window(peer, messages);
+    }
+
+    /// Restores the window of each peer that has kept up without a loss for a while.
+    pub(super) fn tick_windows(&mut self) {
+        let mut windows = std::mem::take(&mut self.windows);
+        windows.retain(|&peer, window| {
+            window.ticks_since_loss = window.ticks_since_loss.saturating_add(1);
+            let has_recovered =
+                window.ticks_since_loss > self.lag_ticks_max() && self.keeps_up(peer);
+            let is_obsolete = self.role() != Role::Leader || self.progress(peer).is_none();
+            if has_recovered || is_obsolete {
+                self.set_window(peer, self.options.inflight_max);
+            }
+            !(has_recovered || is_obsolete)
+        });
+        self.windows = windows;
+    }
+
+    fn set_window(&mut self, peer: NodeId, messages: usize) {
+        self.call("set_window", |raw| raw.raft.adjust_max_inflight_msgs(peer.as_u64(), messages));
+    }
+}
+
+impl Window {
+    fn after_loss(messages: usize) -> Self {
+        let threshold = (messages / 2).max(MESSAGES_MIN);
+        let messages = threshold.min(FIRST_BURST_MAX);
+        Self { messages, threshold, acknowledgements: 0, ticks_since_loss: 0 }
+    }
+
+    fn grow(&mut self) {
+        self.acknowledgements += 1;
+        if self.messages < self.threshold || self.acknowledgements % SLOW_GROWTH == 0 {
+            self.messages += 1;
+        }
+    }
+}
+
+const MESSAGES_MIN: usize = 4;
+/// It is 1 MiB with the default size of a message.
+const FIRST_BURST_MAX: usize = 16;
+/// Above its threshold, a window grows by one message for this many acknowledgements.
+const SLOW_GROWTH: usize = 8;

@@ -1,0 +1,143 @@
+//! Holds back the appends and forwarded commands that have overtaken earlier ones
+//! (docs/design/frames.md, "Order").
+//!
+//! Invariant: frames are only delayed, as the network may do, and are bounded in number, size and
+//! age.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    consensus::is_append,
+    id::{Incarnation, NodeId},
+    node::Node,
+    wire::{Body, ChangeAsk, FRAME_BYTES_MAX, Forward, Frame},
+};
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct Order {
+    /// The frames by sender, position and order of arrival.
+    held: BTreeMap<(NodeId, u64, u64), Held>,
+    /// Invariant: the total size of `held`.
+    bytes: usize,
+    arrivals: u64,
+    /// On the leader, the newest request of each member that has been processed.
+    requests: BTreeMap<NodeId, Request>,
+}
+
+#[derive(Debug)]
+struct Held {
+    frame: Frame,
+    bytes: usize,
+    tick: u64,
+    /// The id of the sender's newest split frame that was incomplete when this one arrived.
+    incomplete: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    sender: Incarnation,
+    term: u64,
+    number: u64,
+}
+
+impl Node {
+    /// Returns a frame of `bytes` from `peer`, unless it has to wait for an earlier one.
+    pub(super) fn hold_if_early(
+        &mut self,
+        peer: NodeId,
+        frame: Frame,
+        bytes: usize,
+    ) -> Option<Frame> {
+        let Some(position) = self.early_position(&frame) else {
+            self.note_request(&frame);
+            return Some(frame);
+        };
+        let incomplete = self.fragments.incomplete(peer).map(|ids| *ids.end());
+        let order = &mut self.order;
+        order.arrivals += 1;
+        order.bytes += bytes;
+        let held = Held { frame, bytes, tick: self.clock.tick, incomplete };
+        order.held.insert((peer, position, order.arrivals), held);
+        None
+    }
+
+    /// Takes a frame that need not wait any longer.
+    pub(super) fn take_held(&mut self) -> Option<Frame> {
+        let mut first = self.order.held.first_key_value();
+        while let Some((&key @ (peer, ..), held)) = first {
+            if self.is_due(peer, held) {
+                let Held { frame, bytes, .. } = self.order.held.remove(&key)?;
+                self.order.bytes -= bytes;
+                self.note_request(&frame);
+                return Some(frame);
+            }
+            first = self.order.held.range((peer, u64::MAX, u64::MAX)..).next();
+        }
+        None
+    }
+
+    fn is_due(&self, peer: NodeId, held: &Held) -> bool {
+        let oldest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.start());
+        let awaits_pieces = oldest_incomplete.is_some() && oldest_incomplete <= held.incomplete;
+        let ticks_max = if awaits_pieces { REPAIR_TICKS } else { REORDERING_TICKS };
+        self.clock.tick - held.tick > ticks_max
+            || self.order.held.len() > FRAMES_MAX
+            || self.order.bytes > FRAME_BYTES_MAX
+            || self.early_position(&held.frame).is_none()
+    }
+
+    /// Returns the position of a frame among those of its sender, if an earlier one is missing.
+    ///
+    /// The first frames of a term never wait, so that a failover is not delayed.
+    fn early_position(&self, frame: &Frame) -> Option<u64> {
+        let term = self.consensus.term();
+        if let Body::Raft(message) = &frame.body {
+            let is_early = is_append(message)
+                && message.index > self.consensus.last_index()
+                && message.term == term
+                && self.consensus.last_term() == term;
+            return is_early.then_some(message.index);
+        }
+        let request = Request::of(frame).filter(|request| request.term == term)?;
+        let newest = self.order.requests.get(&frame.from)?;
+        let is_early = request.follows(newest) && request.number - newest.number > 1;
+        is_early.then_some(request.number)
+    }
+
+    fn note_request(&mut self, frame: &Frame) {
+        let Some(request) = Request::of(frame) else { return };
+        let members = &self.membership.members;
+        if request.term != self.consensus.term() || !members.contains_key(&frame.from) {
+            return;
+        }
+        let requests = &mut self.order.requests;
+        if !requests.get(&frame.from).is_some_and(|newest| newest.follows(&request)) {
+            requests.insert(frame.from, request);
+        }
+        if requests.len() > members.len() {
+            requests.retain(|member, _| members.contains_key(member));
+        }
+    }
+}
+
+impl Request {
+    fn of(frame: &Frame) -> Option<Self> {
+        let (Body::Forward(Forward { term, number, .. })
+        | Body::ChangeAsk(ChangeAsk { term, number, .. })
+        | Body::TransferAsk { term, number, .. }) = frame.body
+        else {
+            return None;
+        };
+        Some(Self { sender: frame.incarnation, term, number })
+    }
+
+    fn follows(&self, other: &Self) -> bool {
+        self.sender == other.sender && self.term == other.term && self.number > other.number
+    }
+}
+
+const FRAMES_MAX: usize = 8_192;
+/// A frame that was only overtaken arrives within a whole tick.
+const REORDERING_TICKS: u64 = 1;
+/// It covers a lost piece and a lost request for it, on the longest supported round trip.
+const REPAIR_TICKS: u64 = 30;
