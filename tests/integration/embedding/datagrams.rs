@@ -184,7 +184,7 @@ fn reordered_messages_are_not_sent_again() {
     network.finish(service.put("/value", ""));
     network.jitter = SECOND / 1_000;
     let writes: Vec<_> = (0..100).map(|_| service.put("/value", vec![7; 20_000])).collect();
-    writes.into_iter().for_each(|write| drop(network.finish(write)));
+    writes.into_iter().for_each(|write| network.finish(write));
     assert!(network.bytes_to.iter().all(|&bytes| bytes < 3_000_000), "{:?}", network.bytes_to);
 }
 
