@@ -275,7 +275,7 @@ fn a_malformed_change_is_refused() {
     let short = MembershipChange::AddLearner(id(5)).encode(Bytes::from_static(b"short"));
     for (n, bytes) in [(1, Bytes::new()), (2, Bytes::from_static(b"rubbish")), (3, short)] {
         let Body::ChangeAsk(ask) = &mut frame.body else { panic!("it is one") };
-        (ask.change, ask.number) = (bytes, ask.number + n);
+        (ask.change, ask.number) = (bytes, ask.number + 1);
         let refused = cluster.node(leader).step(one, frame.encode());
         assert!(matches!(refused, Err(StepError::Message { .. })), "{n}: {refused:?}");
     }

@@ -240,7 +240,9 @@ fn rule_5_a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     cluster.disks.get_mut(&leader).expect("a disk").persist(&hung.0);
     cluster.node(leader).confirm_and_take(hung.1).expect("its own token");
     assert!(!cluster.nodes[&leader].is_blocked());
-    cluster.settle();
+    // The first append was never sent, so the followers hold the next one for a whole tick.
+    cluster.now += TICK * 10;
+    cluster.run(3);
     assert!(cluster.exists(leader, "/a"));
 }
 

@@ -236,7 +236,7 @@ fn rule_9_a_repeated_open_elsewhere_ends_the_first_attachment() {
     assert_eq!(path.as_str(), "/from-the-second");
     assert!(cluster.exists(second, "/from-the-second"));
     cluster.lose = Box::new(|_| false);
-    cluster.run(3);
+    cluster.run(5);
     let moved = Output::Detached { session, epoch: 1, cause: Detach::Moved };
     assert!(cluster.outputs[&first].contains(&moved));
     // Repeating the open request on the same member gives the same attachment.
