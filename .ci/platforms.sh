@@ -64,7 +64,8 @@ wasm32-*)
     ;;
 *-apple-*)
     command -v "${PROTOC:-protoc}" >/dev/null || missing "protoc" "apt-get install protobuf-compiler"
-    type_check --target "$target" --workspace --all-features --all-targets
+    # A benchmark uses raft-rs directly, with the codec that this target lacks.
+    type_check --target "$target" --workspace --all-features --lib --bins --tests --examples
     ;;
 *)
     type_check "${packages[@]}"

@@ -82,7 +82,7 @@ build_std() {
     sed -i 's/^crate-type = .*/crate-type = ["rlib"]/' "$source/library/std/Cargo.toml"
 
     local command=build
-    local flags="-Zforce-unstable-if-unmarked -Cdebuginfo=0 -Cdebug-assertions=off --cap-lints=allow"
+    local flags="-Zforce-unstable-if-unmarked -Cdebuginfo=0 -Cdebug-assertions=off --cap-lints=warn"
     case $target in
     *-windows-*) flags+=" -Copt-level=1" ;;
     *-linux-*) ;;
