@@ -222,7 +222,7 @@ impl Node {
         self.tick_disks();
         self.tick_mistakes();
         self.fragments.tick(&mut self.drain.messages);
-        self.handle_held_frames();
+        self.tick_order();
         Ok(())
     }
 

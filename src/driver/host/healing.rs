@@ -56,11 +56,14 @@ impl Healing {
     /// Opens the node of a server under the id that its store has last taken.
     pub(super) fn open(config: Config, restored: Restored) -> Result<(Self, Node), OpenError> {
         let joining = Config { founders: None, backup: None, ..config.clone() };
-        // A backup must not be ignored silently, so the node refuses it for such a store.
-        let config = match restored.joined_as().filter(|_| config.backup.is_none()) {
-            Some(id) => Config { id, ..joining.clone() },
-            None => config,
-        };
+        // The node refuses a backup for a store that has joined, unless it has replaced this
+        // server's own.
+        let joined_as =
+            restored.joined_as().filter(|id| config.backup.is_none() || *id != config.id);
+        if joined_as.is_some() && config.backup.is_some() {
+            warn!(config.logger, "the backup is ignored: change this server to `Config::founding`");
+        }
+        let config = joined_as.map_or(config, |id| Config { id, ..joining.clone() });
         let healing = Self { joining, controller: None, next_update: Duration::ZERO };
         Ok((healing, open_node(config, restored)?))
     }

@@ -17,7 +17,7 @@ use crate::{
     client::Client,
     id::NodeId,
     node::{Consistency, Status},
-    op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
+    op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
     path::Path,
     task::{Notify, unless},
 };
@@ -33,8 +33,8 @@ pub(crate) struct StopRequest<V> {
 
 /// A member's releases of its permission since it started.
 ///
-/// A release that is repeated after a loss could otherwise end a later permission, and two voters
-/// would stop at once. So a request waits for all of them.
+/// A release could end a permission that is granted meanwhile, and two voters would then stop at
+/// once. So a request waits for all of them.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     /// Whether a permission from before this start no longer needs to be released.
@@ -193,12 +193,16 @@ impl Pending {
 
     /// Releases the permission if the member `id` has it. If that fails, the permission expires.
     fn release(self, client: &Client, id: NodeId) {
-        let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
-        let delete = Txn::new(Op::Delete { path: stopping(), version: None });
-        let write =
-            ReservedZnodes::new(client).txn(delete.guard(Guard { path: stopping(), check }));
+        let znodes = ReservedZnodes::new(client);
+        let read = znodes.client().get(&stopping(), Consistency::Linearizable);
         client.spawn(async move {
-            let _ = write.await;
+            let own = read.await.ok().filter(|(holder, _)| holder == id.to_string().as_bytes());
+            if let Some((_, stat)) = own {
+                // A copy that arrives after its timeout must not end a later permission.
+                let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
+                let delete = Op::Delete { path: stopping(), version: Some(stat.version) };
+                let _ = znodes.txn(Txn::new(delete).guard(unchanged)).await;
+            }
             drop(self);
         });
     }

@@ -76,8 +76,11 @@ impl Node {
         if self.is_leader() || self.is_sole_voter() {
             let mut peers = self.configured_members();
             peers.extend(self.peers.keys().filter(|_| self.config.id_modulus.is_some()));
+            let is_restoring = self.waits_after_restore().is_some();
             for peer in peers {
-                if self.is_outsider(peer) {
+                // A learner that has lost its disk again must learn that it has to join.
+                let is_learner = self.membership.members.get(&peer).is_some_and(|peer| !peer.voter);
+                if self.is_outsider(peer) || is_restoring && is_learner {
                     self.send_probe(peer, false);
                 } else if self.config.id_modulus.is_some()
                     && self.membership.removed.contains(&peer)

@@ -1,8 +1,8 @@
 //! Holds back the appends and forwarded commands that have overtaken earlier ones
 //! (docs/design/frames.md, "Order").
 //!
-//! Invariant: frames are only delayed, as the network may do, and are bounded in number, size and
-//! age.
+//! Invariant: frames are only delayed or dropped, as the network may do, and are bounded in
+//! number, size and age.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,8 @@ pub(in crate::node) struct Order {
     /// Invariant: the total size of `held`.
     bytes: usize,
     arrivals: u64,
+    /// For the senders in `held`, the tick at which any frame of theirs has last arrived.
+    heard: BTreeMap<NodeId, u64>,
     /// On the leader, the newest request of each member that has been processed.
     requests: BTreeMap<NodeId, Request>,
 }
@@ -48,7 +50,9 @@ impl Node {
         frame: Frame,
         bytes: usize,
     ) -> Option<Frame> {
+        let tick = self.clock.tick;
         let Some(position) = self.early_position(&frame) else {
+            self.order.heard.entry(peer).and_modify(|heard| *heard = tick);
             self.note_request(&frame);
             return Some(frame);
         };
@@ -56,7 +60,8 @@ impl Node {
         let order = &mut self.order;
         order.arrivals += 1;
         order.bytes += bytes;
-        let held = Held { frame, bytes, tick: self.clock.tick, incomplete };
+        let held = Held { frame, bytes, tick, incomplete };
+        order.heard.insert(peer, tick);
         order.held.insert((peer, position, order.arrivals), held);
         None
     }
@@ -74,6 +79,19 @@ impl Node {
             first = self.order.held.range((peer, u64::MAX, u64::MAX)..).next();
         }
         None
+    }
+
+    /// Drops the frames of silent senders. Those of a dead leader would delay the election.
+    pub(in crate::node) fn tick_order(&mut self) {
+        let silence_max = 2 * u64::from(self.config.heartbeat_ticks);
+        let Order { held, bytes, heard, .. } = &mut self.order;
+        heard.retain(|_, heard| self.clock.tick - *heard <= silence_max);
+        held.retain(|(peer, ..), _| heard.contains_key(peer));
+        *bytes = held.values().map(|held| held.bytes).sum();
+        if held.is_empty() {
+            heard.clear();
+        }
+        self.handle_held_frames();
     }
 
     fn is_due(&self, peer: NodeId, held: &Held) -> bool {

@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// Processes the frames that no longer wait for an earlier one.
-    pub(in crate::node) fn handle_held_frames(&mut self) {
+    pub(super) fn handle_held_frames(&mut self) {
         while let Some(frame) = self.take_held() {
             if self.ended.is_none() && self.handle_frame(frame).is_err() {
                 self.refusals.frames += 1;

@@ -158,7 +158,7 @@ impl Waiting {
                 "this cluster was restored from a backup, and accepts no writes until it has \
                  {required} voters (it has {voters}): start the other members with empty data \
                  directories. Restore a backup on one member only, and not while the old cluster \
-                 is running"
+                 is running. If the others already serve clients, empty this member instead"
             ),
             Self::RestoredPeer(id) => write!(
                 f,

@@ -2,10 +2,12 @@
 
 use std::{
     collections::BTreeMap,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -33,6 +35,8 @@ struct Network {
     loses_one_in: Option<u64>,
     jitter: Duration,
     isolated: Option<usize>,
+    /// The messages that the isolation has stopped.
+    stopped: Vec<(usize, usize, Bytes)>,
     millis: Arc<AtomicU64>,
     draws: Arc<AtomicU64>,
     hosts: [Option<Host>; 3],
@@ -101,7 +105,9 @@ impl Network {
         let is_lost = self.loses_one_in.is_some_and(|count| random % count == 0);
         let is_cut = self.isolated.is_some_and(|at| at == from || at == to);
         let start = self.busy_until[from][to].max(self.now());
-        if !(is_lost || is_cut || start - self.now() > SECOND / 10) {
+        if is_cut {
+            self.stopped.push((from, to, bytes));
+        } else if !(is_lost || start - self.now() > SECOND / 10) {
             self.busy_until[from][to] = start + SECOND * bytes.len() as u32 / self.bytes_per_second;
             let jitter = self.jitter * (random % 1_000) as u32 / 1_000;
             let arrival = self.busy_until[from][to] + self.one_way + jitter;
@@ -127,6 +133,15 @@ impl Network {
     #[track_caller]
     fn finish<T>(&mut self, mut call: Completion<T>) -> T {
         self.wait(|_| call.try_take()).unwrap()
+    }
+
+    fn may_stop(&mut self, at: usize) -> bool {
+        let probes = self.host(at).probes();
+        let mut request = pin!(probes.may_stop_async());
+        self.wait(|_| match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(decision) => Some(decision.is_ok()),
+            Poll::Pending => None,
+        })
     }
 
     fn is_ready_voter(&self, at: usize) -> bool {
@@ -210,6 +225,51 @@ fn a_member_catches_up_under_load_through_a_short_queue() {
     assert!(network.bytes_to[away] < 25_000_000, "{:?}", network.bytes_to);
 }
 
+#[test]
+fn the_held_appends_of_a_dead_leader_do_not_restart_the_election_timeout() {
+    let mut network = Network::new(250, 100);
+    for at in 0..3 {
+        let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
+        network.start(at, config.frame_bytes_max(1_200).build().unwrap()).unwrap();
+    }
+    let leader = network.settle();
+    let service = Service::new(network.host(leader).client());
+    network.finish(service.put("/value", ""));
+    network.loses_one_in = Some(10);
+    for _ in 0..4 {
+        drop(service.put("/value", vec![7; 20_000]));
+        network.run_for(SECOND / 20);
+    }
+    network.loses_one_in = None;
+    network.hosts[leader] = None;
+    let stopped_at = network.now();
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    network.wait(|network| others.into_iter().find(|&at| network.host(at).node().is_leader()));
+    assert!(network.now() - stopped_at < 2 * SECOND, "{:?}", network.now() - stopped_at);
+}
+
+#[test]
+fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_stop() {
+    let mut network = started(Network::new(10, 100));
+    let leader = network.settle();
+    let follower = (leader + 1) % 3;
+    assert!(network.may_stop(follower));
+    network.hosts[follower] = None;
+    network.start(follower, founder("orders", follower)).unwrap();
+    network.settle();
+    network.wait(|network| network.host(follower).probes().health().ready.ok());
+    network.isolated = Some(follower);
+    network.run_for(12 * SECOND);
+    network.isolated = None;
+    network.settle();
+    assert!(network.may_stop(follower));
+    for (from, to, bytes) in std::mem::take(&mut network.stopped) {
+        network.host(to).step(number(from), bytes);
+    }
+    network.run_for(SECOND);
+    assert!(!network.may_stop(leader));
+}
+
 /// Returns a network without data, and a configuration with which the first server restores it.
 fn after_loss_of_all_disks() -> (Network, Config) {
     let mut network = started(Network::new(0, 1_000));
@@ -231,6 +291,9 @@ fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
         network.wipe(0);
         network.start(0, restoring.clone()).unwrap();
         network.settle();
+        network.hosts[0] = None;
+        network.start(0, restoring.clone()).unwrap();
+        network.settle();
         assert!(network.host(0).node().view().stat(&"/new".parse().unwrap()).unwrap().is_some());
     }
 }
@@ -245,6 +308,18 @@ fn a_restored_cluster_waits_for_all_servers() {
     assert_eq!(network.host(0).node().status().members.len(), 2);
     assert!(network.host(0).node().status().check_ready().is_err());
     network.start(2, founder("restored", 2)).unwrap();
+    network.settle();
+}
+
+#[test]
+fn a_server_that_loses_its_disk_while_it_is_added_joins_the_restored_cluster() {
+    let (mut network, restoring) = after_loss_of_all_disks();
+    network.one_way = SECOND / 8;
+    network.start(0, restoring).unwrap();
+    (1..3).for_each(|at| network.start(at, founder("restored", at)).unwrap());
+    network.wait(|network| network.host(0).node().status().members.get(&number(1)).map(drop));
+    network.wipe(1);
+    network.start(1, founder("restored", 1)).unwrap();
     network.settle();
 }
 
