@@ -12,11 +12,13 @@ use std::{
 };
 
 use quorate::{
-    CreateMode, Detail, Filter, List, Path,
+    CreateMode, List, Path,
     client::{Client, LeaseState, Session},
-    node::{Consistency, Watch},
+    node::Consistency,
     recipes::State,
 };
+#[cfg(target_os = "linux")]
+use quorate::{Detail, Filter, node::Watch};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use testkit::{example::executable, ports, random::XorShift};
@@ -178,5 +180,7 @@ fn write(session: &Session, over: &AtomicBool) -> (u64, Duration) {
 const ROUNDS: usize = if cfg!(debug_assertions) { 3 } else { 9 };
 const COUNT_MIN: u64 = if cfg!(debug_assertions) { 50 } else { 1_000 };
 /// At full length, more data in total than a member may buffer for one client.
+#[cfg(target_os = "linux")]
 const WRITES: usize = if cfg!(debug_assertions) { 40 } else { 300 };
+#[cfg(target_os = "linux")]
 const BIG: usize = 500_000;
