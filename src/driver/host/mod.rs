@@ -122,7 +122,7 @@ pub struct Host {
 #[non_exhaustive]
 #[doc(alias = "Ready")]
 pub struct Turn {
-    /// The messages to send. Empty if the host has a [`Transport`](crate::driver::Transport).
+    /// The messages to send. Empty if the host has a [`Transport`].
     pub messages: Vec<Message>,
     /// The longest time to wait before the next turn. It is zero if [`more`](Self::more) is set.
     pub timeout: Duration,
