@@ -124,7 +124,7 @@ pub(crate) struct Consensus {
 /// The term and commit index announced by a leader.
 struct Announced {
     term: u64,
-    /// The highest commit index announced in `term`.
+    /// The highest commit index announced in `term`, until the log has one of that term.
     commit: u64,
 }
 
@@ -231,8 +231,11 @@ impl Consensus {
     /// The tick is ignored during a barrier, and on a non-leader that has unpersisted entries.
     pub(crate) fn tick(&mut self) {
         self.tick_log_ends();
-        let undrained = self.undrained();
-        if self.is_blocked() || (undrained && self.role() != Role::Leader) {
+        if !self.may_vote && !self.is_blocked() {
+            // Under load, a write is in flight at every tick.
+            self.leave_opening_term();
+        }
+        if self.is_blocked() || (self.undrained() && self.role() != Role::Leader) {
             return;
         }
         self.tick_windows();
@@ -248,8 +251,6 @@ impl Consensus {
             if !raft.promotable() && raft.election_elapsed >= patience {
                 raft.leader_id = raft::INVALID_ID;
             }
-        } else if !undrained {
-            self.leave_opening_term();
         }
     }
 
@@ -436,7 +437,10 @@ impl Consensus {
             if message.term > self.announced.term {
                 self.announced = Announced { term: message.term, commit: 0 };
             }
-            self.announced.commit = self.announced.commit.max(message.commit);
+            // A slow disk would never reach a target that kept moving.
+            if self.term_at(self.announced.commit) != Some(message.term) {
+                self.announced.commit = self.announced.commit.max(message.commit);
+            }
         }
         if kind == MsgHeartbeat {
             message.commit = message.commit.min(self.last_index());
@@ -647,14 +651,14 @@ impl Consensus {
         self.settle_grace();
     }
 
-    /// Returns `true` if all entries committed by the current leader are durable locally.
+    /// Returns `true` if the log is durable up to a commit index of the current leader.
     ///
     /// The leader's commit index must point to an entry of its own term. Only then does it cover
     /// everything committed in earlier terms.
     fn has_caught_up(&self) -> bool {
         let Announced { term, commit } = self.announced;
         let reached = self.raw.store().term_at(commit) == Some(term);
-        term > 0 && term == self.term() && reached && self.out.is_empty()
+        term > 0 && term == self.term() && reached && commit <= self.durable_index()
     }
 
     /// Advances to the next term once a node with a truncated tail has caught up in its initial

@@ -472,6 +472,35 @@ fn s5_the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
 }
 
 #[test]
+fn a_node_without_its_tail_catches_up_although_a_write_is_always_in_flight() {
+    let restored = RestoredLog {
+        hard_state: HardState::new(2, 0, 3),
+        entries: entries(2, 4, 2),
+        may_vote: false,
+        ..founding(&[1, 2, 3], &[])
+    };
+    let mut node = Consensus::open(options(1), restored).unwrap();
+    node.step(id(2), append(2, (4, 2), 5, vec![entry(5, 2)])).unwrap();
+    flush(&mut node);
+    node.step(id(2), append(2, (5, 2), 6, vec![entry(6, 2)])).unwrap();
+    assert!(node.drain().unwrap().write.is_some());
+    node.tick();
+    assert_eq!(node.term(), 3);
+    node.persisted();
+    flush(&mut node);
+
+    node.step(id(2), append(4, (6, 2), 6, vec![entry(7, 4)])).unwrap();
+    flush(&mut node);
+    node.step(id(2), append(4, (7, 4), 8, vec![entry(8, 4)])).unwrap();
+    assert!(node.drain().unwrap().write.is_some());
+    node.step(id(2), append(4, (8, 4), 9, vec![entry(9, 4)])).unwrap();
+    assert!(node.drain().unwrap().write.is_some());
+    assert!(!node.may_vote());
+    node.persisted();
+    assert!(node.may_vote());
+}
+
+#[test]
 fn rule_6_a_round_answers_with_a_commit_from_after_it_was_asked() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
