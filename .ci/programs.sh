@@ -40,6 +40,9 @@ rm -r tests/tidy
 select_packages='s/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/'
 if [ "$release" = 0.3 ]; then
     sed -i "$select_packages" testkit/src/example.rs
+    # The test takes its own package's version for that of the library.
+    minor=$(sed -n 's/^version = "0\.\([0-9]*\)\..*/\1/p' "$tree/Cargo.toml")
+    sed -i "s/env!(\"CARGO_PKG_VERSION_MINOR\")/$minor/" tests/integration/storage/releases.rs
     # A workspace has one root, and one package of each name.
     sed -i '/^\[workspace\./,/^$/d' Cargo.toml
     sed -i -e 's/^name = "testkit"$/name = "released-testkit"/' -e '/^\[lib\]$/a name = "testkit"' \
