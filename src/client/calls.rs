@@ -64,8 +64,8 @@ macro_rules! calls {
         }
 
         /// Deletes a range of any size: atomically if it fits into one transaction, and otherwise
-        /// in steps of 1,000 znodes. A [`limit`](crate::tree::ChildRange::limit) sets the size of
-        /// all steps instead.
+        /// in steps of 1,000 znodes. A [`limit`](crate::tree::ChildRange::limit) other than 0
+        /// sets the size of all steps instead.
         ///
         /// **Others can see a partly deleted range**, and a failure leaves one; repeat the call to
         /// finish it. The call ends when the range is empty, so znodes that are created in it
@@ -123,11 +123,17 @@ macro_rules! calls {
         ///
         /// ```no_run
         /// # fn example(client: quorate::Client) -> Result<(), quorate::Error> {
-        /// use quorate::{Consistency, Filter, List, Path};
+        /// use quorate::{Consistency, Detail, Filter, List, Path, node::Watch};
         /// let root: Path = "/config".parse()?;
         /// let subtree = List::of(root.clone()).recursive().with_data();
         /// let scan = client.scan(subtree, Consistency::Linearizable).wait()?;
-        /// let later_changes = client.watch(Filter::Subtree(root), Some(scan.zxid())).wait()?;
+        /// let watch = Watch {
+        ///     from: Some(scan.zxid()),
+        ///     lineage: Some(scan.lineage()),
+        ///     detail: Detail::After,
+        ///     ..Watch::of(Filter::Subtree(root), 1024)
+        /// };
+        /// let later_changes = client.watch_with(watch).wait()?;
         /// for znode in scan {
         ///     let znode = znode?;
         ///     println!("{} = {:?}", znode.name, znode.data);
@@ -190,8 +196,14 @@ macro_rules! calls {
         /// Watches for changes from now on, or after the transaction `from`, without a gap. Waits
         /// for at most the request timeout until the member has applied `from` and set the watch.
         ///
-        /// [`Watcher::view`] has the initial tree. Events contain only paths; to get data, use
+        /// In a member's process, [`Watcher::view`] has the initial tree; a remote client uses
+        /// [`scan`](Self::scan). Events contain only paths; to get data, use
         /// [`watch_with`](Self::watch_with) and [`Detail`](crate::Detail).
+        ///
+        /// If `from` is no longer in the history, the call fails with
+        /// [`SubmitError::Compacted`](crate::node::SubmitError::Compacted). A watch that falls
+        /// behind later ends with [`WatchEnd::Compacted`](crate::node::WatchEnd::Compacted). Both
+        /// are transient: read the tree again, and watch from there.
         ///
         /// Only changes of readable znodes are reported: see [`Watch`](crate::node::Watch).
         #[doc(alias("addWatch", "subscribe"))]

@@ -257,7 +257,8 @@ impl Error {
                 self,
                 Self::Request(
                     RequestError::Unknown(_) | RequestError::Op(OpError::ScanExpired { .. })
-                ) | Self::WatchEnded(_)
+                ) | Self::Submit(SubmitError::Compacted { .. })
+                    | Self::WatchEnded(_)
                     | Self::LockLost
                     | Self::TermLost { .. }
             )

@@ -11,8 +11,8 @@ use std::{
 use crate::{
     client::{Client, Completion, Error, answer::found, call::Call, streams::impl_stream},
     id::{Lineage, Zxid},
-    op::{Child, List, Page},
-    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome},
+    op::{Child, List, OpError, Page},
+    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome, RequestError, SubmitError},
 };
 
 /// The znodes that a [`List`] selects, all from one snapshot. See [`Client::scan`].
@@ -21,11 +21,14 @@ use crate::{
 /// requested as they are needed, and each waits for at most the request timeout. The scan ends
 /// after an error.
 ///
-/// The member keeps the snapshot until the last page is read, or no page was read for 60 s. All
-/// snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond that, it drops
-/// the least recently used. A member without the snapshot, such as the next one after a failover,
-/// rebuilds it from its history. If too many writes have followed, the scan fails with
-/// [`OpError::ScanExpired`](crate::OpError::ScanExpired).
+/// The member keeps the snapshot until no page was read for 60 s. All snapshots of a member hold at
+/// most about one copy of the tree plus 64 MiB; beyond that, it drops those of finished scans, and
+/// then the least recently used. A member without the snapshot, such as the next one after a
+/// failover, rebuilds it from its history.
+///
+/// The scan fails with [`OpError::ScanExpired`] if too many writes have followed for that, if it
+/// fails over to a member of an earlier release, or if the caller loses the permission to read a
+/// descendant whose children are being scanned.
 pub struct Scan {
     client: Client,
     caller: Caller,
@@ -78,7 +81,10 @@ impl Scan {
     }
 
     /// Returns the zxid of the snapshot. A [watch](Client::watch) from it reports every later
-    /// change, provided that the history still has them; for a long scan, start the watch first.
+    /// change, provided that the history still has them.
+    ///
+    /// For a long scan, open that watch before you read the pages, and keep reading it meanwhile:
+    /// an unread watch buffers only its credit. Apply its events after the last page.
     #[doc(alias = "revision")]
     pub fn zxid(&self) -> Zxid {
         self.snapshot.1
@@ -125,7 +131,14 @@ impl Scan {
                 op: ReadOp::Scan { list, snapshot: Some(self.snapshot) },
                 consistency: Consistency::AtLeast(self.zxid()),
             };
-            let decode = |output| scanned(output).map(|(page, _)| page);
+            let zxid = self.zxid();
+            let decode = move |output| match scanned(output) {
+                // The client has failed over to a member that cannot scan.
+                Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
+                    Err(RequestError::Op(OpError::ScanExpired { zxid }).into())
+                }
+                result => result.map(|(page, _)| page),
+            };
             let page = self.client.request(decode, |reply| Call::Read { read, reply });
             self.next_page = NextPage::Requested(page);
         }

@@ -89,7 +89,7 @@ impl Watcher {
     }
 
     /// Returns the tree at the time that the watch was registered, subject to the caller's
-    /// permissions.
+    /// permissions. On a remote client it has only a zxid; use [`scan`](crate::Client::scan).
     ///
     /// A new watch yields only later changes. A resumed watch first yields the changes that led up
     /// to this view.

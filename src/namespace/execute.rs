@@ -79,6 +79,14 @@ impl Namespace {
     }
 }
 
+/// The reason for creating a znode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Creation {
+    Addition,
+    /// It replaces one that was just deleted. Only its growth is checked against the quotas.
+    Move,
+}
+
 /// The execution state of one transaction.
 struct Run<'a> {
     state: &'a mut Frozen,
@@ -149,7 +157,7 @@ impl<'a> Run<'a> {
         match &step.op {
             Op::Create { path, data, mode, acl } => {
                 let data = step.given(data).map(|data| &data[..]);
-                self.create(path, data, *mode, acl.as_ref())
+                self.create(path, data, *mode, acl.as_ref(), Creation::Addition)
             }
             Op::Set { path, data, .. } => {
                 let data = step.given(data).map(|data| &data[..]);
@@ -251,6 +259,7 @@ impl<'a> Run<'a> {
         data: Option<&[u8]>,
         mode: CreateMode,
         acl: Option<&Acl>,
+        creation: Creation,
     ) -> Result<Outcome, OpError> {
         let (sessions, parameters) = (&self.state.sessions, &self.state.parameters);
         let owner = match (mode.is_ephemeral(), self.actor.session) {
@@ -266,10 +275,11 @@ impl<'a> Run<'a> {
         let numbering = Some(numbering).filter(|_| mode.is_sequential());
         let lifetime = mode.lifetime();
         // A quota on the root must not block the members' own writes.
-        let ignores_quotas = self.actor.who.is_super()
+        let is_reserved = self.actor.who.is_super()
             && self.state.release >= Release::V0_3
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
+        let ignores_quotas = is_reserved || creation == Creation::Move;
         let new = New { prefix, numbering, data, owner, lifetime, acl, ignores_quotas };
         let created = self.state.tree.create(&new, &self.actor.who, self.at)?;
         if let Some(owner) = owner {
@@ -293,9 +303,15 @@ impl<'a> Run<'a> {
         for parent in parents.map_err(|error| self.of_txn(error))? {
             self.nodes_left -= 1;
             self.parent_path_bytes += parent.as_str().len();
-            self.create(&parent.into(), Some(&[]), CreateMode::Persistent, None)?;
+            self.create(
+                &parent.into(),
+                Some(&[]),
+                CreateMode::Persistent,
+                None,
+                Creation::Addition,
+            )?;
         }
-        self.create(&path.clone().into(), Some(data), mode, None)
+        self.create(&path.clone().into(), Some(data), mode, None, Creation::Addition)
     }
 
     /// Puts a znode under `lease`. After an error, the caller must undo the changes.
@@ -321,7 +337,8 @@ impl<'a> Run<'a> {
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
         self.delete(path, None)?;
-        let created = self.create(&path.clone().into(), Some(data), mode, Some(&acl))?;
+        let created =
+            self.create(&path.clone().into(), Some(data), mode, Some(&acl), Creation::Move)?;
         if quota.is_some() {
             let restorer = (&Identities::superuser(), self.at);
             self.changes.extend(self.state.tree.set_quota(path, quota, 1, restorer)?);
@@ -384,7 +401,7 @@ impl<'a> Run<'a> {
             return Err(self.too_many_nodes());
         }
         let nodes = plan.paths.len() as u64;
-        self.nodes_left -= nodes;
+        self.nodes_left = self.nodes_left.saturating_sub(nodes + plan.ancestors);
         for path in plan.paths {
             let change = self.state.tree.remove_leaf(path, self.at);
             self.disown(&change);

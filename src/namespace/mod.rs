@@ -65,7 +65,7 @@ pub(crate) use self::{
     frozen::Frozen,
     history::Change,
     restore::{Ancestry, RestoreKind},
-    scans::Scans,
+    scans::{Scans, page_bytes},
     session::SessionState,
     snapshot::{Decoder, Encoder},
 };

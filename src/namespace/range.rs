@@ -14,10 +14,14 @@ pub(super) struct RangePlan {
     pub(super) paths: Vec<Arc<str>>,
     /// Whether the range has further znodes.
     pub(super) more: bool,
+    /// The number of znodes that were visited and remain: the ancestors of the last one.
+    pub(super) ancestors: u64,
 }
 
 impl Tree {
     /// Returns up to `max` znodes of `range`, and checks that `who` may delete them.
+    ///
+    /// Without a limit, the plan is abandoned as soon as the range is known to have more.
     pub(super) fn plan_range(
         &self,
         range: &ChildRange,
@@ -29,14 +33,18 @@ impl Tree {
         // The outcome reveals which names exist, as a listing does.
         top.require(range.path.as_str(), who, Rights::READ)?;
         top.require(range.path.as_str(), who, Rights::DELETE)?;
-        let mut levels = vec![(top, top.names_in(range.bounds()))];
-        while let Some((znode, mut names)) = levels.pop() {
+        let is_whole = range.limit.is_none();
+        let selected = top.names().filter(|_| is_whole).map(|names| names.count(range.bounds()));
+        let mut found = 0;
+        let mut levels = vec![(top, top.names_in(range.bounds()), selected.unwrap_or(0) as u64)];
+        while let Some((znode, mut names, uncounted)) = levels.pop() {
             let name = names.next();
             if name.is_none() && levels.is_empty() {
                 break;
             }
             if plan.paths.len() as u64 == max {
                 plan.more = true;
+                plan.ancestors = levels.len() as u64;
                 break;
             }
             let Some(name) = name else {
@@ -45,9 +53,15 @@ impl Tree {
             };
             let path = [znode.path().trim_end_matches('/'), "/", name].concat();
             self.require_delete_below(&range.path, &path, who)?;
+            // Counting before that check would reveal the size of a protected znode.
+            found += uncounted;
+            if is_whole && found > max {
+                plan.more = true;
+                break;
+            }
             let child = self.get(&path).expect("a listed child exists");
-            levels.push((znode, names));
-            levels.push((child, child.names_in(NameBounds::default())));
+            levels.push((znode, names, 0));
+            levels.push((child, child.names_in(NameBounds::default()), child.children()));
         }
         Ok(plan)
     }

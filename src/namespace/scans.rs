@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use crate::{
     id::{Lineage, Zxid},
     mutant::Mutant,
-    namespace::{Change, Namespace, View, history::VALUE_BYTES},
+    namespace::{Change, Namespace, View, history::VALUE_BYTES, list::child_bytes},
     op::{Identities, List, OpError, Page, Stat},
 };
 
@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     snapshots: BTreeMap<Zxid, Snapshot>,
-    /// The number of changes that were undone since the last tick.
+    /// The number of changes that were undone since the last call of `take_undone`.
     undone: usize,
     /// Views to be dropped outside the run loop.
     dropped: Vec<View>,
@@ -25,7 +25,8 @@ pub(crate) struct Scans {
 #[derive(Debug)]
 struct Snapshot {
     view: View,
-    /// The number of scans that have not read their last page.
+    /// An estimate of the scans that have not read their last page. It only orders evictions: a
+    /// page does not name its scan, which may have begun on another member.
     readers: u64,
     /// Whether a page other than the first was read. Many scans are abandoned before that.
     is_continued: bool,
@@ -34,6 +35,8 @@ struct Snapshot {
     changes: u64,
     /// The size of the values of this snapshot that those changes replaced.
     replaced_bytes: u64,
+    /// The parts of `replaced_bytes` that earlier snapshots hold too, by the earliest of them.
+    shared_bytes: BTreeMap<Zxid, u64>,
 }
 
 impl Scans {
@@ -51,20 +54,22 @@ impl Scans {
             return Err(OpError::ScanExpired { zxid });
         }
         let kept = self.snapshots.remove(&zxid);
-        let is_new_reader = at.is_none() || kept.is_none();
+        let is_kept = kept.is_some();
         let snapshot = kept.or_else(|| self.rewind(namespace, zxid));
         let mut snapshot = snapshot.ok_or(OpError::ScanExpired { zxid })?;
         let sees_writes = Mutant::ScanSeesWrites.active();
         let view = if sees_writes { namespace.view() } else { snapshot.view.clone() };
         let today = (namespace.acls_replaced > zxid).then_some(&namespace.state.tree);
         let page = read_page(&view.seen_today_by(who.clone(), today), list);
-        snapshot.readers += u64::from(is_new_reader);
-        snapshot.readers -= u64::from(!page.as_ref().is_ok_and(|page| page.resume.is_some()));
+        let has_next = page.as_ref().is_ok_and(|page| page.resume.is_some());
+        snapshot.readers = match (at, has_next) {
+            (None, _) => snapshot.readers + u64::from(has_next),
+            (Some(_), true) => snapshot.readers.max(1),
+            (Some(_), false) => snapshot.readers.saturating_sub(1),
+        };
         snapshot.is_continued |= at.is_some();
         snapshot.read_at = now;
-        if snapshot.readers == 0 {
-            self.discard(snapshot);
-        } else {
+        if is_kept || has_next || at.is_some() {
             self.snapshots.insert(zxid, snapshot);
         }
         if self.snapshots.len() > SNAPSHOTS_MAX {
@@ -75,14 +80,14 @@ impl Scans {
 
     /// Accounts for the memory that the snapshots no longer share with the tree after `changes`.
     pub(crate) fn record(&mut self, changes: &[Change]) {
-        if let Some(newest) = self.snapshots.values_mut().next_back() {
-            changes.iter().for_each(|change| newest.record(change));
+        if let Some((zxid, mut newest)) = self.snapshots.pop_last() {
+            changes.iter().for_each(|change| newest.record(change, &self.snapshots));
+            self.snapshots.insert(zxid, newest);
         }
     }
 
     /// Drops the snapshots that are idle, and those that exceed the bound on memory.
     pub(crate) fn tick(&mut self, now: Duration) {
-        self.undone = 0;
         let is_idle = |snapshot: &&Snapshot| now.saturating_sub(snapshot.read_at) >= IDLE_MAX;
         let idle = self.snapshots.values().filter(is_idle).map(|snapshot| snapshot.view.zxid());
         for zxid in idle.collect::<Vec<_>>() {
@@ -104,11 +109,15 @@ impl Scans {
         (!self.dropped.is_empty()).then(|| mem::take(&mut self.dropped))
     }
 
-    /// Returns the tree at `zxid`, unless that takes more than the history or this tick allows.
+    /// Returns the number of changes that were undone since the last call, as a measure of work.
+    pub(crate) fn take_undone(&mut self) -> usize {
+        mem::take(&mut self.undone)
+    }
+
+    /// Returns the tree at `zxid`, unless too many changes have followed.
     fn rewind(&mut self, namespace: &Namespace, zxid: Zxid) -> Option<Snapshot> {
         let later = || namespace.state.history.back_to(zxid);
-        let allowed = UNDONE_MAX - self.undone;
-        if zxid < namespace.history_floor() || later().nth(allowed).is_some() {
+        if zxid < namespace.history_floor() || later().nth(UNDONE_MAX).is_some() {
             return None;
         }
         let mut snapshot = Snapshot {
@@ -118,8 +127,9 @@ impl Scans {
             read_at: Duration::ZERO,
             changes: 0,
             replaced_bytes: 0,
+            shared_bytes: BTreeMap::new(),
         };
-        later().for_each(|change| snapshot.record(change));
+        later().for_each(|change| snapshot.record(change, &self.snapshots));
         self.undone += later().count();
         Some(snapshot)
     }
@@ -132,8 +142,7 @@ impl Scans {
 
     /// Drops the snapshot that is least likely to be read again.
     fn evict(&mut self) {
-        let snapshots = self.snapshots.values();
-        let least = snapshots.min_by_key(|snapshot| (snapshot.is_continued, snapshot.read_at));
+        let least = self.snapshots.values().min_by_key(|snapshot| snapshot.next_page_by());
         if let Some(zxid) = least.map(|snapshot| snapshot.view.zxid()) {
             self.remove(zxid);
         }
@@ -149,7 +158,10 @@ impl Scans {
     fn discard(&mut self, snapshot: Snapshot) {
         if let Some((_, previous)) = self.snapshots.range_mut(..snapshot.view.zxid()).next_back() {
             previous.changes += snapshot.changes;
-            previous.replaced_bytes += snapshot.replaced_bytes;
+            let zxid = previous.view.zxid();
+            for (&earliest, &bytes) in snapshot.shared_bytes.range(..=zxid) {
+                previous.add_replaced(bytes, Some(earliest));
+            }
         }
         // Otherwise it shares everything with the next one, or with the tree.
         if snapshot.changes > 0 {
@@ -159,11 +171,27 @@ impl Scans {
 }
 
 impl Snapshot {
-    fn record(&mut self, change: &Change) {
+    fn record(&mut self, change: &Change, others: &BTreeMap<Zxid, Self>) {
         self.changes += 1;
-        if change.before.as_ref().is_some_and(|value| value.mzxid <= self.view.zxid()) {
-            self.replaced_bytes += change.replaced_bytes();
+        if let Some(value) = change.before.as_ref().filter(|value| value.mzxid <= self.view.zxid())
+        {
+            let earliest = others.range(value.mzxid..).next().map(|(&zxid, _)| zxid);
+            self.add_replaced(change.replaced_bytes(), earliest);
         }
+    }
+
+    /// Adds replaced values, which the snapshots from `earliest` on hold too.
+    fn add_replaced(&mut self, bytes: u64, earliest: Option<Zxid>) {
+        self.replaced_bytes += bytes;
+        if let Some(earliest) = earliest.filter(|&earliest| earliest < self.view.zxid()) {
+            *self.shared_bytes.entry(earliest).or_default() += bytes;
+        }
+    }
+
+    /// Returns the time by which another page is expected, if any is.
+    fn next_page_by(&self) -> Option<Duration> {
+        let pause = if self.is_continued { LATER_PAUSE } else { FIRST_PAUSE };
+        (self.readers > 0).then(|| self.read_at.saturating_add(pause))
     }
 
     /// Estimates the memory that this snapshot does not share with the next one, or with the tree.
@@ -189,8 +217,15 @@ fn read_page(view: &View, list: &List) -> Result<Page, OpError> {
             let count = list.with_count.then_some(0);
             Ok(Page { children: Vec::new(), resume: None, stat: Stat::default(), count })
         }
+        // The scan would return a part of that znode's descendants as if it were all of them.
+        Ok(_) if view.has_lost_position(list) => Err(OpError::ScanExpired { zxid: view.zxid() }),
         page => page,
     }
+}
+
+/// Returns the approximate memory use of the children of a page.
+pub(crate) fn page_bytes(page: &Page) -> usize {
+    page.children.iter().map(child_bytes).sum()
 }
 
 const SNAPSHOTS_MAX: usize = 1_024;
@@ -198,7 +233,11 @@ const SNAPSHOTS_MAX: usize = 1_024;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The memory that all snapshots may hold in addition to one copy of the tree.
 const SPARE_BYTES: u64 = 64 << 20;
-/// The number of changes that may be undone per tick, on the run loop.
+/// The pause after which a scan that has read one page is presumed to be abandoned.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+/// The same for a scan that has read several.
+const LATER_PAUSE: Duration = Duration::from_secs(10);
+/// The number of changes that may be undone for one page, on the run loop.
 const UNDONE_MAX: usize = 10_000;
 /// The approximate size of the parts of the table and the name sets that one change copies.
 const COPIED_BYTES: u64 = 2 << 10;

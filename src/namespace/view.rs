@@ -31,6 +31,8 @@ pub struct View {
     /// The current tree, if this is a historical view for a non-superuser. A znode that still
     /// exists must also be readable under its current ACL.
     today: Option<Tree>,
+    /// Whether `today` also restricts a znode that another one has replaced, as a move does.
+    follows_paths: bool,
 }
 
 impl View {
@@ -46,14 +48,14 @@ impl View {
         sessions: Sessions,
     ) -> Self {
         let who = Identities::superuser();
-        Self { lineage, zxid, clock_us, tree, sessions, who, today: None }
+        Self { lineage, zxid, clock_us, tree, sessions, who, today: None, follows_paths: false }
     }
 
     /// Creates the placeholder for a remote client, which has no tree. Reads of znodes fail.
     #[cfg(feature = "driver")]
     pub(crate) fn absent(lineage: Lineage, zxid: Zxid) -> Self {
         let (tree, sessions) = (Tree::absent(), Sessions::new());
-        Self { lineage, zxid, clock_us: 0, tree, sessions, who: Identities::none(), today: None }
+        Self::new((lineage, zxid, 0), tree, sessions).seen_by(Identities::none())
     }
 
     /// Returns the next znode of `walk`, and whether the caller may read it.
@@ -103,10 +105,25 @@ impl View {
         Self { today, ..self }
     }
 
-    /// Returns this historical view with the permissions of `who`, who must also be able to read a
-    /// znode in `today`.
+    /// Returns this historical view with the permissions of `who`, who must also be able to read
+    /// the znode that has the same path in `today`.
     pub(super) fn seen_today_by(self, who: Identities, today: Option<&Tree>) -> Self {
-        Self { today: today.filter(|_| !who.is_super()).cloned(), who, ..self }
+        Self { today: today.filter(|_| !who.is_super()).cloned(), who, follows_paths: true, ..self }
+    }
+
+    /// Returns whether a recursive list continues below a znode that was readable, and now is not.
+    pub(super) fn has_lost_position(&self, list: &List) -> bool {
+        let after = list.after.as_deref().filter(|_| list.is_recursive && self.today.is_some());
+        let mut path = list.path.as_str().trim_end_matches('/').to_owned();
+        for name in after.into_iter().flat_map(|after| after.split('/')) {
+            path.extend(["/", name]);
+            let was_readable = |znode: &&Znode| znode.allows(&self.who, Rights::READ);
+            let Some(znode) = self.tree.get(&path).filter(was_readable) else { return false };
+            if !self.may_read(&path, znode) {
+                return znode.children() > 0;
+            }
+        }
+        false
     }
 
     /// Drops the sessions, so that the view does not keep their cached replies in memory.
@@ -312,7 +329,8 @@ impl View {
     }
 
     fn may_read(&self, path: &str, znode: &Znode) -> bool {
-        let hidden = |now: &Znode| now.czxid == znode.czxid && !now.allows(&self.who, Rights::READ);
+        let applies = |now: &Znode| self.follows_paths || now.czxid == znode.czxid;
+        let hidden = |now: &Znode| applies(now) && !now.allows(&self.who, Rights::READ);
         let today = self.today.as_ref().and_then(|today| today.get(path));
         znode.allows(&self.who, Rights::READ) && !today.is_some_and(hidden)
     }

@@ -184,8 +184,9 @@ pub enum OpError {
         seq: u64,
     },
     /// The member no longer has the snapshot of a [scan](crate::Client::scan), which paused for too
-    /// long, or moved to another member after many writes. Discard what it has returned, and scan
-    /// again. This error never comes from the state machine.
+    /// long, or moved to another member after many writes; `Scan` lists all
+    /// causes. Discard what it has returned, and scan again. This error never comes from the state
+    /// machine.
     #[error("the snapshot of the scan at zxid {zxid} is no longer kept; scan again")]
     ScanExpired {
         /// The zxid of the scan.

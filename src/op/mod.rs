@@ -175,7 +175,7 @@ pub enum Op {
     /// both and the outcome [`Outcome::Created`]. It keeps its ACL and quota, but gets a new
     /// [`czxid`](Stat::czxid), so the fenced writes of its previous owner fail. It must have no
     /// children. A move requires [`Rights::WRITE`] on the znode, and [`Rights::DELETE`] and
-    /// [`Rights::CREATE`] on its parent.
+    /// [`Rights::CREATE`] on its parent. Only the growth of its data counts against quotas.
     ///
     /// Requires the rules of release 0.4.
     PutLeased {

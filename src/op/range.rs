@@ -51,7 +51,7 @@ impl ChildRange {
     }
 
     /// Stops after `nodes` znodes, or at the limit for one transaction, instead of failing there.
-    /// The outcome reports whether any are left.
+    /// The outcome reports whether any are left. With 0, the operation deletes nothing.
     #[must_use]
     pub fn limit(mut self, nodes: u32) -> Self {
         self.limit = Some(nodes);

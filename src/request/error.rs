@@ -155,7 +155,8 @@ pub enum SubmitError {
         /// The required release.
         needed: Release,
         /// The members that run an earlier release or have not reported theirs. If this is empty,
-        /// call [`Client::finish_upgrade`](crate::client::Client::finish_upgrade).
+        /// call [`Client::finish_upgrade`](crate::client::Client::finish_upgrade). It is also empty
+        /// if a remote client's member runs an earlier release; upgrade that member first.
         held_back_by: BTreeSet<NodeId>,
     },
     /// The operation is available only to clients in the member's own process, not to remote
@@ -253,7 +254,7 @@ impl SubmitError {
 
 fn waits_for(members: &BTreeSet<NodeId>) -> String {
     if members.is_empty() {
-        return ": finish the upgrade first".to_owned();
+        return ": finish the upgrade first, after upgrading all members".to_owned();
     }
     format!(": waiting for {} to run it", listed(members))
 }

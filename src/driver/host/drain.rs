@@ -56,6 +56,10 @@ impl Host {
             if self.node.is_blocked() || !self.pump() {
                 return false;
             }
+            // The node has used up the budget of a drain, so let messages and ticks in first.
+            if self.node.has_more() {
+                return true;
+            }
         }
         true
     }

@@ -87,3 +87,40 @@ fn a_move_that_is_refused_after_its_deletion_changes_nothing() {
     assert_eq!(fixture.ns.view().read(&path("/a/key")).unwrap().0, "old");
     check_indexes(&restored(&fixture.ns, 100));
 }
+
+#[test]
+fn a_range_that_is_too_large_is_refused_before_it_is_walked() {
+    for top in ["/a", "/"] {
+        let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
+        let puts = ["/a/0/x", "/a/1", "/a/2", "/a/3", "/a/4"].map(|at| put(at, ""));
+        // A walk would fail at this znode first.
+        let setup = puts.into_iter().chain([allow("/a/0", Rights::READ)]);
+        fixture.plain(Txn::all(setup)).result.unwrap();
+        let reply = fixture.plain(Op::DeleteRange(ChildRange::of(path(top))));
+        let limit = LimitName::SubtreeNodes;
+        assert_eq!(reply.result, Err(OpError::Limit { limit, value: 5, max: 4 }));
+    }
+}
+
+#[test]
+fn the_descent_of_a_range_is_charged_but_does_not_stop_the_first_deletion() {
+    let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
+    fixture.plain(put("/a/b/c/d", "")).result.unwrap();
+    fixture.plain(put("/a/b/c/d/e/f", "")).result.unwrap();
+    let step = Op::DeleteRange(ChildRange::of(Path::root()).limit(1));
+    let results = [1, 0].map(|nodes| Outcome::DeletedRange { nodes, more: true }).to_vec();
+    let reply = fixture.plain(Txn::all([step.clone(), step]));
+    assert_eq!(reply.result, Ok(Outcome::Txn { held: true, results }));
+}
+
+#[test]
+fn a_move_that_adds_nothing_succeeds_above_the_quota() {
+    let mut fixture = Fixture::new();
+    let session = fixture.open(1, 5_000_000);
+    let quota = Some(Quota { nodes_hard: Some(1), bytes_hard: Some(1), ..Quota::default() });
+    let limit = Op::SetQuota { path: path("/a"), quota };
+    fixture.plain(Txn::all([put("/a/x", "11"), put("/a/y", "11"), limit])).result.unwrap();
+    let grown = fixture.txn(session, 1, 0, put_leased("/a/x", "222", session));
+    assert!(matches!(grown.result, Err(OpError::Quota { .. })), "{grown:?}");
+    fixture.txn(session, 2, 1, put_leased("/a/x", "22", session)).result.unwrap();
+}

@@ -60,14 +60,51 @@ fn expired((_, zxid): Snapshot) -> Result<Bytes, OpError> {
 }
 
 #[test]
-fn a_snapshot_is_kept_until_its_last_scan_has_ended() {
+fn a_last_page_does_not_drop_the_snapshot_of_another_scan() {
     let mut member = Member::new(1);
-    let [one, other] = [member.begin(), member.begin()];
+    let snapshot = member.begin();
+    // It is repeated, or belongs to a scan that has failed over.
+    member.next(snapshot, "b").unwrap();
+    member.next(snapshot, "b").unwrap();
     member.overwrite();
-    assert_eq!(member.next(one, "b").unwrap(), "old");
-    assert_eq!(member.dropped(), 0);
-    assert_eq!(member.next(other, "b").unwrap(), "old");
-    assert_eq!(member.dropped(), 1);
+    member.pass(59);
+    assert_eq!(member.next(snapshot, "a").unwrap(), "old");
+}
+
+#[test]
+fn finished_and_stale_scans_are_evicted_before_a_new_one() {
+    for (after, pause) in [("a", 20), ("b", 0)] {
+        let mut member = Member::new(1);
+        for _ in 0..1_024 {
+            let snapshot = member.begin();
+            member.next(snapshot, after).unwrap();
+            member.overwrite();
+        }
+        member.pass(pause);
+        let snapshot = member.begin();
+        member.overwrite();
+        assert_eq!(member.next(snapshot, "a").unwrap(), "new");
+    }
+}
+
+#[test]
+fn a_slow_scan_is_not_charged_for_values_that_it_never_held() {
+    let large = |at: &str| Op::Put { path: path(at), data: vec![0; 1_000_000].into() };
+    let mut member = Member::new(1);
+    (0..30).for_each(|number| member.write(large(&format!("/z{number}"))));
+    let mut slow = Vec::new();
+    for _ in 0..6 {
+        let snapshot = member.begin();
+        member.next(snapshot, "a").unwrap();
+        slow.push(snapshot);
+        for _ in 0..40 {
+            member.write(large("/c"));
+            member.begin();
+            member.pass(0);
+        }
+        member.write(large("/c"));
+    }
+    slow.into_iter().for_each(|snapshot| assert_eq!(member.next(snapshot, "a").unwrap(), "old"));
 }
 
 #[test]
@@ -114,16 +151,18 @@ fn abandoned_scans_are_bounded_in_memory_and_do_not_displace_a_running_one() {
 }
 
 #[test]
-fn a_missing_snapshot_is_rebuilt_from_the_history_with_bounded_work_per_tick() {
+fn missing_snapshots_are_rebuilt_from_the_history_with_bounded_work_for_each() {
     let mut member = Member::new(100_000);
     let snapshot = member.begin();
     member.write(Txn::all(vec![put("/c", "new"); 6_000]));
+    for _ in 0..2 {
+        member.scans.clear();
+        assert_eq!(member.next(snapshot, "b").unwrap(), "old");
+    }
+    assert_eq!(member.scans.take_undone(), 12_000);
+    member.write(Txn::all(vec![put("/c", "new"); 6_000]));
     member.scans.clear();
-    assert_eq!(member.next(snapshot, "b").unwrap(), "old");
     assert_eq!(member.next(snapshot, "b"), expired(snapshot));
-    member.pass(0);
-    assert_eq!(member.next(snapshot, "b").unwrap(), "old");
-    member.pass(0);
     let foreign = (Lineage::from_bytes([7; 16]), snapshot.1);
     assert_eq!(member.next(foreign, "b"), expired(foreign));
 }

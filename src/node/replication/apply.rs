@@ -11,7 +11,7 @@ use crate::{
     consensus::MembershipChange,
     id::{LeaseId, Lineage, Origin as OriginId, SessionId, Zxid},
     mutant::Mutant,
-    namespace::{Applied, SessionState},
+    namespace::{Applied, SessionState, page_bytes},
     node::{
         Ended, Node,
         requests::pending::outbox::Resend,
@@ -64,37 +64,41 @@ impl Node {
         self.compare_digests();
     }
 
-    /// Answers the reads that the current tree can satisfy.
+    /// Answers the reads that the current tree can satisfy, as far as the drain's budget allows.
     pub(in crate::node) fn answer_reads(&mut self) {
+        self.answer_reads_before(None);
+    }
+
+    /// Also answers, whatever the budget, the reads that precede the next write of `writer`.
+    fn answer_reads_before(&mut self, writer: Option<SessionId>) {
         if self.is_out() || self.reads.len() == 0 {
             return;
         }
+        let zxid = self.namespace.zxid();
+        let mut view = None;
         loop {
-            let ready = self.reads.take_ready(self.log.applied, self.namespace.zxid());
-            if ready.is_empty() {
-                return;
-            }
-            let (mut view, zxid) = (self.namespace.view(), self.namespace.zxid());
-            let mut unblocked: Vec<SessionId> = Vec::new();
-            for waiting in ready {
-                unblocked.extend(waiting.session());
-                let who = match &waiting.read.caller {
-                    Caller::Plain(identities) => Ok(identities),
-                    Caller::Session(id) => self.namespace.identities(*id, waiting.position.epoch),
+            let has_budget = self.drain.read_bytes < READ_BYTES_MAX;
+            let Some(waiting) = self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
+            else {
+                return self.drain.garbage.add(self.scans.take_dropped());
+            };
+            let view = view.get_or_insert_with(|| self.namespace.view());
+            let who = match &waiting.read.caller {
+                Caller::Plain(identities) => Ok(identities),
+                Caller::Session(id) => self.namespace.identities(*id, waiting.position.epoch),
+            };
+            let result = who.and_then(|who| {
+                view.show_to(who.clone());
+                let scan = |list: &List, at| {
+                    self.scans.read(&self.namespace, who, list, at, self.clock.now.mono)
                 };
-                let result = who.and_then(|who| {
-                    view.show_to(who.clone());
-                    let scan = |list: &List, at| {
-                        self.scans.read(&self.namespace, who, list, at, self.clock.now.mono)
-                    };
-                    look(&view, waiting.session(), &waiting.read.op, scan)
-                });
-                let (ticket, result) = (waiting.ticket, result.map_err(RequestError::Op));
-                self.drain.outputs.push(Output::Read { ticket, zxid, result });
-            }
-            self.drain.garbage.add(self.scans.take_dropped());
-            unblocked.dedup();
-            unblocked.into_iter().for_each(|session| self.unblock(session));
+                look(view, waiting.session(), &waiting.read.op, scan)
+            });
+            self.drain.read_bytes += result.as_ref().map_or(0, read_bytes);
+            self.drain.read_bytes += self.scans.take_undone() * UNDONE_BYTES;
+            let result = result.map_err(RequestError::Op);
+            self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
+            waiting.session().into_iter().for_each(|session| self.unblock(session));
         }
     }
 
@@ -243,6 +247,13 @@ impl Node {
     }
 
     fn apply_command(&mut self, command: &Command) {
+        if let Command::SessionTxn { session, .. } | Command::CloseSession { session, .. } =
+            *command
+        {
+            if self.reads.resume_before_write(session) {
+                self.answer_reads_before(Some(session));
+            }
+        }
         let before = self.namespace.zxid();
         let applied = self.namespace.apply_telling(command, |changes, namespace| {
             self.watches.fire(changes, namespace, &mut self.drain.outputs);
@@ -466,6 +477,24 @@ fn look(
     })
 }
 
+/// Returns the share of [`READ_BYTES_MAX`] that a read has used.
+fn read_bytes(outcome: &ReadOutcome) -> usize {
+    match outcome {
+        ReadOutcome::Listed(page) | ReadOutcome::Scanned { page, .. } => {
+            page_bytes(page) + page.count.unwrap_or(0) as usize
+        }
+        ReadOutcome::Owned(owned) => owned.paths.len() * VISITED_BYTES,
+        ReadOutcome::Descendants { nodes, .. } => *nodes as usize * VISITED_BYTES,
+        _ => 0,
+    }
+}
+
+/// The size of the pages after which a drain defers further ones.
+const READ_BYTES_MAX: usize = 2 << 20;
+/// The size of a page that takes about as long as visiting one znode.
+const VISITED_BYTES: usize = 64;
+/// The size of a page that takes about as long as undoing one change.
+const UNDONE_BYTES: usize = 256;
 /// The number of commands decoded ahead of being applied.
 const COMMANDS_AHEAD: usize = 16;
 /// The maximum number of outputs to reserve capacity for.

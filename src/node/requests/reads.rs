@@ -41,6 +41,23 @@ impl PendingRead {
     pub(crate) fn session(&self) -> Option<SessionId> {
         self.read.caller.session()
     }
+
+    /// Returns whether the read may visit many znodes.
+    fn is_page(&self) -> bool {
+        matches!(
+            self.read.op,
+            ReadOp::List(_)
+                | ReadOp::Scan { .. }
+                | ReadOp::Owned { .. }
+                | ReadOp::Descendants { .. }
+        )
+    }
+
+    /// Returns whether the read must be answered before the next write of `session` is applied. A
+    /// linearizable read need not be, because the write can also overtake its round.
+    fn precedes_write_of(&self, session: SessionId) -> bool {
+        self.session() == Some(session) && self.read.consistency != Consistency::Linearizable
+    }
 }
 
 #[derive(Debug)]
@@ -53,7 +70,11 @@ pub(crate) struct Reads {
     at_index: BTreeMap<u64, Vec<PendingRead>>,
     /// It has the type of `at_index`, so that the two share their code.
     at_zxid: BTreeMap<u64, Vec<PendingRead>>,
-    ready: Vec<PendingRead>,
+    ready: VecDeque<PendingRead>,
+    /// Pages that are ready but exceeded a drain's budget, and the later reads of their sessions.
+    deferred: VecDeque<PendingRead>,
+    /// Per session, the number of deferred reads.
+    deferred_counts: BTreeMap<SessionId, usize>,
     count: usize,
 }
 
@@ -88,7 +109,9 @@ impl Reads {
             rounds,
             at_index: BTreeMap::new(),
             at_zxid: BTreeMap::new(),
-            ready: Vec::new(),
+            ready: VecDeque::new(),
+            deferred: VecDeque::new(),
+            deferred_counts: BTreeMap::new(),
             count: 0,
         }
     }
@@ -143,6 +166,9 @@ impl Reads {
         self.at_zxid.values_mut().for_each(&mut sweep);
         self.at_index.retain(|_, queue| !queue.is_empty());
         self.at_zxid.retain(|_, queue| !queue.is_empty());
+        while self.deferred.front().is_some_and(|waiting| !keep(waiting)) {
+            late.extend(self.take_deferred(0));
+        }
         let mut never_ran = Vec::new();
         for queue in self.blocked.values_mut() {
             while queue.front().is_some_and(|waiting| !keep(waiting)) {
@@ -157,21 +183,49 @@ impl Reads {
         late
     }
 
-    /// Removes and returns the reads that the current tree can satisfy.
-    pub(crate) fn take_ready(&mut self, applied: u64, zxid: Zxid) -> Vec<PendingRead> {
-        let mut ready = mem::take(&mut self.ready);
+    /// Removes and returns the next read that the current tree can satisfy. Without budget, pages
+    /// are deferred, except those that must precede the next write of `writer`.
+    pub(crate) fn next_ready(
+        &mut self,
+        applied: u64,
+        zxid: Zxid,
+        has_budget: bool,
+        writer: Option<SessionId>,
+    ) -> Option<PendingRead> {
         let early = Mutant::ReadBeforeApplied.active();
         let due = |index: u64| index <= applied || early;
         while let Some(first) = self.at_index.first_entry().filter(|it| due(*it.key())) {
-            ready.extend(first.remove());
+            self.ready.extend(first.remove());
         }
         while let Some(first) = self.at_zxid.first_entry().filter(|it| *it.key() <= zxid.as_u64()) {
-            ready.extend(first.remove());
+            self.ready.extend(first.remove());
         }
-        for waiting in &ready {
-            self.finish(waiting);
+        let next = loop {
+            let Some(waiting) = self.ready.pop_front() else {
+                break has_budget.then(|| self.take_deferred(0))??;
+            };
+            let is_urgent = writer.is_some_and(|writer| waiting.precedes_write_of(writer));
+            if is_urgent || !self.must_defer(&waiting, has_budget) {
+                break waiting;
+            }
+            self.defer(waiting);
+        };
+        self.finish(&next);
+        Some(next)
+    }
+
+    /// Makes ready the deferred read that must precede the next write of `session`. Returns whether
+    /// there is one.
+    pub(crate) fn resume_before_write(&mut self, session: SessionId) -> bool {
+        // A read that is not linearizable runs alone, so there is at most one.
+        let runs_alone = self.running.get(&session).is_some_and(|&(_, linearizable)| !linearizable);
+        if !runs_alone || !self.deferred_counts.contains_key(&session) {
+            return false;
         }
-        ready
+        let index = self.deferred.iter().position(|waiting| waiting.precedes_write_of(session));
+        let waiting = index.and_then(|index| self.take_deferred(index));
+        self.ready.extend(waiting);
+        true
     }
 
     /// Removes and returns the blocked reads of a session that was detached.
@@ -184,7 +238,8 @@ impl Reads {
 
     pub(crate) fn drain_all(&mut self) -> Vec<PendingRead> {
         let mut all: Vec<PendingRead> = self.rounds.reads_mut().flat_map(mem::take).collect();
-        all.append(&mut self.ready);
+        all.extend(self.deferred.drain(..).chain(self.ready.drain(..)));
+        self.deferred_counts.clear();
         all.extend(mem::take(&mut self.at_index).into_values().flatten());
         all.extend(mem::take(&mut self.at_zxid).into_values().flatten());
         all.extend(mem::take(&mut self.blocked).into_values().flatten());
@@ -195,6 +250,10 @@ impl Reads {
 
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
+    }
+
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -224,18 +283,43 @@ impl Reads {
 
     fn start(&mut self, waiting: PendingRead) {
         match waiting.read.consistency {
-            Consistency::Local => self.ready.push(waiting),
+            Consistency::Local => self.ready.push_back(waiting),
             // Exempt barriers, or a watch that waits on one would retry in a busy loop.
             Consistency::AtLeast(_)
                 if Mutant::SeenIgnored.active() && waiting.read.op != ReadOp::Barrier =>
             {
-                self.ready.push(waiting);
+                self.ready.push_back(waiting);
             }
             Consistency::AtLeast(zxid) => {
                 self.at_zxid.entry(zxid.as_u64()).or_default().push(waiting)
             }
             Consistency::Linearizable => self.rounds.push(waiting),
         }
+    }
+
+    fn must_defer(&self, waiting: &PendingRead, has_budget: bool) -> bool {
+        let is_behind = |session| self.deferred_counts.contains_key(&session);
+        (waiting.is_page() && (!has_budget || self.has_deferred()))
+            || waiting.session().is_some_and(is_behind)
+    }
+
+    fn defer(&mut self, waiting: PendingRead) {
+        if let Some(session) = waiting.session() {
+            *self.deferred_counts.entry(session).or_default() += 1;
+        }
+        self.deferred.push_back(waiting);
+    }
+
+    fn take_deferred(&mut self, index: usize) -> Option<PendingRead> {
+        let waiting = self.deferred.remove(index)?;
+        if let Some(session) = waiting.session() {
+            let count = self.deferred_counts.get_mut(&session).expect("`defer` has counted it");
+            *count -= 1;
+            if *count == 0 {
+                self.deferred_counts.remove(&session);
+            }
+        }
+        Some(waiting)
     }
 
     fn finish(&mut self, waiting: &PendingRead) {

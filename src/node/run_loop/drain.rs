@@ -31,6 +31,8 @@ pub(in crate::node) struct Drain {
     pub(in crate::node) block: BytesMut,
     /// A buffer for decoded commands.
     pub(in crate::node) commands: Vec<Result<Command, CommandError>>,
+    /// The size of the pages that this drain has read.
+    pub(in crate::node) read_bytes: usize,
     /// Whether there has been input since the last drain. If so, the next tick requires a drain.
     pub(in crate::node) is_due: bool,
 }
@@ -89,6 +91,7 @@ impl Node {
             messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
         if quiet && !went_ahead && !self.may_answer_from_snapshot() && !self.may_release_early() {
             self.drain.is_due = false;
+            self.drain.read_bytes = 0;
             self.watches.caught_up = 0;
             return None;
         }
@@ -229,10 +232,11 @@ impl Node {
 
     /// Returns `true` if work remains although [`ready`](Self::ready) has returned `None`.
     ///
-    /// Each drain advances lagging watches by a bounded amount. Tick if a tick is due, and drain
-    /// again immediately.
+    /// Each drain advances lagging watches by a bounded amount, and reads a bounded number of
+    /// pages. Tick if a tick is due, and drain again immediately.
     pub fn has_more(&self) -> bool {
-        !self.is_out() && !self.is_blocked() && self.watches.wants_catch_up()
+        let has_work = self.watches.wants_catch_up() || self.reads.has_deferred();
+        has_work && !self.is_out() && !self.is_blocked()
     }
 
     /// Processes one Raft batch: queues its messages, applies its committed entries, and returns

@@ -224,3 +224,60 @@ fn a_read_between_two_writes_of_its_session_sees_the_first_one_alone() {
     assert_eq!(view.zxid(), *zxid);
     assert!(view.read(&path).is_ok(), "the view stays what it was");
 }
+
+/// Returns a cluster in which three pages of [`large_page`] use up the budget of a drain.
+fn with_large_page() -> (Cluster, NodeId) {
+    let mut cluster = Cluster::elected(1);
+    let put = Op::Put { path: "/kv/a".parse().expect("valid"), data: vec![0; 900_000].into() };
+    cluster.write(id(1), put.into()).expect("written");
+    (cluster, id(1))
+}
+
+fn large_page(caller: Caller, consistency: Consistency) -> Read {
+    let list = List::of("/kv".parse().expect("valid")).with_data();
+    Read { caller, op: ReadOp::Scan { list, snapshot: None }, consistency }
+}
+
+#[test]
+fn a_burst_of_pages_takes_several_drains_and_delays_no_other_request() {
+    let (mut cluster, at) = with_large_page();
+    let page = large_page(Caller::world(), Consistency::Local);
+    let pages = [(); 30].map(|()| cluster.node(at).read(page.clone()).expect("taken"));
+    let others = [
+        cluster.node(at).read(barrier()).expect("taken"),
+        cluster.submit(at, plain(create("/other"))),
+    ];
+    for drains in 1..=10 {
+        cluster.drain(at);
+        let answered = pages.iter().take_while(|&&page| cluster.answer(at, page).is_some());
+        assert_eq!(answered.count(), 3 * drains);
+        assert!(others.iter().all(|&other| cluster.answer(at, other).is_some()));
+        assert_eq!(cluster.node(at).has_more(), drains < 10);
+    }
+}
+
+#[test]
+fn deferred_reads_of_a_session_keep_their_order_and_precede_its_later_write() {
+    for consistency in [Consistency::Local, Consistency::Linearizable] {
+        let (mut cluster, at) = with_large_page();
+        let session = cluster.open_session(at, 1, TTL).session;
+        let page = large_page(Caller::Session(session), consistency);
+        let small = Read { op: ReadOp::Barrier, ..page.clone() };
+        let reads = vec![page; 10].into_iter().chain([small]);
+        let tickets: Vec<_> =
+            reads.map(|read| cluster.node(at).read(read).expect("taken")).collect();
+        cluster.drain(at);
+        assert!(cluster.node(at).has_more());
+        let write = cluster.submit_seq(at, session, 1, create("/kv/later")).expect("taken");
+        cluster.run(3);
+        let Ok(Outcome::Created { stat, .. }) = cluster.reply(at, write) else { panic!("written") };
+        let answered = cluster.outputs[&at].iter().filter_map(|output| match output {
+            Output::Read { ticket, zxid, result: Ok(_) } => {
+                assert!(*zxid < stat.czxid || consistency == Consistency::Linearizable);
+                Some(*ticket)
+            }
+            _ => None,
+        });
+        assert_eq!(answered.collect::<Vec<_>>(), tickets);
+    }
+}

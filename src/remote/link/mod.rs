@@ -10,6 +10,7 @@ mod admin;
 mod affinity;
 mod keep_alives;
 mod liveness;
+mod pages;
 mod refusals;
 mod requests;
 mod rollback;
@@ -78,6 +79,7 @@ pub(crate) struct Link {
     liveness: Liveness,
     pending: BTreeMap<u64, Pending>,
     pending_bytes: usize,
+    pages: pages::PageWindow,
     /// The session and sequence number of each write whose caller still waits.
     awaited: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
@@ -193,6 +195,7 @@ impl Link {
             liveness: Liveness::default(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
+            pages: pages::PageWindow::default(),
             awaited: BTreeSet::new(),
             sessions: BTreeMap::new(),
             attempts: BTreeMap::new(),
@@ -250,6 +253,7 @@ impl Link {
         self.rejection = None;
         self.rollback_check = None;
         self.out.clear();
+        self.pages = pages::PageWindow::default();
         self.attempts.clear();
         self.renewals.clear();
         self.early.clear();
@@ -304,6 +308,7 @@ impl Link {
 
     /// Returns the next frame, of roughly `bytes_max` bytes at most. Its requests count as sent.
     pub(crate) fn send(&mut self, bytes_max: usize) -> Option<Bytes> {
+        self.send_pages();
         let mut frame = BytesMut::new();
         while frame.len() < bytes_max {
             let Some(ask) = self.out.pop_front() else {

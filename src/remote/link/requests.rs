@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use super::{
-    Link, LinkEvent, PENDING_BYTES_MAX, PENDING_MAX, check_identities, sessions::LinkSession,
+    Link, LinkEvent, PENDING_BYTES_MAX, PENDING_MAX, check_identities, pages::PageKind,
+    sessions::LinkSession,
 };
 use crate::{
     config::TXN_OPS_MAX,
     id::{SessionId, Zxid},
     mutant::Mutant,
+    namespace::page_bytes,
     op::{LimitName, OpError, Outcome},
     path::Path,
     release::Release,
@@ -68,6 +70,18 @@ impl Operation {
             Self::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
                 Some((seq.session, seq.seq))
             }
+            _ => None,
+        }
+    }
+
+    /// Returns the kind of page that this reads, if it may be overtaken. A session's may not.
+    fn page(&self) -> Option<PageKind> {
+        match self {
+            Self::Read(Read {
+                caller: Caller::Plain(_),
+                op: ReadOp::Scan { snapshot, .. },
+                ..
+            }) => Some(if snapshot.is_some() { PageKind::Later } else { PageKind::First }),
             _ => None,
         }
     }
@@ -230,6 +244,9 @@ impl Link {
                 return;
             }
         }
+        if pending.what.page().is_some_and(|kind| !self.pages.admit(number, kind)) {
+            return;
+        }
         let what = match pending.what.clone() {
             Operation::Read(read) => ClientPayload::Read(self.fresh(read)),
             Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
@@ -260,6 +277,13 @@ impl Link {
         };
         self.mark_in_flight(number);
         self.out.push_back(ClientMessage { number, what });
+    }
+
+    /// Sends the waiting pages that the window has room for.
+    pub(super) fn send_pages(&mut self) {
+        while let Some(number) = self.may_send().then(|| self.pages.next()).flatten() {
+            self.send_request(number);
+        }
     }
 
     pub(super) fn mark_in_flight(&mut self, number: u64) {
@@ -371,6 +395,9 @@ impl Link {
     pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
         let pending = self.pending.remove(&number)?;
         self.pending_bytes -= pending.bytes;
+        if let Some(kind) = pending.what.page() {
+            self.pages.remove(number, kind);
+        }
         if let Some(place) = pending.what.place() {
             self.awaited.remove(&place);
         }
@@ -474,6 +501,9 @@ impl Link {
         let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
             return;
         };
+        if let (Caller::Plain(_), ReadOutcome::Scanned { page, .. }) = (&read.caller, &outcome) {
+            self.pages.record(page_bytes(page));
+        }
         if let (Some(session), ReadOutcome::Lease(stat)) = (read.caller.session(), &outcome) {
             self.learn_lease(session, stat.lease, stat.ttl);
         }

@@ -482,3 +482,34 @@ fn a_session_that_has_lost_a_write_proves_a_rollback_at_any_zxid() {
         assert_eq!(cause, Detach::RolledBack);
     }
 }
+
+#[test]
+fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
+    let sent = |link: &mut Link| -> Vec<Ticket> {
+        let messages = link.send(1 << 20).into_iter().flat_map(ClientMessage::all);
+        messages.map(|message| Ticket(message.expect("valid").number)).collect()
+    };
+    let scan = |link: &mut Link, snapshot| {
+        let op = ReadOp::Scan { list: crate::List::of(path("/a")), snapshot };
+        link.read(Read { caller: Caller::world(), op, consistency: Consistency::Local })
+    };
+    let mut link = link();
+    waiting(&mut link, false);
+    let first = [(); 20].map(|()| scan(&mut link, None).expect("there is room"));
+    let snapshot = (Lineage::NONE, Zxid::ZERO);
+    let later = scan(&mut link, Some(snapshot)).expect("there is room");
+    let txn = Op::Get { path: path("/a") }.into();
+    let write = link.submit(Request::Txn { identities: Identities::none(), txn });
+    assert_eq!(sent(&mut link), [&first[..4], &[write.expect("there is room")]].concat());
+
+    // An empty page frees its place, and widens the window.
+    let stat = crate::Stat::default();
+    let page = crate::op::Page { children: Vec::new(), resume: None, stat, count: None };
+    let outcome = crate::request::ReadOutcome::Scanned { page, snapshot };
+    tell(&mut link, first[0].0, ServerPayload::Found { zxid: Zxid::ZERO, outcome });
+    assert_eq!(sent(&mut link), [later, first[4], first[5]]);
+
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
+    assert!(sent(&mut link).ends_with(&first[1..5]));
+}

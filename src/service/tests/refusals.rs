@@ -79,13 +79,14 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         // A service goes on in its next session. A remote client attaches its session again.
         SubmitError::NotAttached { .. } | SubmitError::Ended(_) => ([Waits, Waits, Fails], WAIT),
         SubmitError::OutOfSequence { .. } => (FAIL, WAIT),
+        // Only a watch gets this. It is transient, so a recipe starts over.
+        SubmitError::Compacted { .. } => ([Fails, Waits, Fails], [Fails, Waits, Fails]),
         // No member sends this, so the protocol carries it as an unknown refusal.
         SubmitError::Unreachable { .. } => (WAIT, FAIL),
         SubmitError::NoLease { .. }
         | SubmitError::Limit { .. }
         | SubmitError::Path(_)
         | SubmitError::Reserved { .. }
-        | SubmitError::Compacted { .. }
         | SubmitError::Limits(_)
         | SubmitError::NeedsRelease { .. }
         | SubmitError::NotHere { .. }
@@ -147,7 +148,8 @@ fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
             if is_exact {
                 assert_eq!(error.to_string(), refusal.to_string());
             } else {
-                assert!(!error.is_transient(), "{refusal:?}: {error}");
+                let is_lost_watch = matches!(refusal, SubmitError::Compacted { .. });
+                assert_eq!(error.is_transient(), is_lost_watch, "{refusal:?}: {error}");
             }
         }
     }
@@ -167,6 +169,22 @@ fn a_refusal_on_a_remote_client_is_retried_or_reported() {
     let world = RemoteClient::new();
     let client = world.client.clone();
     check_table(world, client, false);
+}
+
+#[test]
+fn a_scan_that_reaches_a_member_of_an_earlier_release_expires() {
+    let mut world = RemoteClient::new();
+    let client = world.client.clone();
+    for at in ["/kv/a", "/kv/b"] {
+        let put = crate::op::Op::Put { path: path(at), data: "".into() };
+        world.wait(client.txn(put.into())).unwrap();
+    }
+    let scan = client.scan(List::of(path("/kv")).limit(1), Consistency::Linearizable);
+    let mut scan = world.wait(scan).unwrap();
+    let refusal = SubmitError::NeedsRelease { needed: Release::V0_4, held_back_by: [].into() };
+    refuse(&mut world, Some(&refusal));
+    let error = world.until("an error", |_| poll(&mut pin!(scan.next_async()))??.err());
+    assert_eq!(error.op(), Some(&OpError::ScanExpired { zxid: scan.zxid() }));
 }
 
 #[test]

@@ -193,3 +193,46 @@ fn a_remote_client_refuses_a_bound_that_no_member_can_decode() {
     let error = sim.wait(service.scan(subtree().start("x".repeat(70_000)))).unwrap_err();
     assert!(matches!(error, Error::Submit(SubmitError::Limit { .. })), "{error}");
 }
+
+#[test]
+fn a_move_does_not_undo_a_revoked_permission_for_a_scan() {
+    let mut sim = Sim::new(Access::Member);
+    let service = sim.service(sim.local);
+    let client = service.client();
+    sim.wait(service.txn(put_all(["a", "b", "c"], "secret"))).unwrap();
+    let session = sim.wait(client.open_session(10 * SECOND)).unwrap();
+    let scan = sim.wait(service.scan(subtree())).unwrap();
+    sim.wait(client.set_acl(&path("/kv/c"), acl_without(Rights::READ), None)).unwrap();
+    let lease = Some(session.id().lease());
+    let moved = Op::PutLeased { path: path("/kv/c"), data: "secret".into(), lease };
+    sim.wait(session.txn(moved.into())).unwrap();
+    assert_eq!(finish(&mut sim, scan).unwrap()[2], ("c".to_owned(), None));
+}
+
+#[test]
+fn a_scan_fails_rather_than_return_part_of_a_directory() {
+    for names in [["a/x", "a/y", "b"], ["0", "a/x", "b"]] {
+        let mut sim = Sim::new(Access::Member);
+        let service = sim.service(sim.local);
+        sim.wait(service.txn(put_all(names, ""))).unwrap();
+        let scan = sim.wait(service.scan(subtree())).unwrap();
+        let zxid = scan.zxid();
+        sim.wait(service.client().set_acl(&path("/kv/a"), acl_without(Rights::READ), None))
+            .unwrap();
+        assert_eq!(finish(&mut sim, scan).unwrap_err().op(), Some(&OpError::ScanExpired { zxid }));
+    }
+}
+
+#[test]
+fn a_watch_from_a_compacted_zxid_fails_transiently() {
+    let mut sim = with_short_history(Access::Member);
+    let service = sim.service(sim.local);
+    let zxid = sim.wait(service.scan(subtree())).unwrap().zxid();
+    for _ in 0..3 {
+        sim.wait(service.txn(put_all(numbered(6), ""))).unwrap();
+    }
+    let watch = service.client().watch(Filter::Subtree(path("/kv")), Some(zxid));
+    let error = sim.wait(watch).unwrap_err();
+    assert!(matches!(error, Error::Submit(SubmitError::Compacted { .. })), "{error}");
+    assert!(error.is_transient() && !error.is_retryable());
+}

@@ -48,7 +48,10 @@ impl Model {
         self.step(&Op::Delete { path: path.clone(), version: None }.into(), actor, who, done)?;
         let acl = Some(acl_of(&old).unwrap_or_else(Acl::open));
         let create = Op::Create { path: path.clone().into(), data: data.clone(), mode, acl };
-        let created = self.step(&create.into(), actor, who, done)?;
+        let only_warn = std::mem::replace(&mut self.parameters.quotas_only_warn, 1);
+        let created = self.step(&create.into(), actor, who, done);
+        self.parameters.quotas_only_warn = only_warn;
+        let created = created?;
         if old.quota.is_some() {
             // Keeping the quota is free.
             self.nodes_left += 1;

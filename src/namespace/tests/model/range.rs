@@ -75,6 +75,11 @@ impl Model {
         self.right(top, who, Rights::READ)?;
         self.right(top, who, Rights::DELETE)?;
         let names = self.selected(top, &range.prefix, [&range.start, &range.end]);
+        if range.limit.is_none() {
+            let found = self.count_until_refused(top, &names, who);
+            self.spend(found)?;
+            self.nodes_left += found;
+        }
         let mut paths: Vec<_> =
             names.iter().flat_map(|name| self.post_order(join(top, name))).collect();
         let max = range.limit.map_or(self.nodes_left, |limit| self.nodes_left.min(limit.into()));
@@ -90,9 +95,28 @@ impl Model {
             }
         }
         let nodes = paths.len() as u64;
-        self.spend(nodes + u64::from(more && range.limit.is_none()))?;
+        self.spend(nodes)?;
+        if let Some(last) = paths.last() {
+            let ancestors = last[join(top, "").len()..].matches('/').count();
+            self.nodes_left = self.nodes_left.saturating_sub(ancestors as u64);
+        }
         done.extend(paths.iter().map(|path| self.unlink(path)));
         Ok(Outcome::DeletedRange { nodes, more })
+    }
+
+    /// Counts `names` and, in pre-order, the children of each znode until one protects them.
+    fn count_until_refused(&self, top: &str, names: &[String], who: &Identities) -> u64 {
+        let mut found = names.len();
+        let mut rest: Vec<_> = names.iter().rev().map(|name| join(top, name)).collect();
+        while let Some(path) = rest.pop() {
+            let children = self.children(&path);
+            if !children.is_empty() && self.right(&path, who, Rights::DELETE).is_err() {
+                break;
+            }
+            found += children.len();
+            rest.extend(children.iter().rev().map(|name| join(&path, name)));
+        }
+        found as u64
     }
 
     fn post_order(&self, path: String) -> Vec<String> {
