@@ -97,4 +97,4 @@ impl LocalClock {
 }
 
 /// The wall-clock time at the start of a simulation.
-const WALL_MS: i64 = 1_700_000_000_000;
+pub(super) const WALL_MS: i64 = 1_700_000_000_000;

@@ -11,7 +11,7 @@ use crate::{
     id::{NodeId, Zxid},
     recipes::Layout,
     service::Term,
-    sim::swarm::services::Failure,
+    sim::{clock::WALL_MS, swarm::services::Failure},
 };
 
 #[derive(Default)]
@@ -155,7 +155,11 @@ impl Model {
     }
 
     pub(super) fn begin_run(&mut self, due: SystemTime) {
-        let next = *self.next_due.get_or_insert(due);
+        // A schedule that began on a wrong clock skips the times before the simulation's start,
+        // which were never due.
+        let start = SystemTime::UNIX_EPOCH + Duration::from_millis(WALL_MS.unsigned_abs());
+        let next =
+            *self.next_due.insert(self.next_due.filter(|next| *next >= start).unwrap_or(due));
         if due > next {
             self.fail("recipe schedules", format!("{due:?} is run before {next:?} is done"));
         }
