@@ -233,7 +233,8 @@ const SNAPSHOTS_MAX: usize = 1_024;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The memory that all snapshots may hold in addition to one copy of the tree.
 const SPARE_BYTES: u64 = 64 << 20;
-/// The pause after which a scan that has read one page is presumed to be abandoned.
+/// The pause after which a scan that has read one page is presumed to be abandoned. It only decides
+/// which snapshot is dropped first when memory is short.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 /// The same for a scan that has read several.
 const LATER_PAUSE: Duration = Duration::from_secs(10);

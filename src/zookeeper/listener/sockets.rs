@@ -47,7 +47,7 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
 /// Returns whether `socket` is a dual-stack wildcard socket that already accepts on `address`.
 fn covers(socket: &TcpListener, address: SocketAddr) -> bool {
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
-    socket.local_addr().is_ok_and(|it| it == wildcard) && net::is_dual_stack(socket)
+    socket.local_addr().is_ok_and(|local| local == wildcard) && net::is_dual_stack(socket)
 }
 
 /// Returns whether the error means that this machine lacks the address or its family.
