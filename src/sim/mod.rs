@@ -90,9 +90,9 @@
 //!
 //! | | on a healthy member |
 //! |---|---|
-//! | a write or a linearizable read | 0.2 s + 3R + 10C |
+//! | a write or a linearizable read | 0.2 s + 3R + 12C |
 //! | the pause after a leader has crashed | 1.45 s + 10R + 10C, and 1 s more if it is silent |
-//! | the shortest TTL under a steady leader | 1 s + 4R + 12C, and at least 2 s |
+//! | the shortest TTL under a steady leader | 1 s + 4R + 20C, and at least 2 s |
 //! | the shortest TTL that outlasts the failure of a leader | 2.7 s + 10R + 17C |
 //!
 //! [`Faults::swarm`] and [`Builder::learners`] remove members, which [`Cluster::nodes`] still

@@ -1,6 +1,6 @@
 //! The times within which a cluster must make progress (docs/design/testing.md, "Progress"), and
-//! the shortest TTLs (docs/design/sessions.md, "The margin for an election"). The TTLs include 6
-//! commits for a write that needs several syncs.
+//! the shortest TTLs (docs/design/sessions.md, "The margin for an election"). They include the
+//! syncs of the log's maintenance.
 
 use std::time::Duration;
 
@@ -32,9 +32,9 @@ impl Bounds {
     }
 
     /// Returns the time for a write or a linearizable read. It includes the syncs for a new segment
-    /// or a snapshot.
+    /// and a snapshot.
     pub(in crate::sim) fn call(self) -> Duration {
-        self.sum(200, 3, 10) + self.client_trip()
+        self.sum(200, 3, 12) + self.client_trip()
     }
 
     /// Returns the time to acquire a free lock. If its parent is missing, that takes three writes.
@@ -77,7 +77,7 @@ impl Bounds {
 
     /// Returns the TTL whose [`margin`] is just enough for a renewal.
     fn renewal_ttl(self) -> Duration {
-        self.sum(1_000, 4, 12) + 2 * self.client_trip()
+        self.sum(1_000, 4, 20) + 2 * self.client_trip()
     }
 
     /// Returns the shortest TTL that is held without a gap while one member fails, if the
