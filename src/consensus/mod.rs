@@ -692,7 +692,9 @@ impl Batch {
     }
 
     /// Converts raft's messages. Snapshot messages are recorded in `snapshots_needed` instead.
-    fn sort(&mut self, messages: Vec<Message>, bytes_max: usize) -> Vec<(NodeId, RaftMessage)> {
+    fn sort(&mut self, mut messages: Vec<Message>, bytes_max: usize) -> Vec<(NodeId, RaftMessage)> {
+        // raft visits its peers in the order of a hash table, which differs between targets.
+        messages.sort_by_key(|message| message.to);
         let mut sorted = Vec::with_capacity(messages.len());
         for message in messages {
             match NodeId::new(message.to) {
