@@ -54,7 +54,7 @@ use raft::{
 use crate::{
     id::NodeId,
     mutant::Mutant,
-    wire::{HardState, LogEntry, RaftMessage, SnapshotMeta},
+    wire::{EntryKind, HardState, LogEntry, RaftMessage, SnapshotMeta},
 };
 
 use self::{
@@ -514,7 +514,8 @@ impl Consensus {
         let mut held = batch.sort(held, bytes_max);
         self.tell_durable(batch.messages.iter_mut().chain(&mut held));
         let number = ready.number();
-        if !elected && entries.is_empty() && install.is_none() {
+        let saves_change = self.has_unsaved_change(&batch.committed);
+        if !elected && entries.is_empty() && install.is_none() && !saves_change {
             // There is nothing to persist, so advance raft now. A new commit index is saved with
             // the next write. Responses may acknowledge the last write in flight, so hold them for
             // it.
@@ -549,6 +550,13 @@ impl Consensus {
             None
         };
         self.out.push_back(Out { number, hard_state, held, barrier });
+    }
+
+    /// Returns whether `committed` has a membership change above the commit index of the last
+    /// write. A restart would undo that change, and the previous voters may no longer exist.
+    fn has_unsaved_change(&self, committed: &[LogEntry]) -> bool {
+        let saved = self.out.back().map_or(self.durable, |out| out.hard_state).commit;
+        committed.iter().any(|entry| entry.kind == EntryKind::Membership && entry.index > saved)
     }
 
     /// Adds the leader's durable index, and the position of its slowest member, to

@@ -78,6 +78,19 @@ fn rule_14_no_change_takes_away_the_last_majority() {
 }
 
 #[test]
+fn the_last_change_before_a_restart_still_holds_after_it() {
+    let (mut cluster, leader, followers) = three();
+    cluster.run(3);
+    for follower in followers {
+        assert_eq!(cluster.change(leader, Request::Remove(follower)), Ok(()));
+        cluster.kill(follower);
+    }
+    cluster.restart(leader);
+    cluster.run(60);
+    assert_eq!(cluster.leader(), Some(leader));
+}
+
+#[test]
 fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
     let (mut cluster, leader, _) = three();
     cluster.run(3);
