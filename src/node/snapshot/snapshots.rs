@@ -197,7 +197,16 @@ impl Node {
     /// Handles a snapshot offer from a leader that no longer has the entries this member needs.
     pub(in crate::node) fn take_offer(&mut self, from: NodeId, id: SnapshotId) {
         // The staged snapshot must not be replaced once Raft has started to install it.
-        if id.index <= self.consensus.applied_index() || self.consensus.installs() {
+        if self.consensus.installs() {
+            return;
+        }
+        let SnapshotId { index, term } = id;
+        if index <= self.consensus.applied_index() {
+            // The leader has missed an acknowledgement, and sends no entries until the transfer
+            // ends. No release reads the checksum.
+            if !self.is_quarantined() {
+                self.send(from, Body::SnapshotStaged { index, term, crc: 0 });
+            }
             return;
         }
         if !self.disk.may_stage(0, self.clock.tick) {
@@ -236,7 +245,6 @@ impl Node {
             self.log.schedule.demand();
         }
         self.drain.garbage.add(local);
-        let SnapshotId { index, term } = id;
         self.disk.next.snapshot.push(SnapshotWrite::Begin { index, term });
         let decoder = Decoder::new(self.config.cluster).sharing(&self.namespace);
         let mut incoming = Incoming::new(from, id, decoder, tick);

@@ -74,6 +74,36 @@ fn rule_11_a_transfer_resumes_after_a_long_silence() {
 }
 
 #[test]
+fn a_member_catches_up_although_the_leader_offers_a_snapshot_that_it_has_installed() {
+    let mut cluster = cluster();
+    let (leader, lagging) = lagging(&mut cluster);
+    let delayed = Rc::new(Cell::new(None));
+    let slot = delayed.clone();
+    let mut is_delaying = false;
+    // An append overtakes Raft's snapshot message, so the leader sees a rejection and offers again.
+    cluster.lose = Box::new(move |frame| match &frame.body {
+        Body::Raft(message) if message.snapshot.is_some() => {
+            is_delaying = true;
+            slot.set(Some(frame.encode()));
+            true
+        }
+        Body::SnapshotStaged { .. } => is_delaying,
+        _ => false,
+    });
+    cluster.start(lagging);
+    cluster.run(30);
+    assert!(!cluster.exists(lagging, "/missed-99"));
+    cluster.lose = Box::new(|_| true);
+    cluster.node(lagging).step(leader, delayed.take().expect("sent")).expect("accepted");
+    cluster.settle();
+    assert!(cluster.exists(lagging, "/missed-99"));
+    cluster.lose = Box::new(|_| false);
+    cluster.write(leader, create("/later")).expect("written");
+    cluster.run(30);
+    assert!(cluster.exists(lagging, "/later"), "{:?}", cluster.nodes[&lagging].status());
+}
+
+#[test]
 fn rule_11_a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
