@@ -103,6 +103,8 @@ impl Link {
                 next.grows_at = self.now.saturating_add(GROWTH_INTERVAL);
             }
             self.set_throttle(session, Some(next));
+        } else if let Some(its) = self.sessions.get_mut(&session) {
+            its.last_throttle = Some(Throttle { resume_at: self.now, ..throttle });
         }
     }
 
@@ -118,7 +120,11 @@ impl Link {
             pending.is_delayed = true;
         }
         let resume_at = self.now.saturating_add(delay.min(RETRY_DELAY_MAX));
-        let earlier = self.sessions.get(&session).and_then(|its| its.throttle);
+        // On a long link, the last batch may be sent before the refusal of the first arrives.
+        let is_recent =
+            |last: &Throttle| self.now.saturating_sub(last.resume_at) < REFUSAL_DELAY_MAX;
+        let its = self.sessions.get(&session);
+        let earlier = its.and_then(|its| its.throttle.or(its.last_throttle.filter(is_recent)));
         let batch = earlier.map_or(FIRST_BATCH, |throttle| throttle.batch.div_ceil(2));
         let grows_at = resume_at.saturating_add(GROWTH_INTERVAL);
         self.set_throttle(session, Some(Throttle { resume_at, batch, grows_at }));
@@ -183,6 +189,8 @@ const REFUSALS_MAX: u32 = 2;
 /// The pause after a refusal that names none, and the longest pause.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+/// The time after a batch within which a refusal is attributed to it.
+const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The shortest time between two batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(40);
 /// Longer than a round trip, because a refusal takes one, and all that is sent meanwhile is in

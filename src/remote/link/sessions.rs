@@ -32,6 +32,8 @@ pub(super) struct LinkSession {
     pub(super) leases: BTreeMap<Option<LeaseId>, KeptLease>,
     /// Set while the current member takes the session's requests more slowly than they are ready.
     pub(super) throttle: Option<Throttle>,
+    /// The throttle under which the last waiting request was sent.
+    pub(super) last_throttle: Option<Throttle>,
 }
 
 /// An open or attach request in flight.
@@ -62,6 +64,7 @@ impl LinkSession {
     pub(super) fn disconnected(&mut self) {
         self.attached = false;
         self.throttle = None;
+        self.last_throttle = None;
         self.leases.values_mut().for_each(KeptLease::disconnected);
     }
 }
@@ -146,6 +149,7 @@ impl Link {
                 closed_by: None,
                 leases: BTreeMap::from([(None, KeptLease::new(ttl, self.now))]),
                 throttle: None,
+                last_throttle: None,
             };
             let epoch = its.reported_epoch();
             self.sessions.insert(session, its);
