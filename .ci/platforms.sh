@@ -50,6 +50,9 @@ case $target in
     exchange
     ;;
 x86_64-*-linux-* | i686-*-linux-*)
+    cargo build "${packages[@]}" --example zookeeper_server --example returning_worker
+    BUILT_EXAMPLES=$(realpath "$output/$target/debug/examples")
+    export BUILT_EXAMPLES
     run_tests --lib --test integration
     exchange
     ;;

@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeMap,
+    env::consts::EXE_EXTENSION,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
@@ -12,7 +13,12 @@ use std::{
 /// Builds an example once per process, and returns the path of its executable.
 ///
 /// Cargo builds no examples when a single test is selected, so an existing file may be stale.
+/// A test for another target cannot know Cargo's options, so `.ci/platforms.sh` builds the examples
+/// and names their directory in `BUILT_EXAMPLES`.
 pub fn executable(example: &str) -> PathBuf {
+    if let Some(directory) = std::env::var_os("BUILT_EXAMPLES") {
+        return Path::new(&directory).join(example).with_extension(EXE_EXTENSION);
+    }
     static BUILT: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
     let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
     built.entry(example.to_owned()).or_insert_with(|| build(example)).clone()
