@@ -287,7 +287,9 @@ impl Sessions {
     /// sessions and leases of handles end, and must be opened again.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.keep_alives.clear();
-        let handles = self.attached.drain().filter_map(|(_, session)| match session.owner {
+        let mut sessions: Vec<_> = self.attached.drain().collect();
+        sessions.sort_by_key(|(id, _)| *id);
+        let handles = sessions.into_iter().filter_map(|(_, session)| match session.owner {
             Owner::Handle(handle) => Some(handle),
             Owner::Connection(_) => None,
         });

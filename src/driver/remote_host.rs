@@ -2,10 +2,9 @@
 //!
 //! It owns no socket. The owner of the sockets exchanges frames with the link.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
 
 use crate::{
     client::{
@@ -26,7 +25,7 @@ pub(crate) struct RemoteHost {
     dispatcher: Dispatcher,
     calls: Calls,
     /// The pending administrative requests, by ticket.
-    admin_requests: HashMap<Ticket, LocalCall, FixedState>,
+    admin_requests: BTreeMap<Ticket, LocalCall>,
     /// Filled when the sessions have no request in flight.
     flushes: Vec<Promise<()>>,
     request_timeout: Duration,
@@ -58,7 +57,7 @@ impl RemoteHost {
             dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(generate)),
             shared,
             calls: Calls::new(),
-            admin_requests: HashMap::default(),
+            admin_requests: BTreeMap::new(),
             flushes: Vec::new(),
             request_timeout: options.request_timeout,
             next_tick: Duration::ZERO,
@@ -128,7 +127,9 @@ impl RemoteHost {
     /// Fails all pending calls, and accepts no more.
     pub(crate) fn end(&mut self, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
-        self.admin_requests.drain().for_each(|(_, call)| call.refuse(gone.error(true)));
+        for call in mem::take(&mut self.admin_requests).into_values() {
+            call.refuse(gone.error(true));
+        }
         self.dispatcher.end(&gone);
         self.shared.end(why);
     }

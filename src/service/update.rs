@@ -1,8 +1,9 @@
 //! Conditional writes: read-modify-write, and create if absent.
 
-use std::{convert::Infallible, hash::BuildHasher, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use super::{
     Operation, Service,
@@ -144,10 +145,14 @@ impl Inner {
     /// Returns a random delay, which separates writers that do not take turns.
     fn backoff(&self, conflicts: u32) -> Duration {
         let longest = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(conflicts - 1));
-        // Derived from the clock, so that a simulation is reproducible.
-        let seed = (self.client.now(), self.client.next_id());
-        let jitter = foldhash::quality::FixedState::default().hash_one(seed) % 1024;
-        longest * jitter as u32 / 1024
+        // Derived from the clock with a portable hash, so that a simulation is reproducible on
+        // every target.
+        let hash = Sha256::new()
+            .chain_update(self.client.now().as_nanos().to_le_bytes())
+            .chain_update(self.client.next_id().to_le_bytes())
+            .finalize();
+        let jitter = u16::from_le_bytes([hash[0], hash[1]]) % 1024;
+        longest * u32::from(jitter) / 1024
     }
 
     /// Queues a `put` that applies only if the znode is as it was when `seen` was read, where
