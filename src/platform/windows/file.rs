@@ -10,7 +10,7 @@ use std::{
 };
 
 pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
-    retry(IN_USE_TIMEOUT, is_in_use, || options.open(path))
+    retry(IN_USE_TIMEOUT, is_file_in_use(path), || options.open(path))
 }
 
 /// The standard library cannot set an ACL.
@@ -21,6 +21,7 @@ pub(crate) fn open_private(_: &Path) -> io::Result<File> {
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     // A removed file can keep its name until all programs have closed it.
     let is_transient = |error: &io::Error| match error.kind() {
+        _ if path.is_dir() => false,
         io::ErrorKind::AlreadyExists => {
             File::options().read(true).share_mode(0).open(path).is_err()
         }
@@ -30,11 +31,11 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    retry(IN_USE_TIMEOUT, is_in_use, || fs::rename(from, to))
+    retry(IN_USE_TIMEOUT, is_file_in_use(to), || fs::rename(from, to))
 }
 
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    retry(IN_USE_TIMEOUT, is_in_use, || fs::remove_file(path))
+    retry(IN_USE_TIMEOUT, is_file_in_use(path), || fs::remove_file(path))
 }
 
 pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -107,6 +108,12 @@ fn retry<T>(
     }
 }
 
+/// Returns [`is_in_use`] for a path that must not be a directory. Windows denies access to one
+/// with the same error code, and waiting would not help.
+fn is_file_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
+    move |error| is_in_use(error) && !path.is_dir()
+}
+
 /// Returns whether the cause may be that another program, such as a virus scanner, has the file
 /// open. Access is then denied if the file is to be replaced, or has been removed.
 fn is_in_use(error: &io::Error) -> bool {
@@ -162,5 +169,17 @@ mod tests {
         });
         assert_eq!(removed.unwrap_err().raw_os_error(), Some(ERROR_SHARING_VIOLATION));
         assert!(attempts > 1);
+    }
+
+    #[test]
+    fn a_directory_in_place_of_a_file_is_not_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let start = Instant::now();
+        open(File::options().read(true), dir.path()).unwrap_err();
+        create(dir.path()).unwrap_err();
+        remove(dir.path()).unwrap_err();
+        rename(&file, dir.path()).unwrap_err();
+        assert!(start.elapsed() < IN_USE_TIMEOUT);
     }
 }
