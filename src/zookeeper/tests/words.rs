@@ -125,6 +125,10 @@ fn what_monitors_read_is_in_zookeepers_names_and_units() {
     ] {
         assert_eq!(value(&text, key), expected, "{key}");
     }
+    // Windows has neither a count of descriptors nor a limit.
+    if cfg!(windows) {
+        return assert!(!text.contains("file_descriptor_count"), "{text}");
+    }
     let open: u64 = value(&text, "open_file_descriptor_count").parse().expect("a number");
     let max: u64 = value(&text, "max_file_descriptor_count").parse().expect("a number");
     assert!(0 < open && open <= max);
