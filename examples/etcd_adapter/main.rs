@@ -57,13 +57,14 @@ async fn catalog(client: &Client) -> Result<(), Error> {
 }
 
 async fn registry(client: &Client) -> Result<(), Error> {
-    let root = Path::new("/registry")?;
+    // A bucket is listed and watched as a whole, so it has its own root.
+    let root = Path::new("/registry/backend")?;
     let reader = Store::open(client.open_session(TTL).await?, root.clone()).await?;
-    let (_, revision) = reader.range(&Keys::Prefix("backend/".into()), u32::MAX).await?;
+    let (_, revision) = reader.range(&Keys::Prefix(Vec::new()), u32::MAX).await?;
     let mut changes = reader.watch(revision).await?;
 
     // A process registers a key, and its successor takes that over.
-    let key = b"backend/generate/17".to_vec();
+    let key = b"generate/17".to_vec();
     let absent = [Compare::Version(key.clone(), Relation::Equal, 0)];
     let first = client.open_session(TTL).await?;
     let register = Request::Put(key.clone(), "10.0.0.1".into(), Some(first.id().lease()));
