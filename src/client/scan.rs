@@ -5,13 +5,13 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     task::{Context, Poll, ready},
-    vec,
 };
 
 use crate::{
     client::{Client, Completion, Error, answer::found, call::Call, streams::impl_stream},
     id::{Lineage, Zxid},
-    op::{Child, List, OpError, Page},
+    namespace::ScanPage,
+    op::{Child, List, OpError},
     request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome, RequestError, SubmitError},
 };
 
@@ -36,14 +36,15 @@ pub struct Scan {
     list: List,
     snapshot: (Lineage, Zxid),
     total: Option<u64>,
-    children: vec::IntoIter<Child>,
+    /// The rest of the current page, which is decoded while the member reads the next.
+    page: Option<ScanPage>,
     next_page: NextPage,
 }
 
 enum NextPage {
     /// The second page is requested only when it is needed, because many callers stop earlier.
     Deferred,
-    Requested(Completion<Page>),
+    Requested(Box<Completion<ScanPage>>),
     None,
 }
 
@@ -65,8 +66,8 @@ impl Scan {
                 caller: caller.clone(),
                 list: List { with_count: false, ..list.clone() },
                 snapshot,
-                total: page.count,
-                children: vec::IntoIter::default(),
+                total: page.head.count,
+                page: None,
                 next_page: NextPage::None,
             };
             scan.accept(page);
@@ -103,8 +104,8 @@ impl Scan {
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Child, Error>>> {
         loop {
-            if let Some(child) = self.children.next() {
-                return Poll::Ready(Some(Ok(child)));
+            if let Some(child) = self.next_in_page() {
+                return Poll::Ready(Some(child));
             }
             self.request_page();
             let NextPage::Requested(page) = &mut self.next_page else { return Poll::Ready(None) };
@@ -115,9 +116,19 @@ impl Scan {
         }
     }
 
-    fn accept(&mut self, page: Page) {
-        self.children = page.children.into_iter();
-        self.list.after = page.resume;
+    fn next_in_page(&mut self) -> Option<Result<Child, Error>> {
+        let page = self.page.as_mut().filter(|page| page.children_bytes() > 0)?;
+        let Some(child) = page.take_child() else {
+            self.page = None;
+            self.next_page = NextPage::None;
+            return Some(Err(Error::unexpected_response(false)));
+        };
+        Some(Ok(child))
+    }
+
+    fn accept(&mut self, mut page: ScanPage) {
+        self.list.after = page.head.resume.take();
+        self.page = Some(page);
         if self.list.after.is_some() {
             self.next_page = NextPage::Deferred;
         }
@@ -140,7 +151,7 @@ impl Scan {
                 result => result.map(|(page, _)| page),
             };
             let page = self.client.request(decode, |reply| Call::Read { read, reply });
-            self.next_page = NextPage::Requested(page);
+            self.next_page = NextPage::Requested(Box::new(page));
         }
     }
 }
@@ -150,10 +161,7 @@ impl Iterator for Scan {
 
     /// Blocks until the next znode. Panics in a simulation if that needs another page.
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(child) = self.children.next() {
-            return Some(Ok(child));
-        }
-        self.client.clone().block_on(self.next_async())
+        self.next_in_page().or_else(|| self.client.clone().block_on(self.next_async()))
     }
 }
 
@@ -166,7 +174,7 @@ impl fmt::Debug for Scan {
     }
 }
 
-fn scanned(output: Result<Output, Error>) -> Result<(Page, (Lineage, Zxid)), Error> {
+fn scanned(output: Result<Output, Error>) -> Result<(ScanPage, (Lineage, Zxid)), Error> {
     match found(output)?.outcome {
         ReadOutcome::Scanned { page, snapshot } => Ok((page, snapshot)),
         _ => Err(Error::unexpected_response(false)),

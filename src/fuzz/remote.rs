@@ -48,7 +48,11 @@ fn dense(bytes: usize) -> Bytes {
 /// Checks that both sides tolerate any input, and that decoded messages round-trip.
 #[cfg(any(test, fuzzing))]
 pub(super) fn remote(data: &[u8]) {
-    use crate::remote::ServerMessage;
+    use crate::{
+        namespace::ScanPage,
+        remote::{ServerMessage, ServerPayload},
+        request::ReadOutcome,
+    };
     let frame = Bytes::copy_from_slice(data);
     for ask in ClientMessage::all(frame.clone()).flatten() {
         let mut again = BytesMut::new();
@@ -58,6 +62,11 @@ pub(super) fn remote(data: &[u8]) {
     for tell in ServerMessage::all(frame.clone()).flatten() {
         let mut again = BytesMut::new();
         tell.put(&mut again);
+        if let ServerPayload::Found { outcome: ReadOutcome::Scanned { page, .. }, .. } = &tell.what
+        {
+            let page = page.clone().decode();
+            assert_eq!(page.as_ref().and_then(|page| ScanPage::encode(page).decode()), page);
+        }
         assert_eq!(ServerMessage::all(again.freeze()).next(), Some(Ok(tell)));
     }
     let mut link = busy();

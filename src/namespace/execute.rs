@@ -208,7 +208,7 @@ impl<'a> Run<'a> {
             Op::List(list) => {
                 let parent = state.tree.readable(&list.path, who)?;
                 let may_read = |_: &str, znode: &Znode| znode.allows(who, Rights::READ);
-                let page = state.tree.list(parent, list, may_read);
+                let page = state.tree.list(parent, list, &may_read);
                 let left = self.nodes_left.checked_sub(page.count.unwrap_or(0));
                 self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
                 Ok(Outcome::Listed(page))

@@ -1,46 +1,109 @@
 //! Paged listing of children and descendants.
 
+use std::{array, collections::VecDeque};
+
 use crate::{
     namespace::{
         look_ahead::PATHS_AHEAD,
         tree::Tree,
-        znode::{NamesIn, Znode},
+        znode::{NamesIn, Value, Znode},
     },
-    op::{Child, Children, List, NameBounds, Page},
+    op::{Child, Children, List, NameBounds, Page, Stat},
 };
 
 impl Tree {
-    /// Returns one page of children. The caller must have checked that `parent` is readable.
-    ///
-    /// Unreadable children are listed by name only, and only for `Children::All`. The page ends
-    /// after `limit` children, before a child other than the first would exceed
-    /// [`List::BYTES_MAX`], or after [`LOOKS_MAX`] children were examined.
+    /// Returns one page of children; see [`visit_page`](Self::visit_page).
     pub(super) fn list(
         &self,
         parent: &Znode,
         list: &List,
-        may_read: impl Fn(&str, &Znode) -> bool,
+        may_read: &dyn Fn(&str, &Znode) -> bool,
+    ) -> Page {
+        let mut children = Vec::new();
+        let head =
+            self.visit_page(parent, list, may_read, &mut PageProgress::default(), &mut |child| {
+                let data = child.value.map(Value::shared_data);
+                children.push(Child { name: child.name.to_owned(), stat: child.stat, data });
+            });
+        Page { children, ..head }
+    }
+
+    /// Passes the children of one page to `add`, and returns the page without them. The caller must
+    /// have checked that `parent` is readable.
+    ///
+    /// Unreadable children are listed by name only, and only for `Children::All`. The page ends
+    /// after `limit` children, before a child other than the first would exceed
+    /// [`List::BYTES_MAX`], or after [`LOOKS_MAX`] children were examined. If `progress`
+    /// pauses it earlier, continue it after [`Page::resume`].
+    pub(super) fn visit_page(
+        &self,
+        parent: &Znode,
+        list: &List,
+        may_read: &dyn Fn(&str, &Znode) -> bool,
+        progress: &mut PageProgress,
+        add: &mut dyn FnMut(&ChildRef<'_>),
     ) -> Page {
         let count = || parent.names().map_or(0, |names| names.count(list.bounds()) as u64);
         let count = list.with_count.then(count);
-        let mut page = Page { children: Vec::new(), resume: None, stat: parent.stat(), count };
-        let mut cursor = Cursor::new(self, parent, list, &may_read);
-        let mut last = String::new();
-        let mut bytes = 0;
-        let mut looks = 0;
-        while cursor.advance() {
-            let full = page.children.len() == list.limit_in_force() || looks == LOOKS_MAX;
-            let child = if full { None } else { cursor.visit() };
-            bytes += child.as_ref().map_or(0, child_bytes);
-            if full || (bytes > List::BYTES_MAX && child.is_some() && !page.children.is_empty()) {
-                page.resume = Some(last);
-                break;
+        let mut cursor = Cursor::new(self, parent, list, may_read);
+        let mut last = list.after.clone().unwrap_or_default();
+        let has_next = loop {
+            let is_full = progress.added == list.limit_in_force() || progress.looks == LOOKS_MAX;
+            progress.is_paused = !is_full && progress.pause_at == Some(progress.looks);
+            if progress.is_paused {
+                break true;
+            }
+            let has_next = cursor.advance();
+            if is_full || !has_next {
+                break has_next;
+            }
+            if let Some(child) = cursor.visit() {
+                if progress.added > 0 && progress.bytes + child.bytes() > List::BYTES_MAX {
+                    break true;
+                }
+                add(&child);
+                progress.added += 1;
+                progress.bytes += child.bytes();
             }
             cursor.name().clone_into(&mut last);
-            page.children.extend(child);
-            looks += 1;
-        }
-        page
+            progress.looks += 1;
+        };
+        Page { children: Vec::new(), resume: has_next.then_some(last), stat: parent.stat(), count }
+    }
+}
+
+/// The share of its bounds that a page has used.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct PageProgress {
+    added: usize,
+    pub(super) bytes: usize,
+    looks: usize,
+    /// The value of `looks` at which the page pauses.
+    pause_at: Option<usize>,
+    /// Whether the page has paused, and not ended.
+    pub(super) is_paused: bool,
+}
+
+impl PageProgress {
+    /// Pauses the page after it has examined `looks` more children.
+    pub(super) fn pause_after(&mut self, looks: usize) {
+        self.is_paused = false;
+        self.pause_at = self.looks.checked_add(looks);
+    }
+}
+
+/// A [`Child`] that borrows from the tree.
+pub(super) struct ChildRef<'a> {
+    pub(super) name: &'a str,
+    pub(super) stat: Option<Stat>,
+    /// The value, if the child includes its data.
+    pub(super) value: Option<&'a Value>,
+}
+
+impl ChildRef<'_> {
+    /// Returns the [`child_bytes`] of the child.
+    fn bytes(&self) -> usize {
+        listed_bytes(self.name, self.stat.is_some(), self.value.map(Value::data))
     }
 }
 
@@ -51,19 +114,23 @@ struct Cursor<'a> {
     may_read: &'a dyn Fn(&str, &Znode) -> bool,
     /// The path of the current znode.
     path: String,
+    /// The current znode, unless the list needs only its name.
+    znode: Option<&'a Znode>,
     /// The offset in `path` of the name of the listed znode's child.
     top: usize,
     /// The znodes whose children are being listed, from the top down.
     levels: Vec<Level<'a>>,
+    /// A buffer for the paths that are looked up together.
+    paths: String,
 }
 
 struct Level<'a> {
-    parent: &'a Znode,
+    /// The next children, which are looked up together so that their cache misses overlap.
+    ahead: VecDeque<(&'a str, Option<&'a Znode>)>,
+    /// The children after those.
     names: NamesIn<'a>,
     /// The offset of a child's name in its path.
     base: usize,
-    /// The number of following children that are already prefetched.
-    prefetched: usize,
 }
 
 impl<'a> Cursor<'a> {
@@ -76,7 +143,16 @@ impl<'a> Cursor<'a> {
     ) -> Self {
         let path = list.path.as_str().trim_end_matches('/').to_owned();
         let top = path.len() + 1;
-        let mut cursor = Self { tree, list, may_read, path, top, levels: Vec::new() };
+        let mut cursor = Self {
+            tree,
+            list,
+            may_read,
+            path,
+            znode: None,
+            top,
+            levels: Vec::new(),
+            paths: String::new(),
+        };
         cursor.enter(parent, list.bounds());
         if let Some(after) = list.after.as_deref().filter(|_| list.is_recursive) {
             cursor.descend_to(after);
@@ -105,15 +181,23 @@ impl<'a> Cursor<'a> {
     fn enter(&mut self, parent: &'a Znode, bounds: NameBounds<'a>) {
         self.path.push('/');
         let names = parent.names_in(bounds);
-        self.levels.push(Level { parent, names, base: self.path.len(), prefetched: 0 });
+        self.levels.push(Level { ahead: VecDeque::new(), names, base: self.path.len() });
     }
 
     /// Moves to the next znode. Returns `false` if there is none.
     fn advance(&mut self) -> bool {
         while let Some(level) = self.levels.last_mut() {
-            if let Some(name) = level.names.next() {
-                self.path.truncate(level.base);
+            self.path.truncate(level.base);
+            if level.ahead.is_empty() {
+                let count = PATHS_AHEAD.min(self.list.limit_in_force() + 1);
+                level.ahead.extend(level.names.by_ref().take(count).map(|name| (name, None)));
+                if needs_znodes(self.list) {
+                    level.look_up(self.tree, &self.path, &mut self.paths);
+                }
+            }
+            if let Some((name, znode)) = level.ahead.pop_front() {
                 self.path.push_str(name);
+                self.znode = znode;
                 return true;
             }
             self.levels.pop();
@@ -128,15 +212,11 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the current znode if the list wants it. A recursive list then enters it.
-    fn visit(&mut self) -> Option<Child> {
+    fn visit(&mut self) -> Option<ChildRef<'_>> {
         let list = self.list;
-        let mut child = Child { name: self.name().to_owned(), stat: None, data: None };
-        if list.only == Children::All && !list.with_stat && !list.with_data && !list.is_recursive {
-            // Listing only names needs no lookup of the child.
-            return Some(child);
-        }
-        self.prefetch();
-        let znode = self.tree.get(&self.path)?;
+        let Some(znode) = self.znode else {
+            return Some(ChildRef { name: self.name(), stat: None, value: None });
+        };
         let readable = (self.may_read)(&self.path, znode);
         let owned = znode.owner.is_some();
         let wanted = match list.only {
@@ -144,42 +224,55 @@ impl<'a> Cursor<'a> {
             Children::Persistent => readable && !owned,
             Children::Ephemeral => readable && owned,
         };
-        child.stat = (list.with_stat && readable).then(|| znode.stat());
-        child.data = (list.with_data && readable).then(|| znode.shared_data());
         if list.is_recursive && readable && znode.children() > 0 {
             self.enter(znode, NameBounds::default());
         }
-        wanted.then_some(child)
+        wanted.then(|| ChildRef {
+            name: self.name(),
+            stat: (list.with_stat && readable).then(|| znode.stat()),
+            value: (list.with_data && readable).then_some(&znode.value),
+        })
     }
+}
 
-    /// Prefetches the current znode and its next siblings, so that their cache misses overlap.
-    fn prefetch(&mut self) {
-        let Some(level) = self.levels.last_mut() else { return };
-        if self.list.limit_in_force().min(level.parent.children() as usize) < PATHS_AHEAD {
+impl<'a> Level<'a> {
+    /// Finds the znodes of the next children, whose paths start with `base`.
+    fn look_up(&mut self, tree: &'a Tree, base: &str, buffer: &mut String) {
+        let count = self.ahead.len();
+        if count == 0 {
             return;
         }
-        if level.prefetched == 0 {
-            let (base, name) = self.path.split_at(level.base);
-            let rest = NameBounds { start: Some(name), ..NameBounds::default() };
-            let mut text = String::with_capacity(PATHS_AHEAD * self.path.len());
-            let mut ends = Vec::with_capacity(PATHS_AHEAD + 1);
-            ends.push(0);
-            for name in level.parent.names_in(rest).take(PATHS_AHEAD) {
-                text.extend([base, name]);
-                ends.push(text.len());
-            }
-            let paths: Vec<&str> = ends.windows(2).map(|ends| &text[ends[0]..ends[1]]).collect();
-            self.tree.look_ahead(&paths);
-            level.prefetched = PATHS_AHEAD;
+        buffer.clear();
+        let mut ends = [0; PATHS_AHEAD + 1];
+        for ((name, _), end) in self.ahead.iter().zip(&mut ends[1..]) {
+            buffer.extend([base, name]);
+            *end = buffer.len();
         }
-        level.prefetched -= 1;
+        let path = |index| if index < count { &buffer[ends[index]..ends[index + 1]] } else { "" };
+        let paths: [&str; PATHS_AHEAD] = array::from_fn(path);
+        for ((_, znode), found) in self.ahead.iter_mut().zip(tree.get_all(&paths[..count])) {
+            *znode = Some(found.expect("a listed child exists"));
+        }
     }
+}
+
+/// Returns whether a list needs more of the children than their names.
+fn needs_znodes(list: &List) -> bool {
+    list.only != Children::All || list.with_stat || list.with_data || list.is_recursive
+}
+
+/// Returns the approximate memory use of the children of a page.
+pub(crate) fn page_bytes(page: &Page) -> usize {
+    page.children.iter().map(child_bytes).sum()
 }
 
 /// Returns the size of a child that counts against [`List::BYTES_MAX`] and the reply window.
 pub(super) fn child_bytes(child: &Child) -> usize {
-    let stat = child.stat.map_or(0, |_| STAT_BYTES);
-    CHILD_BYTES + child.name.len() + stat + child.data.as_ref().map_or(0, |data| data.len())
+    listed_bytes(&child.name, child.stat.is_some(), child.data.as_deref())
+}
+
+fn listed_bytes(name: &str, has_stat: bool, data: Option<&[u8]>) -> usize {
+    CHILD_BYTES + name.len() + usize::from(has_stat) * STAT_BYTES + data.map_or(0, <[u8]>::len)
 }
 
 /// The approximate memory use of a child, excluding its name, stat and data.

@@ -52,8 +52,7 @@ use std::{fmt, sync::Arc};
 pub(crate) use self::contents::Contents;
 #[cfg(feature = "driver")]
 pub(crate) use self::record::{
-    limit_name, limit_named, page_from_record, page_to_record, reply_from_record, reply_to_record,
-    stat_from_record, stat_to_record,
+    limit_name, limit_named, reply_from_record, reply_to_record, stat_from_record, stat_to_record,
 };
 #[cfg(feature = "driver")]
 pub(crate) use self::session::outcome_bytes;
@@ -64,13 +63,15 @@ pub(crate) use self::{
     digest::Digest,
     frozen::Frozen,
     history::Change,
+    list::page_bytes,
     restore::{Ancestry, RestoreKind},
-    scans::{Scans, page_bytes},
+    scans::{PageReader, Scans},
     session::SessionState,
     snapshot::{Decoder, Encoder},
 };
 pub use self::{
     past::{Diff, Difference, DifferenceKind, Past, PastError},
+    record::ScanPage,
     replica::Replica,
     view::View,
 };

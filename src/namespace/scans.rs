@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use crate::{
     id::{Lineage, Zxid},
     mutant::Mutant,
-    namespace::{Change, Namespace, View, history::VALUE_BYTES, list::child_bytes},
+    namespace::{
+        Change, Namespace, ScanPage, View, history::VALUE_BYTES, list::PageProgress,
+        record::put_child, znode::Value,
+    },
     op::{Identities, List, OpError, Page, Stat},
 };
 
@@ -16,8 +19,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     snapshots: BTreeMap<Zxid, Snapshot>,
-    /// The number of changes that were undone since the last call of `take_undone`.
-    undone: usize,
+    /// The work since the last call of `take_read_bytes`.
+    read_bytes: usize,
     /// Views to be dropped outside the run loop.
     dropped: Vec<View>,
 }
@@ -39,43 +42,65 @@ struct Snapshot {
     shared_bytes: BTreeMap<Zxid, u64>,
 }
 
+/// The name by which a page requests its snapshot.
+type SnapshotId = (Lineage, Zxid);
+
+/// A page that is read in parts, so that the run loop can do other work between them.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct PageReader {
+    /// The request for the rest of the page.
+    list: List,
+    snapshot: Option<SnapshotId>,
+    is_first_page: bool,
+    count: Option<u64>,
+    /// The encoded children so far.
+    children: Vec<u8>,
+    progress: PageProgress,
+}
+
 impl Scans {
-    /// Reads a page from the snapshot `at`, or from a new one. Returns the page and its snapshot.
+    /// Examines up to `looks` more znodes for a page. Returns the page and its snapshot once it is
+    /// complete.
     pub(crate) fn read(
         &mut self,
         namespace: &Namespace,
         who: &Identities,
-        list: &List,
-        at: Option<(Lineage, Zxid)>,
+        reader: &mut PageReader,
+        looks: usize,
         now: Duration,
-    ) -> Result<(Page, (Lineage, Zxid)), OpError> {
+    ) -> Result<Option<(ScanPage, SnapshotId)>, OpError> {
+        let at = reader.snapshot;
         let (lineage, zxid) = at.unwrap_or((namespace.lineage(), namespace.zxid()));
         if lineage != namespace.lineage() {
             return Err(OpError::ScanExpired { zxid });
         }
-        let kept = self.snapshots.remove(&zxid);
-        let is_kept = kept.is_some();
-        let snapshot = kept.or_else(|| self.rewind(namespace, zxid));
+        reader.snapshot = Some((lineage, zxid));
+        let snapshot = self.snapshots.remove(&zxid).or_else(|| self.rewind(namespace, zxid));
         let mut snapshot = snapshot.ok_or(OpError::ScanExpired { zxid })?;
         let sees_writes = Mutant::ScanSeesWrites.active();
         let view = if sees_writes { namespace.view() } else { snapshot.view.clone() };
         let today = (namespace.acls_replaced > zxid).then_some(&namespace.state.tree);
-        let page = read_page(&view.seen_today_by(who.clone(), today), list);
-        let has_next = page.as_ref().is_ok_and(|page| page.resume.is_some());
+        let bytes = reader.progress.bytes;
+        let head = reader.read(&view.seen_today_by(who.clone(), today), looks);
+        let count = head.as_ref().map_or(0, |head| head.count.unwrap_or(0));
+        self.read_bytes += reader.progress.bytes - bytes + count as usize;
+        let has_next = head.as_ref().is_ok_and(|head| head.resume.is_some());
         snapshot.readers = match (at, has_next) {
             (None, _) => snapshot.readers + u64::from(has_next),
             (Some(_), true) => snapshot.readers.max(1),
             (Some(_), false) => snapshot.readers.saturating_sub(1),
         };
-        snapshot.is_continued |= at.is_some();
+        snapshot.is_continued |= !reader.is_first_page;
         snapshot.read_at = now;
-        if is_kept || has_next || at.is_some() {
+        if snapshot.readers > 0 || snapshot.is_continued {
             self.snapshots.insert(zxid, snapshot);
+        } else {
+            self.discard(snapshot);
         }
         if self.snapshots.len() > SNAPSHOTS_MAX {
             self.evict();
         }
-        Ok((page?, (lineage, zxid)))
+        Ok(reader.end_part(head?).map(|page| (page, (lineage, zxid))))
     }
 
     /// Accounts for the memory that the snapshots no longer share with the tree after `changes`.
@@ -109,9 +134,9 @@ impl Scans {
         (!self.dropped.is_empty()).then(|| mem::take(&mut self.dropped))
     }
 
-    /// Returns the number of changes that were undone since the last call, as a measure of work.
-    pub(crate) fn take_undone(&mut self) -> usize {
-        mem::take(&mut self.undone)
+    /// Returns the work since the last call, as the size of the pages that would take as long.
+    pub(crate) fn take_read_bytes(&mut self) -> usize {
+        mem::take(&mut self.read_bytes)
     }
 
     /// Returns the tree at `zxid`, unless too many changes have followed.
@@ -130,7 +155,7 @@ impl Scans {
             shared_bytes: BTreeMap::new(),
         };
         later().for_each(|change| snapshot.record(change, &self.snapshots));
-        self.undone += later().count();
+        self.read_bytes += later().count() * UNDONE_BYTES;
         Some(snapshot)
     }
 
@@ -167,6 +192,53 @@ impl Scans {
         if snapshot.changes > 0 {
             self.dropped.push(snapshot.view);
         }
+    }
+}
+
+impl PageReader {
+    /// Creates a reader for a page from `snapshot`, or from a new one.
+    pub(crate) fn new(list: List, snapshot: Option<SnapshotId>) -> Self {
+        Self {
+            list,
+            snapshot,
+            is_first_page: snapshot.is_none(),
+            count: None,
+            children: Vec::new(),
+            progress: PageProgress::default(),
+        }
+    }
+
+    /// Reads the next part, and returns its fields other than the children. A missing znode has no
+    /// children, so that its scan has a zxid to watch from.
+    fn read(&mut self, view: &View, looks: usize) -> Result<Page, OpError> {
+        self.progress.pause_after(looks);
+        let head = view.visit_page(&self.list, &mut self.progress, &mut |child| {
+            let data = child.value.map(Value::data);
+            put_child(child.name, child.stat.as_ref(), data, &mut self.children);
+        });
+        match head {
+            Err(OpError::NoNode { .. }) => {
+                let count = self.list.with_count.then_some(0);
+                Ok(Page { children: Vec::new(), resume: None, stat: Stat::default(), count })
+            }
+            // The scan would return a part of that znode's descendants as if it were all of them.
+            Ok(_) if view.has_lost_position(&self.list) => {
+                Err(OpError::ScanExpired { zxid: view.zxid() })
+            }
+            head => head,
+        }
+    }
+
+    /// Returns the page if the part with these fields was its last.
+    fn end_part(&mut self, head: Page) -> Option<ScanPage> {
+        self.count = self.count.or(head.count);
+        if self.progress.is_paused {
+            self.list.after = head.resume;
+            self.list.with_count = false;
+            return None;
+        }
+        let children = mem::take(&mut self.children).into();
+        Some(ScanPage::new(Page { count: self.count, ..head }, children))
     }
 }
 
@@ -210,24 +282,6 @@ impl Snapshot {
     }
 }
 
-/// Reads a page. A missing znode has no children, so that its scan has a zxid to watch from.
-fn read_page(view: &View, list: &List) -> Result<Page, OpError> {
-    match view.list(list) {
-        Err(OpError::NoNode { .. }) => {
-            let count = list.with_count.then_some(0);
-            Ok(Page { children: Vec::new(), resume: None, stat: Stat::default(), count })
-        }
-        // The scan would return a part of that znode's descendants as if it were all of them.
-        Ok(_) if view.has_lost_position(list) => Err(OpError::ScanExpired { zxid: view.zxid() }),
-        page => page,
-    }
-}
-
-/// Returns the approximate memory use of the children of a page.
-pub(crate) fn page_bytes(page: &Page) -> usize {
-    page.children.iter().map(child_bytes).sum()
-}
-
 const SNAPSHOTS_MAX: usize = 1_024;
 /// The time for which a snapshot is kept after a page was read from it.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -240,6 +294,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LATER_PAUSE: Duration = Duration::from_secs(10);
 /// The number of changes that may be undone for one page, on the run loop.
 const UNDONE_MAX: usize = 10_000;
+/// The size of a page that takes about as long as undoing one change.
+pub(super) const UNDONE_BYTES: usize = 256;
 /// The approximate size of the parts of the table and the name sets that one change copies.
 const COPIED_BYTES: u64 = 2 << 10;
 /// The approximate size of the table and the name sets, per znode.

@@ -83,9 +83,18 @@ impl Table {
         bucket.0[bucket.find(hash, path.as_bytes())?].znode.as_ref()
     }
 
+    /// Looks up at most [`PATHS_AHEAD`] paths, faster than one at a time.
+    pub(super) fn get_all(&self, paths: &[&str]) -> impl Iterator<Item = Option<&Znode>> {
+        iter::zip(self.look_ahead(paths), paths).map(|(znode, path)| {
+            znode.filter(|znode| znode.path_bytes() == path.as_bytes()).or_else(|| self.get(path))
+        })
+    }
+
     /// Prefetches the znodes at `paths`, doing each step for all paths before the next step. The
     /// loops are short, so that the CPU can have many cache misses in flight.
-    pub(super) fn look_ahead(&self, paths: &[&str]) {
+    ///
+    /// Returns the first znode with the hash of each path.
+    pub(super) fn look_ahead(&self, paths: &[&str]) -> [Option<&Znode>; PATHS_AHEAD] {
         let mut buckets = [None; PATHS_AHEAD];
         for (place, path) in buckets.iter_mut().zip(paths) {
             let hash = self.hash(path.as_bytes());
@@ -102,6 +111,7 @@ impl Table {
         });
         black_box(znodes.iter().flatten().fold(0, |all, znode| all ^ znode.data().len()));
         black_box(znodes.iter().flatten().fold(0, |all, znode| all ^ znode.look_ahead()));
+        znodes
     }
 
     pub(super) fn len(&self) -> usize {

@@ -319,6 +319,11 @@ impl Tree {
         self.nodes.get(path)
     }
 
+    /// Looks up several znodes; see [`Table::get_all`].
+    pub(super) fn get_all(&self, paths: &[&str]) -> impl Iterator<Item = Option<&Znode>> {
+        self.nodes.get_all(paths)
+    }
+
     /// Prefetches the znodes at `paths`; see [`Namespace::look_ahead`].
     ///
     /// [`Namespace::look_ahead`]: crate::namespace::Namespace::look_ahead

@@ -6,7 +6,13 @@ use bytes::Bytes;
 
 use crate::{
     id::{LeaseId, Lineage, Zxid},
-    namespace::{history::Change, sessions::Sessions, tree::Tree, znode::Znode},
+    namespace::{
+        history::Change,
+        list::{ChildRef, PageProgress},
+        sessions::Sessions,
+        tree::Tree,
+        znode::Znode,
+    },
     op::{Acl, Identities, LeaseStat, List, OpError, Owned, Page, Quota, Rights, Stat, Usage},
     path::Path,
 };
@@ -211,7 +217,24 @@ impl View {
     /// caller lacks [`Rights::READ`].
     pub fn list(&self, list: &List) -> Result<Page, OpError> {
         let parent = self.readable(&list.path)?;
-        Ok(self.tree.list(parent, list, |path, znode| self.may_read(path, znode)))
+        Ok(self.tree.list(parent, list, &|path, znode| self.may_read(path, znode)))
+    }
+
+    /// Like [`list`](Self::list), but passes the children to `add` instead of returning them.
+    pub(super) fn visit_page(
+        &self,
+        list: &List,
+        progress: &mut PageProgress,
+        add: &mut dyn FnMut(&ChildRef<'_>),
+    ) -> Result<Page, OpError> {
+        let parent = self.readable(&list.path)?;
+        Ok(self.tree.visit_page(
+            parent,
+            list,
+            &|path, znode| self.may_read(path, znode),
+            progress,
+            add,
+        ))
     }
 
     /// Returns a znode's ACL and stat. Password hashes are masked without [`Rights::ADMIN`].

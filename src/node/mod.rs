@@ -54,6 +54,7 @@ pub use crate::{
     command::CommandError,
     config::OtherParameters,
     id::{Boot, Incarnation, StoreId},
+    namespace::ScanPage,
     request::{
         Armed, Attachment, Caller, Consistency, Detach, MembershipError, Misuse, Output, Read,
         ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError, Ticket, Unknown, Watch,

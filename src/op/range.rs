@@ -91,7 +91,8 @@ impl<'a> NameBounds<'a> {
     }
 
     pub(crate) fn contains(self, name: &str) -> bool {
-        name.starts_with(self.prefix)
+        // An empty string has a dangling pointer, which makes some `memcmp`s very slow.
+        (self.prefix.is_empty() || name.starts_with(self.prefix))
             && self.start.is_none_or(|start| name >= start)
             && self.after.is_none_or(|after| name > after)
             && self.end.is_none_or(|end| name < end)

@@ -18,7 +18,7 @@ use thiserror::Error;
 use crate::{
     config::Limits,
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
-    namespace::{Change, View},
+    namespace::{Change, ScanPage, View},
     op::{
         Acl, Detail, Event, EventKind, Filter, Identities, LeaseStat, List, Outcome, Owned, Page,
         Quota, Stat, Txn, Usage,
@@ -330,7 +330,7 @@ pub enum ReadOutcome {
     /// The result of [`ReadOp::Scan`].
     Scanned {
         /// The page.
-        page: Page,
+        page: ScanPage,
         /// The state that the page was read from.
         snapshot: (Lineage, Zxid),
     },

@@ -2,6 +2,7 @@
 //!
 //! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
 
+mod page;
 mod reply;
 
 use std::time::Duration;
@@ -25,10 +26,11 @@ use crate::{
     proto,
 };
 
-pub(super) use self::reply::reply_to_bytes;
+pub use self::page::ScanPage;
 #[cfg(feature = "driver")]
-pub(crate) use self::reply::{limit_name, limit_named, page_from_record, page_to_record};
+pub(crate) use self::reply::{limit_name, limit_named};
 pub(crate) use self::reply::{reply_from_record, reply_to_record};
+pub(super) use self::{page::put_child, reply::reply_to_bytes};
 
 pub(super) fn end_to_record(state: &Frozen, head_crc: u32) -> proto::SnapshotEnd {
     let Digest { version, value } = state.digest();

@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use prost::{
-    Message as _,
-    encoding::{WireType, encode_varint, encoded_len_varint},
-};
+use prost::Message as _;
 
 use super::{path, stat_from_record, stat_to_record, text};
 use crate::{
     command::access::{acl_from_bytes, acl_to_bytes},
     id::{LeaseId, SessionId, Zxid},
-    namespace::{list::child_bytes, znode::own},
-    op::{Child, LimitName, OpError, Outcome, Page, Reply, Rights, Stat},
+    namespace::{ScanPage, znode::own},
+    op::{LimitName, OpError, Outcome, Reply, Rights, Stat},
     path::Path,
     proto::{self, outcome_record, reply_record},
     record::put_delimited,
@@ -92,7 +89,7 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
         Outcome::Exists(stat) => {
             Some(Record::Exists(proto::ExistsOutcome { stat: stat.as_ref().map(stat_to_record) }))
         }
-        Outcome::Listed(page) => Some(Record::Listed(page_to_record(page))),
+        Outcome::Listed(page) => Some(Record::Listed(ScanPage::encode(page).to_record())),
         Outcome::Txn { held, results } => {
             let mut bytes = Vec::with_capacity(results.len() * size_of::<Stat>() / 2);
             for result in results {
@@ -141,7 +138,7 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
             Some(stat) => Some(stat_from_record(&stat)?),
             None => None,
         }),
-        Record::Listed(it) => Outcome::Listed(page_from_record(it)?),
+        Record::Listed(page) => Outcome::Listed(ScanPage::from_record(page)?.decode()?),
         Record::Txn(mut record) => {
             let mut results = Vec::new();
             while alone && record.results.has_remaining() {
@@ -153,64 +150,6 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
             alone.then_some(Outcome::Txn { held: record.held, results })?
         }
     })
-}
-
-pub(crate) fn page_to_record(page: &Page) -> proto::PageRecord {
-    let mut children = Vec::with_capacity(page.children.iter().map(child_bytes).sum());
-    page.children.iter().for_each(|child| put_child(child, &mut children));
-    proto::PageRecord {
-        children: children.into(),
-        resume: page.resume.as_deref().map(text),
-        stat: Some(stat_to_record(&page.stat)),
-        count: page.count,
-    }
-}
-
-/// Appends a length-delimited `ChildRecord`. Building that record would allocate for each znode of
-/// a scan, on the run loop.
-fn put_child(child: &Child, out: &mut Vec<u8>) {
-    let name = Some(child.name.as_bytes()).filter(|name| !name.is_empty());
-    let stat = child.stat.as_ref().map(stat_to_record);
-    let lengths = [
-        name.map(<[u8]>::len),
-        stat.as_ref().map(proto::StatRecord::encoded_len),
-        child.data.as_ref().map(Bytes::len),
-    ];
-    let field_bytes = |length: usize| 1 + encoded_len_varint(length as u64) + length;
-    encode_varint(lengths.into_iter().flatten().map(field_bytes).sum::<usize>() as u64, out);
-    let put_head = |field: u8, out: &mut Vec<u8>| {
-        if let Some(length) = lengths[usize::from(field - 1)] {
-            out.push(field << 3 | WireType::LengthDelimited as u8);
-            encode_varint(length as u64, out);
-        }
-    };
-    put_head(1, out);
-    out.extend_from_slice(child.name.as_bytes());
-    put_head(2, out);
-    stat.iter().for_each(|stat| stat.encode_raw(out));
-    put_head(3, out);
-    out.extend_from_slice(child.data.as_deref().unwrap_or_default());
-}
-
-pub(crate) fn page_from_record(mut record: proto::PageRecord) -> Option<Page> {
-    let name = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok();
-    let mut children = Vec::new();
-    while record.children.has_remaining() {
-        let child = proto::ChildRecord::decode_length_delimited(&mut record.children).ok()?;
-        children.push(Child {
-            name: name(&child.name)?,
-            stat: match child.stat {
-                Some(stat) => Some(stat_from_record(&stat)?),
-                None => None,
-            },
-            data: child.data.map(|data| own(&data)),
-        });
-    }
-    let resume = match record.resume {
-        Some(resume) => Some(name(&resume)?),
-        None => None,
-    };
-    Some(Page { children, resume, stat: stat_from_record(&record.stat?)?, count: record.count })
 }
 
 fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
@@ -369,7 +308,7 @@ const LIMIT_NAMES: [LimitName; 19] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::{Acl, Stat};
+    use crate::op::{Acl, Child, Page, Stat};
 
     #[test]
     fn every_reply_round_trips() {
@@ -417,20 +356,6 @@ mod tests {
         for result in results {
             let reply = Reply { zxid: Zxid::new(5), result };
             assert_eq!(reply_from_record(reply_to_record(&reply)), Some(reply.clone()));
-        }
-    }
-
-    #[test]
-    fn a_child_has_the_bytes_of_its_generated_record() {
-        let stats = [None, Some(Stat::default()), Some(Stat { version: 300, ..Stat::default() })];
-        for (name, stat) in ["", "a"].into_iter().flat_map(|name| stats.map(|stat| (name, stat))) {
-            for data in [None, Some(Bytes::new()), Some(vec![7; 200].into())] {
-                let mut bytes = Vec::new();
-                put_child(&Child { name: name.into(), stat, data: data.clone() }, &mut bytes);
-                let stat = stat.as_ref().map(stat_to_record);
-                let record = proto::ChildRecord { name: text(name), stat, data };
-                assert_eq!(bytes, record.encode_length_delimited_to_vec());
-            }
         }
     }
 

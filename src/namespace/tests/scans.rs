@@ -34,15 +34,19 @@ impl Member {
 
     fn begin(&mut self) -> Snapshot {
         let list = List::of(Path::root()).limit(1);
-        self.scans.read(&self.fixture.ns, &Identities::none(), &list, None, self.now).unwrap().1
+        self.read(&mut PageReader::new(list, None)).unwrap().unwrap().1
     }
 
     /// Returns the data of the znode after `name`.
     fn next(&mut self, snapshot: Snapshot, name: &str) -> Result<Bytes, OpError> {
         let list = List::of(Path::root()).limit(1).with_data().after(name);
-        let who = Identities::none();
-        let (page, _) = self.scans.read(&self.fixture.ns, &who, &list, Some(snapshot), self.now)?;
-        Ok(page.children[0].data.clone().unwrap())
+        let (page, _) = self.read(&mut PageReader::new(list, Some(snapshot)))?.unwrap();
+        Ok(page.decode().unwrap().children[0].data.clone().unwrap())
+    }
+
+    /// Examines one znode for a page.
+    fn read(&mut self, reader: &mut PageReader) -> Result<Option<(ScanPage, Snapshot)>, OpError> {
+        self.scans.read(&self.fixture.ns, &Identities::none(), reader, 1, self.now)
     }
 
     fn pass(&mut self, seconds: u64) {
@@ -57,6 +61,31 @@ impl Member {
 
 fn expired((_, zxid): Snapshot) -> Result<Bytes, OpError> {
     Err(OpError::ScanExpired { zxid })
+}
+
+#[test]
+fn the_parts_of_a_page_have_one_snapshot_which_a_scan_of_one_page_then_drops() {
+    let mut member = Member::new(1);
+    let list = List::of(Path::root()).with_data().with_count();
+    let expected = member.fixture.ns.view().list(&list).unwrap();
+    let mut reader = PageReader::new(list, None);
+    assert_eq!(member.read(&mut reader), Ok(None));
+    member.overwrite();
+    let (page, _) = (0..3).find_map(|_| member.read(&mut reader).unwrap()).unwrap();
+    assert_eq!(page.decode(), Some(expected));
+    assert_eq!(member.dropped(), 1);
+}
+
+#[test]
+fn the_limit_on_bytes_applies_to_a_whole_page() {
+    let mut member = Member::new(1);
+    for at in ["/a", "/b", "/c"] {
+        member.write(put(at, &"x".repeat(List::BYTES_MAX / 3)));
+    }
+    let mut reader = PageReader::new(List::of(Path::root()).with_data(), None);
+    let (page, _) = (0..3).find_map(|_| member.read(&mut reader).unwrap()).unwrap();
+    let page = page.decode().unwrap();
+    assert_eq!((page.children.len(), page.resume.as_deref()), (2, Some("b")));
 }
 
 #[test]
@@ -159,7 +188,7 @@ fn missing_snapshots_are_rebuilt_from_the_history_with_bounded_work_for_each() {
         member.scans.clear();
         assert_eq!(member.next(snapshot, "b").unwrap(), "old");
     }
-    assert_eq!(member.scans.take_undone(), 12_000);
+    assert_eq!(member.scans.take_read_bytes() / crate::namespace::scans::UNDONE_BYTES, 12_000);
     member.write(Txn::all(vec![put("/c", "new"); 6_000]));
     member.scans.clear();
     assert_eq!(member.next(snapshot, "b"), expired(snapshot));

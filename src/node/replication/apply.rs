@@ -11,14 +11,14 @@ use crate::{
     consensus::MembershipChange,
     id::{LeaseId, Lineage, Origin as OriginId, SessionId, Zxid},
     mutant::Mutant,
-    namespace::{Applied, SessionState, page_bytes},
+    namespace::{Applied, PageReader, SessionState, page_bytes},
     node::{
         Ended, Node,
         requests::pending::outbox::Resend,
         requests::{pending::PlainCommand, reads::PendingRead},
         verification::digests::EntryDigest,
     },
-    op::{List, OpError, Outcome, Page, Reply},
+    op::{List, OpError, Outcome, Reply},
     request::{Attachment, Caller, Detach, Output, ReadOp, ReadOutcome, RequestError, Unknown},
     time::{as_micros, lease_deadline},
     wire::{DigestReport, EntryKind, LogEntry},
@@ -78,7 +78,8 @@ impl Node {
         let mut view = None;
         loop {
             let has_budget = self.drain.read_bytes < READ_BYTES_MAX;
-            let Some(waiting) = self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
+            let Some(mut waiting) =
+                self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
             else {
                 return self.drain.garbage.add(self.scans.take_dropped());
             };
@@ -87,18 +88,32 @@ impl Node {
                 Caller::Plain(identities) => Ok(identities),
                 Caller::Session(id) => self.namespace.identities(*id, waiting.position.epoch),
             };
+            let session = waiting.session();
+            // The parts grow with the backlog, so that many scans do not each take many drains.
+            let looks = PART_LOOKS * (1 + self.reads.deferred_len());
+            let looks = if writer.is_some() { usize::MAX } else { looks };
             let result = who.and_then(|who| {
                 view.show_to(who.clone());
                 let scan = |list: &List, at| {
-                    self.scans.read(&self.namespace, who, list, at, self.clock.now.mono)
+                    let begin = || Box::new(PageReader::new(list.clone(), at));
+                    let reader = waiting.reader.get_or_insert_with(begin);
+                    let now = self.clock.now.mono;
+                    let page = self.scans.read(&self.namespace, who, reader, looks, now)?;
+                    Ok(page.map(|(page, snapshot)| ReadOutcome::Scanned { page, snapshot }))
                 };
-                look(view, waiting.session(), &waiting.read.op, scan)
+                look(view, session, &waiting.read.op, scan)
             });
+            self.drain.read_bytes += self.scans.take_read_bytes();
+            let Some(result) = result.transpose() else {
+                // Let writes in before the next part of the page.
+                self.drain.read_bytes = READ_BYTES_MAX;
+                self.reads.pause(waiting);
+                continue;
+            };
             self.drain.read_bytes += result.as_ref().map_or(0, read_bytes);
-            self.drain.read_bytes += self.scans.take_undone() * UNDONE_BYTES;
             let result = result.map_err(RequestError::Op);
             self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
-            waiting.session().into_iter().for_each(|session| self.unblock(session));
+            session.into_iter().for_each(|session| self.unblock(session));
         }
     }
 
@@ -439,14 +454,14 @@ fn revoked(reply: &Reply, mut each: impl FnMut(LeaseId)) {
     }
 }
 
-/// Executes a read with the permissions of `view`.
+/// Executes a read with the permissions of `view`. Returns `None` if `scan` has paused.
 fn look(
     view: &crate::node::View,
     session: Option<SessionId>,
     op: &ReadOp,
-    scan: impl FnOnce(&List, Option<(Lineage, Zxid)>) -> Result<(Page, (Lineage, Zxid)), OpError>,
-) -> Result<ReadOutcome, OpError> {
-    Ok(match op {
+    scan: impl FnOnce(&List, Option<(Lineage, Zxid)>) -> Result<Option<ReadOutcome>, OpError>,
+) -> Result<Option<ReadOutcome>, OpError> {
+    Ok(Some(match op {
         ReadOp::Get(path) => {
             let (data, stat) = view.read(path)?;
             ReadOutcome::Node { data, stat }
@@ -470,19 +485,14 @@ fn look(
         }
         ReadOp::View => ReadOutcome::View(Box::new(view.clone())),
         ReadOp::Barrier => ReadOutcome::Barrier,
-        ReadOp::Scan { list, snapshot } => {
-            let (page, snapshot) = scan(list, *snapshot)?;
-            ReadOutcome::Scanned { page, snapshot }
-        }
-    })
+        ReadOp::Scan { list, snapshot } => return scan(list, *snapshot),
+    }))
 }
 
-/// Returns the share of [`READ_BYTES_MAX`] that a read has used.
+/// Returns the share of [`READ_BYTES_MAX`] that a read has used. Scans count their own.
 fn read_bytes(outcome: &ReadOutcome) -> usize {
     match outcome {
-        ReadOutcome::Listed(page) | ReadOutcome::Scanned { page, .. } => {
-            page_bytes(page) + page.count.unwrap_or(0) as usize
-        }
+        ReadOutcome::Listed(page) => page_bytes(page) + page.count.unwrap_or(0) as usize,
         ReadOutcome::Owned(owned) => owned.paths.len() * VISITED_BYTES,
         ReadOutcome::Descendants { nodes, .. } => *nodes as usize * VISITED_BYTES,
         _ => 0,
@@ -491,10 +501,10 @@ fn read_bytes(outcome: &ReadOutcome) -> usize {
 
 /// The size of the pages after which a drain defers further ones.
 const READ_BYTES_MAX: usize = 2 << 20;
+/// The number of znodes of a scan's page that a drain examines, if no other page waits.
+const PART_LOOKS: usize = 128;
 /// The size of a page that takes about as long as visiting one znode.
 const VISITED_BYTES: usize = 64;
-/// The size of a page that takes about as long as undoing one change.
-const UNDONE_BYTES: usize = 256;
 /// The number of commands decoded ahead of being applied.
 const COMMANDS_AHEAD: usize = 16;
 /// The maximum number of outputs to reserve capacity for.

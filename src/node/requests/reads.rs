@@ -9,6 +9,7 @@ use std::{
 use crate::{
     id::{SessionId, Zxid},
     mutant::Mutant,
+    namespace::PageReader,
     node::{
         Node,
         requests::rounds::{Context, ReadRounds, RoundRequest},
@@ -23,6 +24,8 @@ pub(crate) struct PendingRead {
     pub(crate) ticket: Ticket,
     pub(crate) read: Read,
     pub(crate) position: SessionPosition,
+    /// The page of a scan, once it is begun.
+    pub(crate) reader: Option<Box<PageReader>>,
     tick: u64,
 }
 
@@ -124,7 +127,7 @@ impl Reads {
         tick: u64,
     ) {
         self.count += 1;
-        let waiting = PendingRead { ticket, read, position, tick };
+        let waiting = PendingRead { ticket, read, position, reader: None, tick };
         let Some(session) = waiting.session() else {
             self.start(waiting);
             return;
@@ -214,6 +217,17 @@ impl Reads {
         Some(next)
     }
 
+    /// Takes back the read that [`next_ready`](Self::next_ready) has just returned, to continue it
+    /// before the other deferred reads.
+    pub(crate) fn pause(&mut self, waiting: PendingRead) {
+        self.count += 1;
+        if let Some(session) = waiting.session() {
+            self.count_running(session, &waiting);
+        }
+        self.defer(waiting);
+        self.deferred.rotate_right(1);
+    }
+
     /// Makes ready the deferred read that must precede the next write of `session`. Returns whether
     /// there is one.
     pub(crate) fn resume_before_write(&mut self, session: SessionId) -> bool {
@@ -256,6 +270,10 @@ impl Reads {
         !self.deferred.is_empty()
     }
 
+    pub(crate) fn deferred_len(&self) -> usize {
+        self.deferred.len()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.count
     }
@@ -275,10 +293,14 @@ impl Reads {
     }
 
     fn run(&mut self, session: SessionId, waiting: PendingRead) {
+        self.count_running(session, &waiting);
+        self.start(waiting);
+    }
+
+    fn count_running(&mut self, session: SessionId, waiting: &PendingRead) {
         let linearizable = waiting.read.consistency == Consistency::Linearizable;
         let running = self.running.entry(session).or_insert((0, linearizable));
         running.0 += 1;
-        self.start(waiting);
     }
 
     fn start(&mut self, waiting: PendingRead) {

@@ -281,3 +281,33 @@ fn deferred_reads_of_a_session_keep_their_order_and_precede_its_later_write() {
         assert_eq!(answered.collect::<Vec<_>>(), tickets);
     }
 }
+
+#[test]
+fn a_write_is_applied_between_the_parts_of_a_page_unless_it_follows_in_the_session() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    let path = |number| format!("/kv/{number:03}").parse().expect("valid");
+    let put = |number| Op::Put { path: path(number), data: Bytes::new() };
+    cluster.write(at, Txn::all((0..999).map(put))).expect("written");
+    let session = cluster.open_session(at, 1, TTL).session;
+    let children = |cluster: &Cluster, ticket| match cluster.answer(at, ticket)? {
+        Output::Read { result: Ok(ReadOutcome::Scanned { page, .. }), .. } => {
+            Some(page.clone().decode().expect("valid").children.len())
+        }
+        other => panic!("{other:?}"),
+    };
+    let page = large_page(Caller::Session(session), Consistency::Local);
+    let page = cluster.node(at).read(page).expect("taken");
+    cluster.drain(at);
+    let other = cluster.submit(at, plain(create("/kv/other")));
+    cluster.drain(at);
+    assert!(cluster.answer(at, other).is_some());
+    assert_eq!(children(&cluster, page), None);
+    assert!(cluster.node(at).has_more());
+
+    let own = cluster.submit_seq(at, session, 1, create("/kv/own")).expect("taken");
+    cluster.drain(at);
+    assert!(cluster.answer(at, own).is_some());
+    assert_eq!(children(&cluster, page), Some(999));
+    assert!(!cluster.node(at).has_more());
+}

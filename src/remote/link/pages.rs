@@ -45,7 +45,9 @@ impl PageWindow {
     /// Records the size of a page. A large one shrinks the window at once; small ones widen it
     /// gradually.
     pub(super) fn record(&mut self, bytes: usize) {
-        self.page_bytes = Some(bytes.max(self.expected_bytes() / 4 * 3));
+        if !self.in_flight.is_empty() {
+            self.page_bytes = Some(bytes.max(self.expected_bytes() / 4 * 3));
+        }
     }
 
     pub(super) fn remove(&mut self, number: u64, kind: PageKind) {

@@ -10,7 +10,6 @@ use crate::{
     config::TXN_OPS_MAX,
     id::{SessionId, Zxid},
     mutant::Mutant,
-    namespace::page_bytes,
     op::{LimitName, OpError, Outcome},
     path::Path,
     release::Release,
@@ -74,15 +73,15 @@ impl Operation {
         }
     }
 
-    /// Returns the kind of page that this reads, if it may be overtaken. A session's may not.
+    /// Returns the kind of page that this reads, if it may be overtaken. The first page of a
+    /// session's scan may not, because it places the snapshot among the session's requests.
     fn page(&self) -> Option<PageKind> {
-        match self {
-            Self::Read(Read {
-                caller: Caller::Plain(_),
-                op: ReadOp::Scan { snapshot, .. },
-                ..
-            }) => Some(if snapshot.is_some() { PageKind::Later } else { PageKind::First }),
-            _ => None,
+        let Self::Read(Read { caller, op: ReadOp::Scan { snapshot, .. }, .. }) = self else {
+            return None;
+        };
+        match snapshot {
+            Some(_) => Some(PageKind::Later),
+            None => caller.session().is_none().then_some(PageKind::First),
         }
     }
 
@@ -501,8 +500,8 @@ impl Link {
         let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
             return;
         };
-        if let (Caller::Plain(_), ReadOutcome::Scanned { page, .. }) = (&read.caller, &outcome) {
-            self.pages.record(page_bytes(page));
+        if let ReadOutcome::Scanned { page, .. } = &outcome {
+            self.pages.record(page.children_bytes());
         }
         if let (Some(session), ReadOutcome::Lease(stat)) = (read.caller.session(), &outcome) {
             self.learn_lease(session, stat.lease, stat.ttl);

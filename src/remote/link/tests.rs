@@ -485,10 +485,6 @@ fn a_session_that_has_lost_a_write_proves_a_rollback_at_any_zxid() {
 
 #[test]
 fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
-    let sent = |link: &mut Link| -> Vec<Ticket> {
-        let messages = link.send(1 << 20).into_iter().flat_map(ClientMessage::all);
-        messages.map(|message| Ticket(message.expect("valid").number)).collect()
-    };
     let scan = |link: &mut Link, snapshot| {
         let op = ReadOp::Scan { list: crate::List::of(path("/a")), snapshot };
         link.read(Read { caller: Caller::world(), op, consistency: Consistency::Local })
@@ -505,6 +501,7 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     // An empty page frees its place, and widens the window.
     let stat = crate::Stat::default();
     let page = crate::op::Page { children: Vec::new(), resume: None, stat, count: None };
+    let page = crate::namespace::ScanPage::encode(&page);
     let outcome = crate::request::ReadOutcome::Scanned { page, snapshot };
     tell(&mut link, first[0].0, ServerPayload::Found { zxid: Zxid::ZERO, outcome });
     assert_eq!(sent(&mut link), [later, first[4], first[5]]);
@@ -512,4 +509,32 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     link.connected();
     tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
     assert!(sent(&mut link).ends_with(&first[1..5]));
+}
+
+#[test]
+fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() {
+    let mut link = link();
+    let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
+    while link.send(1 << 20).is_some() {}
+    let mut scan = |snapshot| {
+        let op = ReadOp::Scan { list: crate::List::of(path("/a")), snapshot };
+        let read = Read { caller: Caller::Session(session), op, consistency: Consistency::Local };
+        link.read(read).expect("there is room")
+    };
+    let later = [(); 20].map(|()| scan(Some((Lineage::NONE, Zxid::ZERO))));
+    let first = scan(None);
+    let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+    let txn = Op::Get { path: path("/a") }.into();
+    let write = link.submit(Request::SessionTxn { seq, txn }).expect("there is room");
+    assert_eq!(sent(&mut link), [&later[..4], &[first, write]].concat());
+
+    let zxid = Zxid::ZERO;
+    let result = Err(crate::OpError::ScanExpired { zxid }.into());
+    tell(&mut link, later[0].0, ServerPayload::Reply { zxid, result });
+    assert_eq!(sent(&mut link), [later[4]]);
+}
+
+fn sent(link: &mut Link) -> Vec<Ticket> {
+    let messages = link.send(1 << 20).into_iter().flat_map(ClientMessage::all);
+    messages.map(|message| Ticket(message.expect("valid").number)).collect()
 }

@@ -15,10 +15,7 @@ use super::{
 use crate::{
     command::access::{quota_from_record, quota_to_record},
     id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
-    namespace::{
-        page_from_record, page_to_record, reply_from_record, reply_to_record, stat_from_record,
-        stat_to_record,
-    },
+    namespace::{ScanPage, reply_from_record, reply_to_record, stat_from_record, stat_to_record},
     op::{Content, Event, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
     proto::{self, found_record, tell_record},
@@ -358,7 +355,7 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
             Record::Descendants(proto::DescendantsFound { nodes: *nodes, more: *more })
         }
         ReadOutcome::Scanned { page, snapshot } => Record::Scan(proto::ScanFound {
-            page: Some(page_to_record(page)),
+            page: Some(page.to_record()),
             snapshot: Some(snapshot_to_record(*snapshot)),
         }),
         _ => Record::Barrier(true),
@@ -389,7 +386,7 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
         }
         Record::Descendants(it) => ReadOutcome::Descendants { nodes: it.nodes, more: it.more },
         Record::Scan(scan) => ReadOutcome::Scanned {
-            page: page_from_record(scan.page?)?,
+            page: ScanPage::from_record(scan.page?)?,
             snapshot: snapshot_from_record(&scan.snapshot?)?,
         },
         Record::Barrier(_) => ReadOutcome::Barrier,

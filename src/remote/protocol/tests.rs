@@ -311,6 +311,7 @@ fn the_encoding_of_the_additions_of_version_3_is_unchanged() {
     ];
     let zxid = Zxid::new(6);
     let page = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: Some(2) };
+    let page = crate::namespace::ScanPage::encode(&page);
     let deleted = Outcome::DeletedRange { nodes: 3, more: true };
     let tells = vec![
         ServerPayload::Found { zxid, outcome: ReadOutcome::Scanned { page, snapshot } },

@@ -15,8 +15,8 @@ use crate::{
     command::Command,
     id::{ClusterId, LeaseId, SessionId, Zxid},
     namespace::{
-        Applied, Change, Decoder, Difference, DifferenceKind, Encoder, Namespace, PastError, View,
-        walk::Walk,
+        Applied, Change, Decoder, Difference, DifferenceKind, Encoder, Namespace, PageReader,
+        PastError, Scans, View, walk::Walk,
     },
     op::{Detail, Identities, List, OpError, Owned, Rights, Usage},
     path::Path,
@@ -66,6 +66,22 @@ fn compare_tree(view: &View, model: &Model, random: &mut Random) {
     for id in model.sessions.keys() {
         let owned = model.ephemerals(id.lease()).iter().map(|it| path(it)).collect();
         assert_eq!(view.owned(id.lease(), None), Ok(Owned { paths: owned, resume: None }));
+    }
+}
+
+/// Asserts that the page of a scan matches the model, however it is split into parts.
+fn compare_scans(ns: &Namespace, model: &Model, random: &mut Random) {
+    let mut scans = Scans::default();
+    for text in model.nodes.keys() {
+        let list = random.list(text);
+        let who = random.identities();
+        let expected = model.right(text, &who, Rights::READ).map(|()| model.list(&list, &who));
+        let mut reader = PageReader::new(list, None);
+        let scanned = (0..=model.nodes.len()).find_map(|_| {
+            let looks = 1 + random.below(3) as usize;
+            scans.read(ns, &who, &mut reader, looks, Duration::ZERO).transpose()
+        });
+        assert_eq!(scanned.unwrap().map(|(page, _)| page.decode().unwrap()), expected);
     }
 }
 
@@ -129,6 +145,7 @@ pub(in crate::namespace) fn apply_to_both(
 pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut Random) {
     compare_tree(&ns.view(), model, random);
     compare_past(ns, model, random);
+    compare_scans(ns, model, random);
     assert_eq!(ns.state.tree.len(), model.nodes.len());
     assert_eq!(ns.state.sessions.len(), model.sessions.len());
     for (id, lease) in &model.sessions {

@@ -1,0 +1,149 @@
+//! The encoding of a page of children.
+
+use bytes::{Buf, Bytes};
+use prost::{
+    Message as _,
+    encoding::{WireType, encode_varint, encoded_len_varint},
+};
+
+use super::{stat_from_record, stat_to_record, text};
+use crate::{
+    namespace::list::page_bytes,
+    op::{Child, Page, Stat},
+    proto,
+};
+
+/// One page of a scan, in encoded form.
+///
+/// A node encodes the page directly from its tree, and the reader [decodes](Self::decode) it. The
+/// run loop thus does not allocate for each znode.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScanPage {
+    /// Length-delimited `ChildRecord`s. Those from a remote member are not validated yet.
+    children: Bytes,
+    /// The other fields. Invariant: it has no children.
+    pub(crate) head: Page,
+}
+
+impl ScanPage {
+    /// Creates a page from the output of [`put_child`].
+    pub(in crate::namespace) fn new(head: Page, children: Bytes) -> Self {
+        debug_assert!(head.children.is_empty(), "the children are only in encoded form");
+        Self { children, head }
+    }
+
+    pub(crate) fn encode(page: &Page) -> Self {
+        let mut children = Vec::with_capacity(page_bytes(page));
+        for Child { name, stat, data } in &page.children {
+            put_child(name, stat.as_ref(), data.as_deref(), &mut children);
+        }
+        let head = Page { children: Vec::new(), resume: page.resume.clone(), ..*page };
+        Self::new(head, children.into())
+    }
+
+    pub(crate) fn from_record(record: proto::PageRecord) -> Option<Self> {
+        let resume = record.resume.map(|name| String::from_utf8(name.to_vec())).transpose().ok()?;
+        let stat = stat_from_record(&record.stat?)?;
+        let head = Page { children: Vec::new(), resume, stat, count: record.count };
+        Some(Self::new(head, record.children))
+    }
+
+    /// Decodes the page. Returns `None` if it came from another process and is malformed.
+    pub fn decode(mut self) -> Option<Page> {
+        while self.children_bytes() > 0 {
+            let child = self.take_child()?;
+            self.head.children.push(child);
+        }
+        Some(self.head)
+    }
+
+    /// Removes and returns the first child. Returns `None` if there is none, or it is malformed.
+    pub(crate) fn take_child(&mut self) -> Option<Child> {
+        // Decoding from a slice copies the fields, so that they do not keep the page allocated.
+        let mut rest = &self.children[..];
+        let record = proto::ChildRecord::decode_length_delimited(&mut rest).ok()?;
+        let stat = match record.stat {
+            Some(stat) => Some(stat_from_record(&stat)?),
+            None => None,
+        };
+        let name = String::from_utf8(record.name.into()).ok()?;
+        self.children.advance(self.children.len() - rest.len());
+        Some(Child { name, stat, data: record.data })
+    }
+
+    /// Returns the encoded size of the remaining children.
+    pub(crate) fn children_bytes(&self) -> usize {
+        self.children.len()
+    }
+
+    pub(crate) fn to_record(&self) -> proto::PageRecord {
+        proto::PageRecord {
+            children: self.children.clone(),
+            resume: self.head.resume.as_deref().map(text),
+            stat: Some(stat_to_record(&self.head.stat)),
+            count: self.head.count,
+        }
+    }
+}
+
+/// Appends a length-delimited `ChildRecord`. Building that record would allocate.
+pub(in crate::namespace) fn put_child(
+    name: &str,
+    stat: Option<&Stat>,
+    data: Option<&[u8]>,
+    out: &mut Vec<u8>,
+) {
+    let stat = stat.map(stat_to_record);
+    let lengths = [
+        Some(name.len()).filter(|&length| length > 0),
+        stat.as_ref().map(proto::StatRecord::encoded_len),
+        data.map(<[u8]>::len),
+    ];
+    let field_bytes = |length: usize| 1 + encoded_len_varint(length as u64) + length;
+    encode_varint(lengths.iter().map(|length| length.map_or(0, field_bytes) as u64).sum(), out);
+    let put_head = |field: u8, out: &mut Vec<u8>| {
+        if let Some(length) = lengths[usize::from(field - 1)] {
+            out.push(field << 3 | WireType::LengthDelimited as u8);
+            encode_varint(length as u64, out);
+        }
+    };
+    put_head(1, out);
+    out.extend_from_slice(name.as_bytes());
+    put_head(2, out);
+    stat.iter().for_each(|stat| stat.encode_raw(out));
+    put_head(3, out);
+    out.extend_from_slice(data.unwrap_or_default());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_child_has_the_bytes_of_its_generated_record() {
+        let stats = [None, Some(Stat::default()), Some(Stat { version: 300, ..Stat::default() })];
+        for (name, stat) in ["", "a"].into_iter().flat_map(|name| stats.map(|stat| (name, stat))) {
+            for data in [None, Some(Bytes::new()), Some(vec![7; 200].into())] {
+                let mut bytes = Vec::new();
+                put_child(name, stat.as_ref(), data.as_deref(), &mut bytes);
+                let stat = stat.as_ref().map(stat_to_record);
+                let record = proto::ChildRecord { name: text(name), stat, data };
+                assert_eq!(bytes, record.encode_length_delimited_to_vec());
+            }
+        }
+    }
+
+    #[test]
+    fn a_truncated_child_fails_the_page_and_stays_in_it() {
+        let mut bytes = Vec::new();
+        put_child("a", None, Some(b"data"), &mut bytes);
+        put_child("b", None, Some(b"data"), &mut bytes);
+        bytes.pop();
+        let head = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: None };
+        let mut page = ScanPage::new(head, bytes.into());
+        assert_eq!(page.clone().decode(), None);
+        assert_eq!(page.take_child().expect("it is whole").name, "a");
+        assert_eq!(page.take_child(), None);
+        assert!(page.children_bytes() > 0, "the reader can tell this from the end");
+    }
+}
