@@ -25,7 +25,7 @@ fn main() -> ExitCode {
 }
 
 fn trace() -> Result<(), BoxError> {
-    for (seed, outside, harsh_world) in [(2, true, false), (3, false, true)] {
+    for (seed, outside, harsh_world) in [(2, true, false), (3, false, true), (13, false, true)] {
         let mut swarm = Swarm::default();
         swarm.nodes = Some(3);
         swarm.faulty = Duration::from_secs(4);
