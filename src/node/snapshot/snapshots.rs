@@ -209,7 +209,8 @@ impl Node {
             }
             return;
         }
-        if !self.disk.may_stage(0, self.clock.tick) {
+        let is_staged = self.transfers.incoming.as_ref().is_some_and(|incoming| incoming.durable);
+        if !is_staged && !self.disk.may_stage(0, self.clock.tick) {
             // The leader repeats the offer, and there may be free space by then.
             return;
         }
