@@ -106,7 +106,8 @@ impl Store {
         Ok(Self { session, root })
     }
 
-    /// Reads up to `limit` entries from one snapshot. Also returns its revision.
+    /// Reads up to `limit` entries from one snapshot. Also returns its revision. For all entries,
+    /// pass `u32::MAX` in place of etcd's 0.
     pub(crate) async fn range(&self, keys: &Keys, limit: u32) -> Result<(Range, Zxid), Error> {
         let scan = self.session.scan(self.list(keys, limit), Consistency::Linearizable).await?;
         let revision = scan.zxid();
@@ -115,7 +116,8 @@ impl Store {
         Ok((Range { entries, count }, revision))
     }
 
-    /// Deletes a range of any size. Returns the number of deleted keys.
+    /// Deletes a range of any size, in several transactions if it exceeds the limit for one.
+    /// Returns the number of deleted keys.
     pub(crate) async fn delete_range(&self, keys: &Keys) -> Result<u64, Error> {
         Ok(self.session.delete_range_in_steps(self.children(keys)).await?.nodes)
     }
@@ -143,6 +145,8 @@ impl Store {
     }
 
     /// Returns the changes after `revision`, one transaction at a time and with its revision.
+    ///
+    /// `revision` must come from this store. An earlier one would report the creation of its root.
     pub(crate) async fn watch(
         &self,
         revision: Zxid,

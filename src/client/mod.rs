@@ -334,7 +334,8 @@ impl Client {
     ///
     /// Keep the removed member running until the [`status`](Self::status) of another member no
     /// longer lists it. In a two-member cluster, the remaining member may need a message from it to
-    /// learn that it is now the only one.
+    /// learn that it is now the only one. It needs the removed member again if it crashes before it
+    /// has saved that, so keep the removed member's data until a later write has succeeded.
     #[doc(alias = "member_remove")]
     pub fn remove(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Remove(id))

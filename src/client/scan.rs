@@ -28,7 +28,7 @@ use crate::{
 ///
 /// The scan fails with [`OpError::ScanExpired`] if too many writes have followed for that, if it
 /// fails over to a member of an earlier release, or if the caller loses the permission to read a
-/// descendant whose children are being scanned.
+/// descendant whose children are being scanned or come next.
 pub struct Scan {
     client: Client,
     caller: Caller,

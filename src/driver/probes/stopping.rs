@@ -95,7 +95,8 @@ impl<V: Voters> StopRequest<V> {
         self.await_quorum(Duration::ZERO).await?;
         let result = self.acquire_and_confirm(id).await;
         if result.is_err() {
-            // This also follows a write that has timed out, which may still be applied.
+            // A write that has timed out may have been applied. If that happens only later, the
+            // permission remains until it expires.
             Pending::new(releases).release(&self.client, id);
             let _ = self.in_time(releases.all_ended()).await;
         }
