@@ -76,7 +76,7 @@ impl Tree {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct PageProgress {
     added: usize,
-    pub(super) bytes: usize,
+    bytes: usize,
     looks: usize,
     /// The value of `looks` at which the page pauses.
     pause_at: Option<usize>,
@@ -85,6 +85,11 @@ pub(super) struct PageProgress {
 }
 
 impl PageProgress {
+    /// Returns the size of a page without a filter that takes as long as this one has so far.
+    pub(super) fn work(&self) -> usize {
+        self.bytes + (self.looks - self.added) * CHILD_BYTES
+    }
+
     /// Pauses the page after it has examined `looks` more children.
     pub(super) fn pause_after(&mut self, looks: usize) {
         self.is_paused = false;
@@ -261,8 +266,18 @@ fn needs_znodes(list: &List) -> bool {
     list.only != Children::All || list.with_stat || list.with_data || list.is_recursive
 }
 
+/// Returns the size of a page without a filter that takes at least as long as `page` has taken.
+pub(crate) fn page_work(list: &List, page: &Page) -> usize {
+    let skipped_max = match list.only {
+        Children::All => 0,
+        _ if list.is_recursive => LOOKS_MAX,
+        _ => LOOKS_MAX.min(page.stat.children as usize),
+    };
+    page_bytes(page) + skipped_max * CHILD_BYTES + page.count.unwrap_or(0) as usize
+}
+
 /// Returns the approximate memory use of the children of a page.
-pub(crate) fn page_bytes(page: &Page) -> usize {
+pub(super) fn page_bytes(page: &Page) -> usize {
     page.children.iter().map(child_bytes).sum()
 }
 

@@ -63,7 +63,7 @@ pub(crate) use self::{
     digest::Digest,
     frozen::Frozen,
     history::Change,
-    list::page_bytes,
+    list::page_work,
     restore::{Ancestry, RestoreKind},
     scans::{PageReader, Scans},
     session::SessionState,

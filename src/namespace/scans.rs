@@ -80,10 +80,10 @@ impl Scans {
         let sees_writes = Mutant::ScanSeesWrites.active();
         let view = if sees_writes { namespace.view() } else { snapshot.view.clone() };
         let today = (namespace.acls_replaced > zxid).then_some(&namespace.state.tree);
-        let bytes = reader.progress.bytes;
+        let earlier_work = reader.progress.work();
         let head = reader.read(&view.seen_today_by(who.clone(), today), looks);
         let count = head.as_ref().map_or(0, |head| head.count.unwrap_or(0));
-        self.read_bytes += reader.progress.bytes - bytes + count as usize;
+        self.read_bytes += reader.progress.work() - earlier_work + count as usize;
         let has_next = head.as_ref().is_ok_and(|head| head.resume.is_some());
         snapshot.readers = match (at, has_next) {
             (None, _) => snapshot.readers + u64::from(has_next),

@@ -11,7 +11,7 @@ use crate::{
     consensus::MembershipChange,
     id::{LeaseId, Lineage, Origin as OriginId, SessionId, Zxid},
     mutant::Mutant,
-    namespace::{Applied, PageReader, SessionState, page_bytes},
+    namespace::{Applied, PageReader, SessionState, page_work},
     node::{
         Ended, Node,
         requests::pending::outbox::Resend,
@@ -110,7 +110,8 @@ impl Node {
                 self.reads.pause(waiting);
                 continue;
             };
-            self.drain.read_bytes += result.as_ref().map_or(0, read_bytes);
+            self.drain.read_bytes +=
+                result.as_ref().map_or(0, |outcome| read_bytes(&waiting.read.op, outcome));
             let result = result.map_err(RequestError::Op);
             self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
             session.into_iter().for_each(|session| self.unblock(session));
@@ -360,7 +361,7 @@ impl Node {
         let answer = self.pending.answer_seq(session, epoch, seq, zxid, result);
         self.drain.outputs.extend(answer);
         self.unblock(session);
-        if self.reads.has_ready() {
+        if self.reads.has_ready(self.namespace.zxid()) {
             // Answer reads now, so that they do not see later writes of their session.
             self.answer_reads();
         }
@@ -490,11 +491,11 @@ fn look(
 }
 
 /// Returns the share of [`READ_BYTES_MAX`] that a read has used. Scans count their own.
-fn read_bytes(outcome: &ReadOutcome) -> usize {
-    match outcome {
-        ReadOutcome::Listed(page) => page_bytes(page) + page.count.unwrap_or(0) as usize,
-        ReadOutcome::Owned(owned) => owned.paths.len() * VISITED_BYTES,
-        ReadOutcome::Descendants { nodes, .. } => *nodes as usize * VISITED_BYTES,
+fn read_bytes(op: &ReadOp, outcome: &ReadOutcome) -> usize {
+    match (op, outcome) {
+        (ReadOp::List(list), ReadOutcome::Listed(page)) => page_work(list, page),
+        (_, ReadOutcome::Owned(owned)) => owned.paths.len() * VISITED_BYTES,
+        (_, ReadOutcome::Descendants { nodes, .. }) => *nodes as usize * VISITED_BYTES,
         _ => 0,
     }
 }
@@ -502,7 +503,7 @@ fn read_bytes(outcome: &ReadOutcome) -> usize {
 /// The size of the pages after which a drain defers further ones.
 const READ_BYTES_MAX: usize = 2 << 20;
 /// The number of znodes of a scan's page that a drain examines, if no other page waits.
-const PART_LOOKS: usize = 128;
+const PART_LOOKS: usize = 512;
 /// The size of a page that takes about as long as visiting one znode.
 const VISITED_BYTES: usize = 64;
 /// The number of commands decoded ahead of being applied.

@@ -262,8 +262,9 @@ impl Reads {
         all
     }
 
-    pub(crate) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+    /// Returns whether the tree at `zxid` satisfies a read that is not linearizable.
+    pub(crate) fn has_ready(&self, zxid: Zxid) -> bool {
+        !self.ready.is_empty() || self.at_zxid.range(..=zxid.as_u64()).next().is_some()
     }
 
     pub(crate) fn has_deferred(&self) -> bool {

@@ -196,10 +196,16 @@ fn reads_of_a_session_wait_for_its_writes_and_come_in_order() {
 /// Pipelined writes are applied together, but a read between two of them must see only the first.
 #[test]
 fn a_read_between_two_writes_of_its_session_sees_the_first_one_alone() {
+    read_between_two_writes(Consistency::Local);
+    // The local reads of a remote client arrive in this form.
+    read_between_two_writes(Consistency::AtLeast(crate::Zxid::ZERO));
+}
+
+fn read_between_two_writes(consistency: Consistency) {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
-    let get = |op| Read { caller: Caller::Session(session), op, consistency: Consistency::Local };
+    let get = |op| Read { caller: Caller::Session(session), op, consistency };
     let path: crate::path::Path = "/mine".parse().expect("valid");
     let delete = Txn::new(Op::Delete { path: path.clone(), version: None });
     let first = cluster.submit_seq(at, session, 1, create("/mine")).expect("taken");
@@ -257,6 +263,25 @@ fn a_burst_of_pages_takes_several_drains_and_delays_no_other_request() {
 }
 
 #[test]
+fn pages_whose_filter_matches_nothing_use_up_the_budget_of_a_drain() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    let path = |number| format!("/kv/{number:03}").parse().expect("valid");
+    let put = |number| Op::Put { path: path(number), data: Bytes::new() };
+    cluster.write(at, Txn::all((0..500).map(put))).expect("written");
+    let mut list = List::of("/kv".parse().expect("valid"));
+    list.only = crate::op::Children::Ephemeral;
+    for op in [ReadOp::List(list.clone()), ReadOp::Scan { list, snapshot: None }] {
+        let page = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+        let pages = [(); 100].map(|()| cluster.node(at).read(page.clone()).expect("taken"));
+        for is_complete in [false, true] {
+            cluster.drain(at);
+            assert_eq!(cluster.answer(at, pages[99]).is_some(), is_complete);
+        }
+    }
+}
+
+#[test]
 fn deferred_reads_of_a_session_keep_their_order_and_precede_its_later_write() {
     for consistency in [Consistency::Local, Consistency::Linearizable] {
         let (mut cluster, at) = with_large_page();
@@ -298,7 +323,6 @@ fn a_write_is_applied_between_the_parts_of_a_page_unless_it_follows_in_the_sessi
     };
     let page = large_page(Caller::Session(session), Consistency::Local);
     let page = cluster.node(at).read(page).expect("taken");
-    cluster.drain(at);
     let other = cluster.submit(at, plain(create("/kv/other")));
     cluster.drain(at);
     assert!(cluster.answer(at, other).is_some());
