@@ -56,7 +56,7 @@ impl Scan {
         list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
-        let op = ReadOp::Scan { list: list.clone(), snapshot: None };
+        let op = ReadOp::Scan { list: Box::new(list.clone()), snapshot: None };
         let read = Read { caller: caller.clone(), op, consistency };
         let handle = client.clone();
         let decode = move |output| {
@@ -139,7 +139,7 @@ impl Scan {
             let list = List { after: self.list.after.take(), ..self.list.clone() };
             let read = Read {
                 caller: self.caller.clone(),
-                op: ReadOp::Scan { list, snapshot: Some(self.snapshot) },
+                op: ReadOp::Scan { list: Box::new(list), snapshot: Some(self.snapshot) },
                 consistency: Consistency::AtLeast(self.zxid()),
             };
             let zxid = self.zxid();

@@ -14,8 +14,8 @@ use crate::{
     config::TXN_OPS_MAX,
     id::{LeaseId, Zxid},
     op::{
-        Acl, Body, Check, ChildRange, Children, CreateMode, Field, Guard, Lifetime, List, Op,
-        Relation, Step, Txn,
+        Acl, Body, Check, ChildRange, Children, CreateMode, Field, Guard, Lifetime, List,
+        NameRange, Op, Relation, Step, Txn,
     },
     path::{Path, PathPrefix},
     proto::{self, op_record, txn_record},
@@ -227,8 +227,8 @@ pub(crate) fn list_to_record(list: &List) -> proto::ListRecord {
         limit: list.limit,
         with_stat: list.with_stat,
         with_data: list.with_data,
-        start: list.start.as_deref().map(text),
-        end: list.end.as_deref().map(text),
+        start: list.range.start().map(text),
+        end: list.range.end().map(text),
         recursive: list.is_recursive,
         with_count: list.with_count,
     }
@@ -248,8 +248,7 @@ pub(crate) fn list_from_record(record: proto::ListRecord) -> Result<List, Comman
         limit: record.limit,
         with_stat: record.with_stat,
         with_data: record.with_data,
-        start: bound(record.start)?,
-        end: bound(record.end)?,
+        range: NameRange::new(bound(record.start)?, bound(record.end)?),
         is_recursive: record.recursive,
         with_count: record.with_count,
     })

@@ -44,11 +44,29 @@ pub struct List {
     pub with_stat: bool,
     /// Whether to include each child's data.
     pub with_data: bool,
-    // Boxed, because a list is the largest operation and so sets the size of all of them.
-    pub(crate) start: Option<Box<str>>,
-    pub(crate) end: Option<Box<str>>,
+    pub(crate) range: NameRange,
     pub(crate) is_recursive: bool,
     pub(crate) with_count: bool,
+}
+
+/// The start and the end of a list. Invariant: it is `None` unless one of them is set.
+///
+/// Boxed, because a list is the largest operation and so sets the size of all of them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct NameRange(Option<Box<[Option<Box<str>>; 2]>>);
+
+impl NameRange {
+    pub(crate) fn new(start: Option<Box<str>>, end: Option<Box<str>>) -> Self {
+        Self((start.is_some() || end.is_some()).then(|| Box::new([start, end])))
+    }
+
+    pub(crate) fn start(&self) -> Option<&str> {
+        self.0.as_ref()?[0].as_deref()
+    }
+
+    pub(crate) fn end(&self) -> Option<&str> {
+        self.0.as_ref()?[1].as_deref()
+    }
 }
 
 impl List {
@@ -67,8 +85,7 @@ impl List {
             limit: Self::LIMIT_MAX,
             with_stat: false,
             with_data: false,
-            start: None,
-            end: None,
+            range: NameRange::default(),
             is_recursive: false,
             with_count: false,
         }
@@ -91,7 +108,7 @@ impl List {
     /// Lists only `name` and the names that sort after it.
     #[must_use]
     pub fn start(mut self, name: impl Into<String>) -> Self {
-        self.start = Some(name.into().into());
+        self.range = NameRange::new(Some(name.into().into()), self.range.end().map(Box::from));
         self
     }
 
@@ -99,7 +116,7 @@ impl List {
     #[doc(alias = "range_end")]
     #[must_use]
     pub fn end(mut self, name: impl Into<String>) -> Self {
-        self.end = Some(name.into().into());
+        self.range = NameRange::new(self.range.start().map(Box::from), Some(name.into().into()));
         self
     }
 
@@ -162,9 +179,9 @@ impl List {
         let child = after.filter(|_| self.is_recursive).and_then(|path| path.split('/').next());
         NameBounds {
             prefix: &self.prefix,
-            start: self.start.as_deref(),
+            start: self.range.start(),
             after: child.or(after),
-            end: self.end.as_deref(),
+            end: self.range.end(),
         }
     }
 
@@ -176,7 +193,7 @@ impl List {
 
     /// Returns the oldest release that knows all options of this list.
     pub(crate) fn min_release(&self) -> Release {
-        let has_range = self.start.is_some() || self.end.is_some();
+        let has_range = self.range != NameRange::default();
         if has_range || self.is_recursive || self.with_count {
             return Release::V0_4;
         }

@@ -33,6 +33,7 @@ pub use self::{
     txn::{Check, Field, Guard, Relation, Txn},
 };
 pub(crate) use self::{
+    list::NameRange,
     range::NameBounds,
     txn::{Body, Step},
 };

@@ -264,7 +264,7 @@ pub enum ReadOp {
     /// [`Client::scan`](crate::Client::scan).
     Scan {
         /// The page. A missing znode has no children.
-        list: List,
+        list: Box<List>,
         /// `None` for the first page, and then the snapshot of [`ReadOutcome::Scanned`]. On another
         /// node, read with [`Consistency::AtLeast`] its zxid.
         snapshot: Option<(Lineage, Zxid)>,
@@ -272,6 +272,15 @@ pub enum ReadOp {
 }
 
 impl ReadOp {
+    /// Returns the list of which this reads a page.
+    pub(crate) fn list(&self) -> Option<&List> {
+        match self {
+            Self::List(list) => Some(list),
+            Self::Scan { list, .. } => Some(list),
+            _ => None,
+        }
+    }
+
     /// The maximum count of [`ReadOp::Descendants`]. Use a [`View`] to count larger subtrees
     /// outside the node.
     pub const DESCENDANTS_MAX: u64 = 10_000;

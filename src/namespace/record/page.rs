@@ -21,15 +21,15 @@ use crate::{
 pub struct ScanPage {
     /// Length-delimited `ChildRecord`s. Those from a remote member are not validated yet.
     children: Bytes,
-    /// The other fields. Invariant: it has no children.
-    pub(crate) head: Page,
+    /// The other fields. Invariant: it has no children. Boxed, to keep all outputs small.
+    pub(crate) head: Box<Page>,
 }
 
 impl ScanPage {
     /// Creates a page from the output of [`put_child`].
     pub(in crate::namespace) fn new(head: Page, children: Bytes) -> Self {
         debug_assert!(head.children.is_empty(), "the children are only in encoded form");
-        Self { children, head }
+        Self { children, head: Box::new(head) }
     }
 
     pub(crate) fn encode(page: &Page) -> Self {
@@ -54,7 +54,7 @@ impl ScanPage {
             let child = self.take_child()?;
             self.head.children.push(child);
         }
-        Some(self.head)
+        Some(*self.head)
     }
 
     /// Removes and returns the first child. Returns `None` if there is none, or it is malformed.

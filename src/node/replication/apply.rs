@@ -492,8 +492,8 @@ fn look(
 
 /// Returns the share of [`READ_BYTES_MAX`] that a read has used. Scans count their own.
 fn read_bytes(op: &ReadOp, outcome: &ReadOutcome) -> usize {
-    match (op, outcome) {
-        (ReadOp::List(list), ReadOutcome::Listed(page)) => page_work(list, page),
+    match (op.list(), outcome) {
+        (Some(list), ReadOutcome::Listed(page)) => page_work(list, page),
         (_, ReadOutcome::Owned(owned)) => owned.paths.len() * VISITED_BYTES,
         (_, ReadOutcome::Descendants { nodes, .. }) => *nodes as usize * VISITED_BYTES,
         _ => 0,

@@ -45,7 +45,7 @@ fn reads(at: &Path, session: SessionId) -> Vec<ReadOp> {
         ReadOp::Get(at.clone()),
         ReadOp::Exists(at.clone()),
         ReadOp::List(List::of(at.clone())),
-        ReadOp::Scan { list: List::of(at.clone()), snapshot: None },
+        ReadOp::Scan { list: Box::new(List::of(at.clone())), snapshot: None },
         ReadOp::GetAcl(at.clone()),
         ReadOp::Quota(at.clone()),
         ReadOp::Owned { lease: session.lease(), after: None },
@@ -206,7 +206,8 @@ fn every_read_needs_its_permission_for_every_principal() {
                 let seen = match &op {
                     ReadOp::Get(path) => view.read(path).map(drop),
                     ReadOp::Exists(path) => view.stat(path).map(drop),
-                    ReadOp::List(list) | ReadOp::Scan { list, .. } => view.list(list).map(drop),
+                    ReadOp::List(list) => view.list(list).map(drop),
+                    ReadOp::Scan { list, .. } => view.list(list).map(drop),
                     ReadOp::GetAcl(path) => view.acl(path).map(drop),
                     ReadOp::Quota(path) => view.quota(path).map(drop),
                     ReadOp::Owned { lease, .. } => view.owned(*lease, None).map(drop),

@@ -241,7 +241,7 @@ fn with_large_page() -> (Cluster, NodeId) {
 
 fn large_page(caller: Caller, consistency: Consistency) -> Read {
     let list = List::of("/kv".parse().expect("valid")).with_data();
-    Read { caller, op: ReadOp::Scan { list, snapshot: None }, consistency }
+    Read { caller, op: ReadOp::Scan { list: Box::new(list), snapshot: None }, consistency }
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn pages_whose_filter_matches_nothing_use_up_the_budget_of_a_drain() {
     cluster.write(at, Txn::all((0..500).map(put))).expect("written");
     let mut list = List::of("/kv".parse().expect("valid"));
     list.only = crate::op::Children::Ephemeral;
-    for op in [ReadOp::List(list.clone()), ReadOp::Scan { list, snapshot: None }] {
+    for op in [ReadOp::List(list.clone()), ReadOp::Scan { list: Box::new(list), snapshot: None }] {
         let page = Read { caller: Caller::world(), op, consistency: Consistency::Local };
         let pages = [(); 100].map(|()| cluster.node(at).read(page.clone()).expect("taken"));
         for is_complete in [false, true] {

@@ -144,7 +144,7 @@ impl Link {
 
     pub(super) fn take_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_version(read_release(&read.op))?;
-        if let ReadOp::List(list) | ReadOp::Scan { list, .. } = &read.op {
+        if let Some(list) = read.op.list() {
             // A member cannot decode a longer bound, and would close the connection.
             let value = list.name_bytes().into_iter().max().unwrap_or(0) as u64;
             let max = Path::BYTES_MAX as u64;

@@ -194,7 +194,7 @@ fn the_requests_of_0_4_are_not_sent_to_a_member_of_0_3() {
     let list = crate::List::of(path("/a"));
     let read = |op| Read { caller: Caller::world(), op, consistency: Consistency::Local };
     let bounded = read(ReadOp::List(list.clone().end("b")));
-    let scan = read(ReadOp::Scan { list: list.clone(), snapshot: None });
+    let scan = read(ReadOp::Scan { list: Box::new(list.clone()), snapshot: None });
     let txn = Op::GetIfPresent { path: path("/a") }.into();
     let write = Request::Txn { identities: Identities::none(), txn };
     let is_refusal = |error| matches!(error, SubmitError::NeedsRelease { .. });
@@ -486,7 +486,7 @@ fn a_session_that_has_lost_a_write_proves_a_rollback_at_any_zxid() {
 #[test]
 fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let scan = |link: &mut Link, snapshot| {
-        let op = ReadOp::Scan { list: crate::List::of(path("/a")), snapshot };
+        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot };
         link.read(Read { caller: Caller::world(), op, consistency: Consistency::Local })
     };
     let mut link = link();
@@ -517,7 +517,7 @@ fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() 
     let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
     while link.send(1 << 20).is_some() {}
     let mut scan = |snapshot| {
-        let op = ReadOp::Scan { list: crate::List::of(path("/a")), snapshot };
+        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot };
         let read = Read { caller: Caller::Session(session), op, consistency: Consistency::Local };
         link.read(read).expect("there is room")
     };

@@ -264,7 +264,7 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
         },
         Record::Descendants(it) => ReadOp::Descendants { path: path(&it.path)?, max: it.max },
         Record::Scan(scan) => ReadOp::Scan {
-            list: list_from_record(scan.list?).ok()?,
+            list: Box::new(list_from_record(scan.list?).ok()?),
             snapshot: match scan.snapshot {
                 Some(snapshot) => Some(snapshot_from_record(&snapshot)?),
                 None => None,

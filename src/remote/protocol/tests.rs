@@ -304,7 +304,7 @@ fn the_encoding_of_the_additions_of_version_3_is_unchanged() {
     ]);
     let check = Check::AbsentOr(Box::new(Check::Version(3)));
     let txn = txn.guard(Guard { path: path("/c"), check });
-    let op = ReadOp::Scan { list, snapshot: Some(snapshot) };
+    let op = ReadOp::Scan { list: Box::new(list), snapshot: Some(snapshot) };
     let asks = vec![
         ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
         ClientPayload::Read(Read { caller: Caller::world(), op, consistency: Consistency::Local }),

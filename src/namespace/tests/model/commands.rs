@@ -345,8 +345,7 @@ impl Random {
             let names = ["a", "a-0000000001", "b.", "zz", "", "a/a", "b/a-/b", "a//b"];
             list = list.after(names[self.below(8) as usize]);
         }
-        list.start = self.bound();
-        list.end = self.bound();
+        list.range = crate::op::NameRange::new(self.bound(), self.bound());
         list.is_recursive = self.one_in(2);
         list.with_count = self.one_in(3);
         list.only =

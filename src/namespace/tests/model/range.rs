@@ -10,7 +10,8 @@ use crate::op::{
 impl Model {
     pub(in crate::namespace) fn list(&self, list: &List, who: &Identities) -> Page {
         let top = list.path.as_str();
-        let selected = self.selected(top, &list.prefix, [&list.start, &list.end]);
+        let bounds = [list.range.start(), list.range.end()].map(|bound| bound.map(Box::from));
+        let selected = self.selected(top, &list.prefix, bounds.each_ref());
         let split = |name: &str| -> Vec<String> {
             let parts = if list.is_recursive { usize::MAX } else { 1 };
             name.splitn(parts, '/').map(str::to_owned).collect()
