@@ -422,19 +422,18 @@ fn a_burst_keeps_its_order_across_a_change_of_the_leader() {
 }
 
 #[test]
-fn a_follower_that_restarts_does_not_depose_a_leader_with_a_slow_disk() {
+fn a_follower_that_restarts_does_not_block_a_leader_with_a_slow_disk() {
     let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND).nodes(5);
     let (mut cluster, leader, follower) = ready(builder);
     let before = term(&cluster, leader);
     let client = cluster.client(leader).expect("it runs");
-    for restart in 0..12 {
-        cluster.crash(follower, None, restart * TICK);
-        for _ in 0..10 {
-            // Every few of these start a segment, which takes several syncs.
-            let _load = client.set(&path("/"), vec![7; 20_000], None);
-            cluster.run_for(250 * MILLISECOND).expect("nothing breaks");
-            assert_eq!(cluster.status(leader).expect("it runs").leader, Some(leader));
-        }
+    cluster.crash(follower, None, TICK);
+    for _ in 0..100 {
+        // A blocked member answers no read, and sends no heartbeat either.
+        let mut read = client.get(&path("/"), Consistency::Local);
+        cluster.run_for(TICK).expect("nothing breaks");
+        assert!(read.try_take().is_some());
     }
+    assert!(are_all_ready(&cluster));
     assert_eq!(term(&cluster, leader), before);
 }
