@@ -383,8 +383,8 @@ impl ConfigBuilder {
     /// Each member enforces the limit independently. It measures time in ticks, starting when the
     /// session attaches.
     ///
-    /// For remote clients, make `burst` at least `per_second`. A client finds its pace by trial
-    /// after an outage, and with a smaller burst it may never clear its backlog.
+    /// A session gets at most `burst` operations per tick, so a `burst` below two ticks' worth
+    /// lowers the sustained rate.
     pub fn session_rate(mut self, per_second: u32, burst: u32) -> Self {
         self.config.session_rate = Some(SessionRate { per_second, burst });
         self

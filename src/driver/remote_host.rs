@@ -81,6 +81,7 @@ impl RemoteHost {
             self.dispatcher.give_up(now.saturating_sub(with_margin(self.request_timeout)));
             self.ticked = now;
         }
+        self.link.send_throttled();
         // Process rejections first: the next write must reuse a sequence number that they free.
         let more = self.answer();
         let queues = self.shared.writes.accept();
@@ -114,7 +115,8 @@ impl RemoteHost {
         if !self.flushes.is_empty() && is_flushed() {
             self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
         }
-        RemoteTurn { more, next: self.shared.timers.next_deadline(self.next_tick).max(now) }
+        let next = self.link.throttled_until().unwrap_or(Duration::MAX).min(self.next_tick);
+        RemoteTurn { more, next: self.shared.timers.next_deadline(next).max(now) }
     }
 
     /// Returns whether any handle or pending request exists.

@@ -75,6 +75,7 @@ pub(super) fn remote(data: &[u8]) {
         while link.next_event().is_some() {}
         link.begin_turn(std::time::Duration::from_secs(at));
         link.tick();
+        link.send_throttled();
         while link.send(1 << 10).is_some() {}
         if link.leaves().is_some() {
             link.connected();

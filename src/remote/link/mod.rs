@@ -17,6 +17,7 @@ mod rollback;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod watches;
 
 use std::{
@@ -83,6 +84,8 @@ pub(crate) struct Link {
     /// The session and sequence number of each write whose caller still waits.
     awaited: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
+    /// The sessions whose backlog the current member takes only slowly, or has just taken.
+    throttles: BTreeMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
     attempts: BTreeMap<u64, Attempt>,
     /// The highest epoch with which an attachment of each session was attempted.
@@ -198,6 +201,7 @@ impl Link {
             pages: pages::PageWindow::default(),
             awaited: BTreeSet::new(),
             sessions: BTreeMap::new(),
+            throttles: BTreeMap::new(),
             attempts: BTreeMap::new(),
             tried: BTreeMap::new(),
             renewals: BTreeMap::new(),
@@ -254,6 +258,7 @@ impl Link {
         self.rollback_check = None;
         self.out.clear();
         self.pages = pages::PageWindow::default();
+        self.throttles.clear();
         self.attempts.clear();
         self.renewals.clear();
         self.early.clear();
@@ -373,7 +378,6 @@ impl Link {
         self.arm_early();
         self.maintain_leases();
         self.time_out_attempts();
-        self.send_throttled();
     }
 
     /// Returns the time until the next tick is needed.

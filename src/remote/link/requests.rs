@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Link, LinkEvent, PENDING_BYTES_MAX, PENDING_MAX, check_identities, pages::PageKind,
-    sessions::LinkSession,
+    sessions::LinkSession, throttle::Throttle,
 };
 use crate::{
     config::TXN_OPS_MAX,
@@ -38,7 +38,7 @@ pub(super) struct Pending {
     pub(super) draws_again: bool,
     /// The number of members that rejected it for lack of capacity.
     pub(super) refusals: u32,
-    /// Whether it has waited in the link, and so may reach the member in a burst.
+    /// Whether it has waited in the link, or follows requests that have, and so may be in a burst.
     pub(super) is_delayed: bool,
     /// Whether it is in flight behind a refused request, and has to be sent again after that one.
     pub(super) is_superseded: bool,
@@ -197,6 +197,11 @@ impl Link {
         if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
             return Err(overloaded("bytes in flight", PENDING_BYTES_MAX));
         }
+        let session = what.session();
+        // A close does not count towards the rate limit.
+        if !matches!(what, Operation::Request(Request::CloseSession { .. })) {
+            session.map_or(Ok(()), |session| self.join_backlog(session))?;
+        }
         self.awaited.extend(what.place());
         let number = self.next_number();
         self.pending_bytes += bytes;
@@ -218,7 +223,10 @@ impl Link {
         };
         self.pending.insert(number, pending);
         self.send_request(number);
-        self.pending.entry(number).and_modify(|pending| pending.is_delayed = !pending.in_flight);
+        let is_throttled = session.is_some_and(|session| self.throttles.contains_key(&session));
+        if let Some(pending) = self.pending.get_mut(&number) {
+            pending.is_delayed = is_throttled || !pending.in_flight;
+        }
         Ok(Ticket(number))
     }
 
@@ -237,9 +245,10 @@ impl Link {
             // Rule 7: no request overtakes a waiting close.
             let may_ask = |its: &LinkSession| {
                 let is_open = its.closed_by.is_none_or(|close| number <= close);
-                its.is_attached() && is_open && its.throttle.is_none()
+                its.is_attached() && is_open
             };
-            if !self.sessions.get(&session).is_some_and(may_ask) {
+            let is_throttled = self.throttles.get(&session).is_some_and(Throttle::has_backlog);
+            if is_throttled || !self.sessions.get(&session).is_some_and(may_ask) {
                 return;
             }
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Link, keep_alives::KeptLease, refusals::Throttle};
+use super::{Link, keep_alives::KeptLease};
 use crate::{
     id::{LeaseId, Secret, SessionId},
     mutant::Mutant,
@@ -30,10 +30,6 @@ pub(super) struct LinkSession {
     pub(super) closed_by: Option<u64>,
     /// The session's own lease under `None`, and its additional leases.
     pub(super) leases: BTreeMap<Option<LeaseId>, KeptLease>,
-    /// Set while the current member takes the session's requests more slowly than they are ready.
-    pub(super) throttle: Option<Throttle>,
-    /// The throttle under which the last waiting request was sent.
-    pub(super) last_throttle: Option<Throttle>,
 }
 
 /// An open or attach request in flight.
@@ -63,8 +59,6 @@ impl LinkSession {
 
     pub(super) fn disconnected(&mut self) {
         self.attached = false;
-        self.throttle = None;
-        self.last_throttle = None;
         self.leases.values_mut().for_each(KeptLease::disconnected);
     }
 }
@@ -148,8 +142,6 @@ impl Link {
                 acked: 0,
                 closed_by: None,
                 leases: BTreeMap::from([(None, KeptLease::new(ttl, self.now))]),
-                throttle: None,
-                last_throttle: None,
             };
             let epoch = its.reported_epoch();
             self.sessions.insert(session, its);

@@ -1,11 +1,16 @@
 //! Tests of remote clients that are far from the members.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, VecDeque},
+    rc::Rc,
+    time::Duration,
+};
 
 use super::manual_faults::path;
 use crate::{
-    client::LeaseState,
-    node::Consistency,
+    client::{Error, LeaseState},
+    node::{Consistency, SubmitError},
     op::CreateMode,
     sim::{Cluster, Program, sleep},
 };
@@ -74,21 +79,57 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
 
 #[test]
 fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
+    // A burst of one per tick lowers the second limit to 20.
+    for (limit, burst, per_second) in [(20, 2, 15), (40, 1, 12)] {
+        for results in writes_around_an_outage(limit, burst, per_second) {
+            let last = results.last().expect("it has written");
+            assert!(last.0.is_ok() && last.1 <= 4 * FAR, "{last:?} at a limit of {limit}");
+        }
+    }
+}
+
+#[test]
+fn a_distant_session_above_its_rate_limit_still_completes_writes_after_an_outage() {
+    let is_limited = |result: &Result<(), Error>| {
+        matches!(result, Err(Error::Submit(SubmitError::RateLimited { .. })))
+    };
+    for results in writes_around_an_outage(20, 2, 40) {
+        // These are the writes of the last 20 s.
+        let results = &results[results.len() - 800..];
+        let successes = results.iter().filter(|(result, _)| result.is_ok()).count();
+        assert!(successes >= 200, "{successes} of {}", results.len());
+        assert!(results.iter().any(|(result, _)| is_limited(result)));
+    }
+}
+
+/// The result and the duration of each write of one client.
+type Writes = Vec<(Result<(), Error>, Duration)>;
+
+/// Lets three clients write steadily for a minute, with an outage of 3 s near the start.
+fn writes_around_an_outage(limit: u32, burst: u32, per_second: u32) -> Vec<Writes> {
     let results = Rc::new(RefCell::new(Vec::new()));
     let recorded = Rc::clone(&results);
     let builder = Cluster::builder().outside(true).round_trips(|_, _| FAR);
-    let builder = builder.config(|config| config.session_rate(200, 20)).application(move |_| {
+    let builder = builder.config(move |config| config.session_rate(limit, burst));
+    let builder = builder.application(move |_| {
         let recorded = Rc::clone(&recorded);
         Program::new(move |client| async move {
             let session = client.open_session(3 * TTL).await.expect("a leader");
-            let write = || session.set(&path("/"), "", None);
-            for _ in 0..200 {
-                let _steady: Vec<_> = (0..6).map(|_| write()).collect();
-                sleep(&client, Duration::from_millis(100)).await;
+            let mut pending = VecDeque::new();
+            let mut writes = Writes::new();
+            let count = 60 * per_second as usize;
+            while writes.len() < count {
+                if writes.len() + pending.len() < count {
+                    pending.push_back((session.set(&path("/"), "", None), client.now()));
+                }
+                sleep(&client, Duration::from_secs(1) / per_second).await;
+                while let Some((write, began)) = pending.front_mut() {
+                    let Some(result) = write.try_take() else { break };
+                    writes.push((result.map(drop), client.now() - *began));
+                    pending.pop_front();
+                }
             }
-            let began = client.now();
-            let result = write().await;
-            recorded.borrow_mut().push((result.is_ok(), client.now() - began));
+            recorded.borrow_mut().push(writes);
         })
     });
     let mut cluster = builder.build().expect("a valid configuration");
@@ -98,7 +139,6 @@ fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
     cluster.run_for(Duration::from_secs(3)).expect("nothing breaks");
     cluster.heal();
     let have_ended = |_: &mut Cluster| (results.borrow().len() == 3).then_some(());
-    cluster.run_until(6 * TTL, have_ended).expect("they end");
-    let results = results.borrow();
-    assert!(results.iter().all(|&(is_ok, took)| is_ok && took <= 4 * FAR), "{results:?}");
+    cluster.run_until(9 * TTL, have_ended).expect("they end");
+    results.take()
 }

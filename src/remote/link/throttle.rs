@@ -1,0 +1,172 @@
+//! The pace of a session whose backlog a member has refused (docs/design/remote.md, "Refusals").
+//!
+//! A refusal costs two round trips in which nothing is accepted, so the pace must provoke few.
+
+use std::time::Duration;
+
+use super::Link;
+use crate::{id::SessionId, request::SubmitError};
+
+/// The pace at which a session's waiting requests are sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Throttle {
+    per_second: u64,
+    limit: Option<RateLimit>,
+    /// The time at which the next request may be sent, or at which the backlog has ended.
+    due_at: Duration,
+    grows_at: Duration,
+    /// The pace is divided by this to get its next increase.
+    growth_divisor: u64,
+    /// The number of requests that wait. New ones are sent directly once it is zero.
+    backlog: usize,
+}
+
+/// The rate limit that a refusal has named.
+#[derive(Clone, Copy, Debug)]
+struct RateLimit {
+    what: &'static str,
+    per_second: u64,
+}
+
+impl Throttle {
+    /// Returns the throttle that follows `error`, which has refused a request sent under `earlier`.
+    fn after(error: &SubmitError, earlier: Option<Self>, due_at: Duration, backlog: usize) -> Self {
+        let earlier_limit = earlier.and_then(|throttle| throttle.limit);
+        let (per_second, limit) = match *error {
+            // A small burst can keep the member below its limit, so the limit is only a first try.
+            SubmitError::RateLimited { what, max, .. } => {
+                let tried = earlier.filter(|throttle| throttle.limit.is_some());
+                let slower = tried.map(|tried| tried.per_second - tried.per_second.div_ceil(8));
+                (slower.unwrap_or(max).min(max), Some(RateLimit { what, per_second: max }))
+            }
+            _ => (earlier.map_or(FIRST_RATE, |throttle| throttle.per_second / 2), earlier_limit),
+        };
+        let per_second = per_second.clamp(1, RATE_MAX);
+        // The right pace is probably near a named limit, so growth starts in small steps.
+        let growth_divisor = if limit.is_some() { 128 } else { GROWTH_DIVISOR_MIN };
+        let grows_at = due_at.saturating_add(growth_interval(limit));
+        Self { per_second, limit, due_at, grows_at, growth_divisor, backlog }
+    }
+
+    /// Returns whether the session's new requests have to wait.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.backlog > 0
+    }
+
+    /// Returns how many of the `waiting` requests to send now.
+    fn take_batch(&mut self, waiting: usize, now: Duration) -> usize {
+        if now >= self.grows_at {
+            self.grow(now);
+        }
+        self.due_at = self.due_at.max(now.saturating_sub(LAG_MAX));
+        let end = now.saturating_add(BATCH_INTERVAL);
+        let mut batch = 0;
+        while batch < waiting && self.due_at < end {
+            self.due_at = self.due_at.saturating_add(self.time_for(1));
+            batch += 1;
+        }
+        self.backlog = waiting - batch;
+        batch
+    }
+
+    /// Raises the pace, by more each time, so that it soon recovers from a series of refusals.
+    fn grow(&mut self, now: Duration) {
+        let max = self.limit.map_or(RATE_MAX, |limit| limit.per_second.clamp(1, RATE_MAX));
+        self.per_second = max.min(self.per_second + self.per_second.div_ceil(self.growth_divisor));
+        self.growth_divisor = GROWTH_DIVISOR_MIN.max(self.growth_divisor / 2);
+        self.grows_at = now.saturating_add(growth_interval(self.limit));
+    }
+
+    fn time_for(&self, requests: usize) -> Duration {
+        Duration::from_nanos(requests as u64 * 1_000_000_000 / self.per_second)
+    }
+}
+
+impl Link {
+    /// Pauses a session until `resume_at`, and slows it down, because of the refusal `error`.
+    pub(super) fn throttle(
+        &mut self,
+        session: SessionId,
+        error: &SubmitError,
+        resume_at: Duration,
+    ) {
+        let earlier = self.throttles.get(&session).copied();
+        let backlog = self.requests_of(session).count();
+        self.throttles.insert(session, Throttle::after(error, earlier, resume_at, backlog));
+    }
+
+    /// Adds a new request to its session's backlog, if there is one. Fails if a rate limit would
+    /// make it time out there: it would still be sent, and so make every later one time out too.
+    pub(super) fn join_backlog(&mut self, session: SessionId) -> Result<(), SubmitError> {
+        let throttle = self.throttles.get_mut(&session).filter(|throttle| throttle.has_backlog());
+        let Some(throttle) = throttle else { return Ok(()) };
+        let wait_max = self.options.request_timeout / 4 * 3;
+        let retry_after = throttle.time_for(throttle.backlog).saturating_sub(wait_max);
+        if let Some(limit) = throttle.limit.filter(|_| !retry_after.is_zero()) {
+            let RateLimit { what, per_second: max } = limit;
+            return Err(SubmitError::RateLimited { session, what, max, retry_after });
+        }
+        throttle.backlog += 1;
+        Ok(())
+    }
+
+    /// Returns the time at which [`send_throttled`](Self::send_throttled) has work.
+    pub(crate) fn throttled_until(&self) -> Option<Duration> {
+        let waiting = self.throttles.values().filter(|throttle| throttle.has_backlog());
+        waiting.map(|throttle| throttle.due_at).min()
+    }
+
+    /// Sends the requests of throttled sessions that are due.
+    pub(crate) fn send_throttled(&mut self) {
+        let now = self.now;
+        self.throttles.retain(|session, throttle| {
+            let is_recent = now.saturating_sub(throttle.due_at) < KEPT_AFTER_BACKLOG;
+            (throttle.has_backlog() || is_recent) && self.sessions.contains_key(session)
+        });
+        let is_due = |throttle: &Throttle| throttle.has_backlog() && throttle.due_at <= now;
+        let due = self.throttles.iter().filter(|(_, throttle)| is_due(throttle));
+        for session in due.map(|(&session, _)| session).collect::<Vec<_>>() {
+            self.send_batch(session);
+        }
+    }
+
+    fn send_batch(&mut self, session: SessionId) {
+        let Some(mut throttle) = self.throttles.remove(&session) else { return };
+        if !self.may_send() || self.requests_of(session).any(|(_, pending)| pending.is_superseded) {
+            throttle.due_at = self.now.saturating_add(PAUSE);
+        } else {
+            let waiting = self.requests_of(session).filter(|(_, pending)| !pending.in_flight);
+            let waiting: Vec<u64> = waiting.map(|(number, _)| number).collect();
+            let oldest = self.requests_of(session).find_map(|(_, pending)| pending.what.place());
+            for &number in &waiting[..throttle.take_batch(waiting.len(), self.now)] {
+                // The acknowledgement from the time of the call would not make room in the window.
+                if let (Some((_, oldest)), Some(seq)) = (oldest, self.seq_mut(number)) {
+                    seq.acked = seq.acked.max(oldest.saturating_sub(1));
+                }
+                self.send_request(number);
+            }
+        }
+        self.throttles.insert(session, throttle);
+    }
+}
+
+/// Returns the time between two increases of the pace. It exceeds the round trip of a refusal.
+fn growth_interval(limit: Option<RateLimit>) -> Duration {
+    Duration::from_millis(if limit.is_some() { 2_000 } else { 500 })
+}
+
+const GROWTH_DIVISOR_MIN: u64 = 8;
+/// The first pace if the refusal has named no rate. It is low, because everything behind the next
+/// refusal is sent in vain.
+const FIRST_RATE: u64 = 1_280;
+/// The highest rate limit that a member can have.
+const RATE_MAX: u64 = 10_000_000;
+/// The shortest time between two batches.
+const BATCH_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest delay of a turn that the next batch makes up for.
+const LAG_MAX: Duration = Duration::from_millis(100);
+/// The time after which a session that could not send is tried again.
+const PAUSE: Duration = Duration::from_millis(20);
+/// The time after a backlog in which a refusal is attributed to it. The last batch may be sent
+/// before the refusal of the first arrives, and it leaves the member's token bucket empty.
+const KEPT_AFTER_BACKLOG: Duration = Duration::from_secs(2);
