@@ -123,13 +123,26 @@ impl Outgoing {
             self.stream = self.source.stream(self.chunk_bytes);
             self.chunks.clear();
         }
-        let acknowledged = self.chunks.partition_point(|chunk| chunk.offset < offset);
+        let is_acknowledged = |chunk: &Chunk| {
+            chunk.crc.is_none() && chunk.offset + chunk.bytes.len() as u64 <= offset
+        };
+        let acknowledged = self.chunks.partition_point(is_acknowledged);
         self.chunks.drain(..acknowledged);
         self.in_flight = self.in_flight.saturating_sub(acknowledged).min(self.chunks.len());
         for _ in 0..SKIPPED_CHUNKS_MAX {
-            if self.stream.offset() >= offset || self.stream.next(self.chunk_bytes).is_none() {
+            if self.stream.offset() >= offset || !self.encode_next() {
                 break;
             }
+            self.chunks.retain(|chunk| !is_acknowledged(chunk));
+        }
+        // An earlier leader may have sent the same snapshot in chunks of another size.
+        let contains_offset = |chunk: &&mut Chunk| {
+            (chunk.offset + 1..=chunk.offset + chunk.bytes.len() as u64).contains(&offset)
+        };
+        if let Some(chunk) = self.chunks.front_mut().filter(contains_offset) {
+            chunk.bytes = chunk.bytes.slice((offset - chunk.offset) as usize..);
+            chunk.offset = offset;
+            self.in_flight = 0;
         }
         self.first_offset() == offset
     }

@@ -155,6 +155,40 @@ fn tell(cluster: &mut Cluster, from: NodeId, to: NodeId, body: Body) {
 }
 
 #[test]
+fn a_staged_snapshot_is_installed_although_the_disk_has_become_full() {
+    let mut cluster = cluster();
+    let (_, lagging, _) = staged(&mut cluster);
+    let full = DiskUse { is_full: true, free_bytes: Some(0), ..DiskUse::default() };
+    cluster.node(lagging).set_disk(full);
+    cluster.run(100);
+    assert!(cluster.exists(lagging, "/missed-99"), "{:?}", cluster.nodes[&lagging].status());
+}
+
+#[test]
+fn a_transfer_goes_on_from_the_middle_of_a_chunk() {
+    let mut cluster = cluster();
+    let (leader, lagging) = lagging(&mut cluster);
+    let before = begun(&cluster, lagging);
+    let first = Rc::new(Cell::new(None));
+    let slot = first.clone();
+    cluster.lose = Box::new(move |frame| {
+        let Body::SnapshotChunk(chunk) = &frame.body else { return false };
+        slot.set(slot.take().or(Some(chunk.clone())));
+        true
+    });
+    cluster.start(lagging);
+    cluster.run(5);
+    // An earlier leader with smaller chunks has sent this one.
+    let chunk = first.take().expect("it was sent");
+    let shorter = Chunk { bytes: chunk.bytes.slice(..7), ..chunk };
+    cluster.lose = Box::new(|_| false);
+    tell(&mut cluster, leader, lagging, Body::SnapshotChunk(shorter));
+    cluster.run(40);
+    assert!(cluster.exists(lagging, "/missed-99"), "{:?}", cluster.nodes[&lagging].status());
+    assert_eq!(begun(&cluster, lagging) - before, 1, "it never began anew");
+}
+
+#[test]
 fn rule_11_an_offer_after_the_install_message_keeps_the_staged_snapshot() {
     let mut cluster = cluster();
     let (leader, lagging, message) = staged(&mut cluster);
