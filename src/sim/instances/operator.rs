@@ -94,6 +94,50 @@ impl Run {
         Ok(())
     }
 
+    /// A learner is rescued while every founder is down. One founder then returns with its store,
+    /// and must neither be rescued too, nor bootstrap a cluster with the empty ones.
+    pub(super) fn return_after_a_rescue(&mut self) -> Result<(), String> {
+        let rescuer = self.world.founders();
+        let returning = self.any_founder();
+        self.world.settle()?;
+        let safe_until = self.world.now - self.world.call_time();
+        let members = self.world.status(rescuer).ok_or("the learner is down")?.members;
+        let all_except = |run: &Self, at: usize| -> BTreeSet<String> {
+            let others = members.keys().filter(|id| Some(**id) != run.world.machines[at].id());
+            others.map(ToString::to_string).collect()
+        };
+        let lost_for_rescuer = all_except(self, rescuer);
+        let lost_for_founder = all_except(self, returning);
+        for at in (0..self.world.size).filter(|at| *at != rescuer) {
+            self.shut_down(at);
+            if at != returning {
+                self.world.machines[at].take_disk();
+            }
+        }
+        self.world.checks.voters = 0;
+        self.world.checks.histories_allowed += 1;
+        self.world.settle()?;
+        self.world.checks.forget_writes_after(safe_until);
+        let outcome = self.request_rescue(rescuer, &lost_for_rescuer)?;
+        let outcome = self.wait("the rescue returns", |_| outcome.try_recv().ok())?;
+        outcome.map_err(|error| format!("the rescue has failed: {error}"))?;
+        self.report.rescued += 1;
+
+        self.world.machines[returning].starts_at = self.world.now;
+        self.wait("the founder starts", |world| world.status(returning))?;
+        self.world.settle()?;
+        let outcome = self.request_rescue(returning, &lost_for_founder)?;
+        if self.wait("the second rescue returns", |_| outcome.try_recv().ok())?.is_ok() {
+            return Err("a cluster was rescued twice".into());
+        }
+        self.wait("the founder sets its store aside", |world| {
+            world.machines[returning].node().is_none().then_some(())
+        })?;
+        self.world.network.isolate(rescuer);
+        (0..self.world.founders()).for_each(|at| self.world.machines[at].kill(self.world.now));
+        self.world.run_for(Duration::from_secs(8) + self.world.recovery_time())
+    }
+
     /// Declares members lost that are only slow, and leaves a request behind in the directory.
     pub(super) fn rescue_a_working_cluster(&mut self) -> Result<(), String> {
         let machines = self.world.size;

@@ -35,6 +35,7 @@ macro_rules! scenarios {
 scenarios! {
     remove_a_healthy_voter: 3, 0;
     rescue_repeatedly: 3, 1;
+    return_after_a_rescue: 3, 1;
     rescue_a_working_cluster: 1, 0;
     restore_on_every_founder: 3, 0;
     restore_beside_a_working_cluster: 3, 0;
