@@ -26,6 +26,8 @@ pub(super) struct Member {
     seed: u64,
     pub(super) config: Config,
     disk_thread: bool,
+    /// The size of the log's segments from the next start on.
+    pub(super) segment_bytes: u64,
     pub(super) disk: Disk,
     pub(super) clock: LocalClock,
     pub(super) state: State,
@@ -103,6 +105,7 @@ impl Member {
             seed,
             config,
             disk_thread,
+            segment_bytes: SEGMENT_BYTES,
             disk,
             clock: LocalClock::start(Duration::ZERO),
             state: State::Down(Duration::ZERO),
@@ -133,7 +136,7 @@ impl Member {
         let mut entropy = [0; 32];
         entropy[..16].copy_from_slice(&rng.bytes());
         options.entropy = Some(entropy);
-        options.segment_bytes = SEGMENT_BYTES;
+        options.segment_bytes = self.segment_bytes;
         options.stream_entries = true;
         let fs = Arc::new(self.disk.clone());
         let (cluster, id) = (self.config.cluster(), self.id);

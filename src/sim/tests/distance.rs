@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::manual_faults::path;
 use crate::{
-    Consistency, Limits,
+    Bytes, Consistency, Limits,
     client::{Completion, LeaseState},
     id::NodeId,
     node::NotReady,
     op::{CreateMode, Op, Txn},
     sim::{Builder, Cluster, FaultKind, Faults},
-    wal::Keep,
+    wal::{Keep, WalOptions},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -435,5 +435,31 @@ fn a_follower_that_restarts_does_not_block_a_leader_with_a_slow_disk() {
         assert!(read.try_take().is_some());
     }
     assert!(are_all_ready(&cluster));
+    assert_eq!(term(&cluster, leader), before);
+}
+
+#[test]
+fn restarts_of_a_follower_under_load_do_not_depose_a_leader_with_a_slow_disk() {
+    let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND);
+    let mut cluster = builder.build().expect("a valid configuration");
+    // With the small segments of the simulator, every commit would start one, and count as slow.
+    for at in 0..3 {
+        cluster.members[at].segment_bytes = WalOptions::default().segment_bytes;
+        cluster.crash(cluster.members[at].id, None, TICK);
+    }
+    cluster.run_until(LONG, |cluster| are_all_ready(cluster).then_some(())).expect("all ready");
+    let leader = cluster.leader().expect("it still leads");
+    let follower = cluster.nodes().into_iter().find(|node| *node != leader).expect("a follower");
+    let before = term(&cluster, leader);
+    let client = cluster.client(leader).expect("it runs");
+    let value = Bytes::from(vec![7; 1_000_000]);
+    for step in 0..120 {
+        if step % 40 == 20 {
+            cluster.crash(follower, None, TICK);
+        }
+        let _load = client.set(&path("/"), value.clone(), None);
+        cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
+        assert_eq!(cluster.status(leader).expect("it runs").leader, Some(leader), "step {step}");
+    }
     assert_eq!(term(&cluster, leader), before);
 }
