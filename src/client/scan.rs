@@ -3,7 +3,12 @@
 use std::{
     fmt,
     future::{Future, poll_fn},
+    mem,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
 };
 
@@ -30,21 +35,28 @@ use crate::{
 /// fails over to a member of an earlier release, or if the caller loses the permission to read a
 /// descendant whose children are being scanned or come next.
 pub struct Scan {
-    client: Client,
-    caller: Caller,
-    /// The request for the next page.
-    list: List,
-    snapshot: (Lineage, Zxid),
+    source: Arc<PageSource>,
     total: Option<u64>,
     /// The rest of the current page, which is decoded while the member reads the next.
     page: Option<ScanPage>,
     next_page: NextPage,
 }
 
+/// The requests for the pages of a scan after its first.
+struct PageSource {
+    client: Client,
+    caller: Caller,
+    list: List,
+    snapshot: (Lineage, Zxid),
+    /// Whether the reader is waiting for the page in flight.
+    is_awaited: AtomicBool,
+}
+
 enum NextPage {
-    /// The second page is requested only when it is needed, because many callers stop earlier.
-    Deferred,
-    Requested(Box<Completion<ScanPage>>),
+    /// The page after this name has not been requested yet. The second one is requested only when
+    /// it is needed, because many callers stop earlier.
+    Deferred(String),
+    Requested(Box<Completion<(ScanPage, Self)>>),
     None,
 }
 
@@ -60,18 +72,16 @@ impl Scan {
         let read = Read { caller: caller.clone(), op, consistency };
         let handle = client.clone();
         let decode = move |output| {
-            let (page, snapshot) = scanned(output)?;
-            let mut scan = Self {
+            let (mut page, snapshot) = scanned(output)?;
+            let source = Arc::new(PageSource {
                 client: handle.clone(),
                 caller: caller.clone(),
                 list: List { with_count: false, ..list.clone() },
                 snapshot,
-                total: page.head.count,
-                page: None,
-                next_page: NextPage::None,
-            };
-            scan.accept(page);
-            Ok(scan)
+                is_awaited: AtomicBool::new(false),
+            });
+            let next_page = source.follow(&mut page);
+            Ok(Self { source, total: page.head.count, page: Some(page), next_page })
         };
         client.request(decode, |reply| Call::Read { read, reply })
     }
@@ -88,13 +98,13 @@ impl Scan {
     /// an unread watch buffers only its credit. Apply its events after the last page.
     #[doc(alias = "revision")]
     pub fn zxid(&self) -> Zxid {
-        self.snapshot.1
+        self.source.snapshot.1
     }
 
     /// Returns the lineage of [`zxid`](Self::zxid), for
     /// [`Watch::lineage`](crate::node::Watch::lineage).
     pub fn lineage(&self) -> Lineage {
-        self.snapshot.0
+        self.source.snapshot.0
     }
 
     /// Returns the number of children within the bounds, if [`List::with_count`] requested it.
@@ -109,9 +119,13 @@ impl Scan {
             }
             self.request_page();
             let NextPage::Requested(page) = &mut self.next_page else { return Poll::Ready(None) };
-            let page = ready!(Pin::new(page).poll(cx));
+            self.source.is_awaited.store(true, Ordering::Relaxed);
+            let result = ready!(Pin::new(page).poll(cx));
+            self.source.is_awaited.store(false, Ordering::Relaxed);
             self.next_page = NextPage::None;
-            self.accept(page?);
+            let (page, next_page) = result?;
+            self.page = Some(page);
+            self.next_page = next_page;
             self.request_page();
         }
     }
@@ -126,33 +140,46 @@ impl Scan {
         Some(Ok(child))
     }
 
-    fn accept(&mut self, mut page: ScanPage) {
-        self.list.after = page.head.resume.take();
-        self.page = Some(page);
-        if self.list.after.is_some() {
-            self.next_page = NextPage::Deferred;
+    fn request_page(&mut self) {
+        if let NextPage::Deferred(after) = &mut self.next_page {
+            self.next_page = self.source.request(mem::take(after));
+        }
+    }
+}
+
+impl PageSource {
+    /// Returns the successor of a page that has just arrived. If the reader is waiting, this
+    /// requests it at once, so that the request does not wait for the reader's thread.
+    fn follow(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
+        match page.head.resume.take() {
+            Some(after) if self.is_awaited.swap(false, Ordering::Relaxed) => self.request(after),
+            Some(after) => NextPage::Deferred(after),
+            None => NextPage::None,
         }
     }
 
-    fn request_page(&mut self) {
-        if matches!(self.next_page, NextPage::Deferred) {
-            let list = List { after: self.list.after.take(), ..self.list.clone() };
-            let read = Read {
-                caller: self.caller.clone(),
-                op: ReadOp::Scan { list: Box::new(list), snapshot: Some(self.snapshot) },
-                consistency: Consistency::AtLeast(self.zxid()),
-            };
-            let zxid = self.zxid();
-            let decode = move |output| match scanned(output) {
-                // The client has failed over to a member that cannot scan.
-                Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
-                    Err(RequestError::Op(OpError::ScanExpired { zxid }).into())
-                }
-                result => result.map(|(page, _)| page),
-            };
-            let page = self.client.request(decode, |reply| Call::Read { read, reply });
-            self.next_page = NextPage::Requested(Box::new(page));
-        }
+    fn request(self: &Arc<Self>, after: String) -> NextPage {
+        let (_, zxid) = self.snapshot;
+        let list = List { after: Some(after), ..self.list.clone() };
+        let read = Read {
+            caller: self.caller.clone(),
+            op: ReadOp::Scan { list: Box::new(list), snapshot: Some(self.snapshot) },
+            consistency: Consistency::AtLeast(zxid),
+        };
+        let source = Arc::clone(self);
+        let decode = move |output| match scanned(output) {
+            Ok((mut page, _)) => {
+                let next_page = source.follow(&mut page);
+                Ok((page, next_page))
+            }
+            // The client has failed over to a member that cannot scan.
+            Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
+                Err(RequestError::Op(OpError::ScanExpired { zxid }).into())
+            }
+            Err(error) => Err(error),
+        };
+        let page = self.client.request(decode, |reply| Call::Read { read, reply });
+        NextPage::Requested(Box::new(page))
     }
 }
 
@@ -161,7 +188,7 @@ impl Iterator for Scan {
 
     /// Blocks until the next znode. Panics in a simulation if that needs another page.
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_in_page().or_else(|| self.client.clone().block_on(self.next_async()))
+        self.next_in_page().or_else(|| self.source.client.clone().block_on(self.next_async()))
     }
 }
 
@@ -170,7 +197,8 @@ impl_stream!(Scan, Result<Child, Error>, poll_next);
 impl fmt::Debug for Scan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut scan = f.debug_struct("Scan");
-        scan.field("path", &self.list.path).field("zxid", &self.zxid()).finish_non_exhaustive()
+        scan.field("path", &self.source.list.path);
+        scan.field("zxid", &self.zxid()).finish_non_exhaustive()
     }
 }
 
