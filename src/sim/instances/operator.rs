@@ -134,6 +134,8 @@ impl Run {
             world.machines[returning].node().is_none().then_some(())
         })?;
         self.world.network.isolate(rescuer);
+        // The node stops before its store is moved.
+        self.world.settle()?;
         (0..self.world.founders()).for_each(|at| self.world.machines[at].kill(self.world.now));
         self.world.run_for(Duration::from_secs(8) + self.world.recovery_time())
     }
