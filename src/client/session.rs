@@ -219,6 +219,7 @@ impl Session {
 
     /// Returns the reason why this handle can no longer use the session, if one is known. After
     /// [`Detach::Moved`] or [`Detach::NodeEnded`], the session and its znodes may still exist.
+    /// A host that stops for good gives no reason here; calls then fail with [`Error::Closed`].
     #[doc(alias = "expired")]
     pub fn over(&self) -> Option<Detach> {
         self.handle.cell.over()

@@ -221,8 +221,9 @@ settings! {
     /// its results are reached first.
     txn_ops_max: usize = 1 << 16, "operations of a transaction", 1..=TXN_OPS_MAX
         => 12 txn_ops_max;
-    /// Total number of znodes that one transaction may remove as subtrees, count for a new quota,
-    /// or create as the missing parents of a put (*replicated*). Default: 10,000.
+    /// Total number of znodes that one transaction may remove as subtrees or ranges, count for a
+    /// list or a new quota, or create as the missing parents of a put (*replicated*). Default:
+    /// 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
     /// (*replicated*). Default: false, which rejects the write.

@@ -384,7 +384,8 @@ impl ConfigBuilder {
     /// session attaches.
     ///
     /// A session gets at most `burst` operations per tick, so a `burst` below two ticks' worth
-    /// lowers the sustained rate.
+    /// lowers the sustained rate. For remote clients, allow a second's worth: each refusal costs
+    /// them a round trip.
     pub fn session_rate(mut self, per_second: u32, burst: u32) -> Self {
         self.config.session_rate = Some(SessionRate { per_second, burst });
         self

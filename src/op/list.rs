@@ -140,7 +140,7 @@ impl List {
         self
     }
 
-    /// Sets the maximum number of children in the page.
+    /// Sets the maximum number of children in the page. A scan goes on with further pages.
     #[must_use]
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit;

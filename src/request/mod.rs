@@ -582,7 +582,7 @@ pub enum WatchEnd {
     #[error("its session is no longer attached")]
     Detached,
     /// The node has stopped. Its status gives the reason. Resume from the last zxid on a running
-    /// member.
+    /// member. If the whole host has stopped, a `Watcher` ends with `Error::Closed` instead.
     #[error("the node has stopped")]
     NodeEnded,
     /// The cluster has lost changes that this remote client had seen, because the members' data
