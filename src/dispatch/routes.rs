@@ -24,7 +24,10 @@ use crate::{
     id::{LeaseId, Secret, SessionId, Zxid},
     namespace::outcome_bytes,
     op::Identities,
-    request::{Detach, Endpoint, Output, Read, SubmitError, Ticket, Watch, WatchEnd, WatchId},
+    request::{
+        Detach, Endpoint, Output, Read, RequestError, SubmitError, Ticket, Unknown, Watch,
+        WatchEnd, WatchId,
+    },
     task::wake,
 };
 
@@ -113,7 +116,8 @@ impl Routes {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
-        match endpoint.read(read) {
+        let room = read.caller.session().map_or(Ok(()), |session| endpoint.check_backlog(session));
+        match room.and_then(|()| endpoint.read(read)) {
             Ok(ticket) => self.expect(ticket, None, waiter(promise)),
             Err(error) => promise.fill(Err(error.into())),
         }
@@ -155,11 +159,15 @@ impl Routes {
     ) -> Option<(Waiter, Duration)> {
         let Expected { waiter, write, requested_at } = self.requests.remove(&ticket)?;
         if let Some(write) = write {
-            let bytes = match output {
-                Output::Reply { result: Ok(Some(outcome)), .. } => outcome_bytes(outcome),
-                _ => 0,
-            };
-            self.sessions.replied(write, bytes, self.now);
+            match output {
+                Output::Reply { result: Ok(Some(outcome)), .. } => {
+                    self.sessions.replied(write, outcome_bytes(outcome), self.now);
+                }
+                Output::Reply { result: Err(RequestError::Unknown(Unknown::TimedOut)), .. } => {
+                    self.sessions.timed_out(write);
+                }
+                _ => self.sessions.replied(write, 0, self.now),
+            }
         }
         Some((waiter, self.now.saturating_sub(requested_at)))
     }

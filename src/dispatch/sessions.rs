@@ -41,6 +41,9 @@ struct AttachedSession {
     acked: u64,
     /// The size of the replies that the writes in flight were too early to acknowledge.
     unacknowledged_bytes: u64,
+    /// The number of writes that have timed out since the last reply, and for whose reply no early
+    /// keep-alive has been sent.
+    late_replies: u8,
     /// The due time of its entry in `Sessions::keep_alives`, if it has one.
     keep_alive_at: Option<Duration>,
     owner: Owner,
@@ -103,6 +106,7 @@ impl Sessions {
             last_seq,
             acked: last_seq,
             unacknowledged_bytes: 0,
+            late_replies: 0,
             keep_alive_at: None,
             owner,
         };
@@ -166,6 +170,7 @@ impl Sessions {
         if !self.is_of_handle(cell) {
             return Err(over(cell));
         }
+        endpoint.check_backlog(cell.id)?;
         Ok(self.submit(endpoint, cell.id, |seq| Request::SessionTxn { seq, txn })?)
     }
 
@@ -199,6 +204,14 @@ impl Sessions {
         mem::take(&mut handle.has_unreported_gap).then(|| handle.cell.host_gate.refuse())
     }
 
+    /// Records that a write has timed out. Its reply still takes room in the cluster's window, and
+    /// may fill it, but arrives unnoticed. One keep-alive is therefore sent early for it.
+    pub(super) fn timed_out(&mut self, write: SessionWrite) {
+        let Some(session) = self.attached.get_mut(&write.session) else { return };
+        session.acked = session.acked.max(write.seq.min(session.last_seq));
+        session.late_replies = session.late_replies.saturating_add(1);
+    }
+
     /// Records that the reply to a write has reached its client. It has `bytes` of results.
     ///
     /// The cluster keeps a reply until a later command acknowledges it, and pauses a session that
@@ -206,6 +219,7 @@ impl Sessions {
     pub(super) fn replied(&mut self, write: SessionWrite, bytes: u64, now: Duration) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.acked = session.acked.max(write.seq.min(session.last_seq));
+        session.late_replies = 0;
         if session.acked == session.last_seq || session.handle().is_none() {
             session.unacknowledged_bytes = 0;
             return;
@@ -219,10 +233,13 @@ impl Sessions {
 
     /// Submits a session's keep-alive, and schedules its retry or, for a handle, the next one.
     pub(crate) fn keep_alive(&mut self, endpoint: &mut dyn Endpoint, id: SessionId, now: Duration) {
-        let Some(session) = self.attached.get(&id) else { return };
-        let &AttachedSession { epoch, ttl, acked, .. } = session;
+        let Some(session) = self.attached.get_mut(&id) else { return };
+        let &mut AttachedSession { epoch, ttl, acked, late_replies, .. } = session;
+        session.late_replies = late_replies.saturating_sub(1);
         let submitted = endpoint.submit(Request::KeepAlive { session: id, epoch, acked });
-        let regular = session.handle().map(|_| next_keep_alive(now, ttl));
+        let early =
+            if late_replies > 0 { now.saturating_add(LATE_INTERVAL) } else { Duration::MAX };
+        let regular = session.handle().map(|_| next_keep_alive(now, ttl).min(early));
         self.schedule_keep_alive(id, retry_at(&submitted, now, ttl).or(regular));
     }
 
@@ -395,3 +412,5 @@ pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
 
 /// Well below the part of `Limits::window_bytes_max` that a session can fill without a pause.
 const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
+/// The time between keep-alives that acknowledge late replies.
+const LATE_INTERVAL: Duration = Duration::from_millis(500);

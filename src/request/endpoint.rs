@@ -15,6 +15,10 @@ pub(crate) trait Endpoint {
     /// Submits a command to the cluster.
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError>;
 
+    /// Fails if the session's backlog has no room for a request of the application. Recipes do not
+    /// ask, so that an application's load cannot keep them from releasing a lock.
+    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError>;
+
     /// Exempts the session write that was just submitted from the request timeout.
     fn disable_timeout(&mut self, session: SessionId, ticket: Ticket);
 

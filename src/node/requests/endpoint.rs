@@ -16,6 +16,11 @@ impl Endpoint for Node {
         self.counted(taken)
     }
 
+    fn check_backlog(&self, _: SessionId) -> Result<(), SubmitError> {
+        // A node refuses at once, so nothing waits for its rate limit.
+        Ok(())
+    }
+
     fn disable_timeout(&mut self, session: SessionId, ticket: Ticket) {
         self.pending.disable_timeout(session, ticket);
     }

@@ -101,6 +101,15 @@ impl Link {
         }
     }
 
+    /// Renews a session whose close waits behind a backlog. The handles have stopped doing so.
+    pub(super) fn keep_alive_until_close(&mut self, session: SessionId) {
+        let closing = self.sessions.get(&session).filter(|its| its.closed_by.is_some());
+        let kept = closing.and_then(|its| its.leases.get(&None));
+        if kept.is_some_and(|kept| self.now.saturating_sub(kept.sent_at) >= kept.ttl / 3) {
+            self.send_keep_alive(session, None);
+        }
+    }
+
     /// Sends a keep-alive if its session is attached, and returns its number. The new deadline is
     /// counted from now (rule 4).
     fn send_keep_alive(&mut self, session: SessionId, lease: Option<LeaseId>) -> u64 {

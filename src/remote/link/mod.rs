@@ -411,6 +411,9 @@ impl Link {
                 _ => self.leave("it sent an unexpected response"),
             };
         }
+        if !self.pending.contains_key(&number) {
+            self.pages.answered_late(number);
+        }
         if self.discard_if_superseded(number) {
             return;
         }
@@ -585,6 +588,10 @@ impl Link {
 impl Endpoint for Link {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.take_request(request)
+    }
+
+    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
+        self.check_throttle(session)
     }
 
     fn disable_timeout(&mut self, _: SessionId, ticket: Ticket) {

@@ -36,8 +36,14 @@ impl PageWindow {
     }
 
     /// Admits and returns the next waiting request, if there is room.
+    ///
+    /// The newest scan begins first. Under overload the oldest is always about to time out, so none
+    /// would succeed.
     pub(super) fn next(&mut self) -> Option<u64> {
-        let (_, number) = self.has_room().then(|| self.waiting.pop_first())??;
+        let (_, number) = match self.waiting.first().filter(|_| self.has_room())? {
+            (PageKind::Later, _) => self.waiting.pop_first()?,
+            (PageKind::First, _) => self.waiting.pop_last()?,
+        };
         self.in_flight.insert(number);
         Some(number)
     }
@@ -55,6 +61,18 @@ impl PageWindow {
         self.waiting.remove(&(kind, number));
         if self.in_flight.is_empty() && self.waiting.is_empty() {
             self.page_bytes = None;
+        }
+    }
+
+    /// Keeps the place of a request that has timed out, because its page is still on its way.
+    pub(super) fn abandon(&mut self, number: u64) {
+        self.in_flight.insert(number);
+    }
+
+    /// Frees the place of an abandoned request, if `number` is one.
+    pub(super) fn answered_late(&mut self, number: u64) {
+        if self.in_flight.contains(&number) {
+            self.remove(number, PageKind::Later);
         }
     }
 

@@ -73,7 +73,7 @@ impl Link {
             pending.is_superseded = pending.in_flight;
             pending.is_delayed = true;
         }
-        self.throttle(session, error, self.now.saturating_add(delay.min(RETRY_DELAY_MAX)));
+        self.throttle(session, number, error, self.now.saturating_add(delay.min(RETRY_DELAY_MAX)));
     }
 
     /// Passes a refusal on to the caller.

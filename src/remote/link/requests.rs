@@ -197,11 +197,7 @@ impl Link {
         if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
             return Err(overloaded("bytes in flight", PENDING_BYTES_MAX));
         }
-        let session = what.session();
-        // A close does not count towards the rate limit.
-        if !matches!(what, Operation::Request(Request::CloseSession { .. })) {
-            session.map_or(Ok(()), |session| self.join_backlog(session))?;
-        }
+        let is_throttled = what.session().is_some_and(|session| self.join_backlog(session));
         self.awaited.extend(what.place());
         let number = self.next_number();
         self.pending_bytes += bytes;
@@ -223,7 +219,6 @@ impl Link {
         };
         self.pending.insert(number, pending);
         self.send_request(number);
-        let is_throttled = session.is_some_and(|session| self.throttles.contains_key(&session));
         if let Some(pending) = self.pending.get_mut(&number) {
             pending.is_delayed = is_throttled || !pending.in_flight;
         }
@@ -382,7 +377,11 @@ impl Link {
                 let error = SubmitError::Unreachable { tried };
                 self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
             } else {
+                let awaits_page = pending.in_flight && pending.what.page().is_some();
                 self.fail(number, error);
+                if awaits_page {
+                    self.pages.abandon(number);
+                }
             }
         }
     }

@@ -504,11 +504,33 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let page = crate::namespace::ScanPage::encode(&page);
     let outcome = crate::request::ReadOutcome::Scanned { page, snapshot };
     tell(&mut link, first[0].0, ServerPayload::Found { zxid: Zxid::ZERO, outcome });
-    assert_eq!(sent(&mut link), [later, first[4], first[5]]);
+    assert_eq!(sent(&mut link), [later, first[19], first[18]]);
 
     link.connected();
     tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
     assert!(sent(&mut link).ends_with(&first[1..5]));
+}
+
+#[test]
+fn a_page_that_has_timed_out_keeps_its_place_in_the_window_until_it_arrives() {
+    let scan = |link: &mut Link| {
+        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot: None };
+        let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+        link.read(read).expect("there is room")
+    };
+    let mut link = link();
+    waiting(&mut link, false);
+    let abandoned = [(); 4].map(|()| scan(&mut link));
+    assert_eq!(sent(&mut link), abandoned);
+    link.begin_turn(Duration::from_secs(60));
+    link.give_up();
+    let next = scan(&mut link);
+    assert_eq!(sent(&mut link), []);
+
+    let zxid = Zxid::ZERO;
+    let result = Err(crate::OpError::ScanExpired { zxid }.into());
+    tell(&mut link, abandoned[0].0, ServerPayload::Reply { zxid, result });
+    assert_eq!(sent(&mut link), [next]);
 }
 
 #[test]

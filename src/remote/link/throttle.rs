@@ -19,6 +19,8 @@ pub(super) struct Throttle {
     growth_divisor: u64,
     /// The number of requests that wait. New ones are sent directly once it is zero.
     backlog: usize,
+    /// The number of the last request that was sent at this pace.
+    last_paced: u64,
 }
 
 /// The rate limit that a refusal has named.
@@ -29,8 +31,8 @@ struct RateLimit {
 }
 
 impl Throttle {
-    /// Returns the throttle that follows `error`, which has refused a request sent under `earlier`.
-    fn after(error: &SubmitError, earlier: Option<Self>, due_at: Duration, backlog: usize) -> Self {
+    /// Returns a slower throttle than `earlier`, whose pace has caused `error`, or the first one.
+    fn after(error: &SubmitError, earlier: Option<Self>, due_at: Duration) -> Self {
         let earlier_limit = earlier.and_then(|throttle| throttle.limit);
         let (per_second, limit) = match *error {
             // A small burst can keep the member below its limit, so the limit is only a first try.
@@ -45,7 +47,7 @@ impl Throttle {
         // The right pace is probably near a named limit, so growth starts in small steps.
         let growth_divisor = if limit.is_some() { 128 } else { GROWTH_DIVISOR_MIN };
         let grows_at = due_at.saturating_add(growth_interval(limit));
-        Self { per_second, limit, due_at, grows_at, growth_divisor, backlog }
+        Self { per_second, limit, due_at, grows_at, growth_divisor, backlog: 0, last_paced: 0 }
     }
 
     /// Returns whether the session's new requests have to wait.
@@ -83,31 +85,44 @@ impl Throttle {
 }
 
 impl Link {
-    /// Pauses a session until `resume_at`, and slows it down, because of the refusal `error`.
+    /// Pauses a session until `resume_at`, because its request `refused` has met `error`.
     pub(super) fn throttle(
         &mut self,
         session: SessionId,
+        refused: u64,
         error: &SubmitError,
         resume_at: Duration,
     ) {
-        let earlier = self.throttles.get(&session).copied();
+        let names_limit = matches!(error, SubmitError::RateLimited { .. });
+        let throttle = match self.throttles.get(&session).copied() {
+            // The request was sent directly, after the backlog, so the pace is not at fault.
+            Some(earlier)
+                if refused > earlier.last_paced && names_limit == earlier.limit.is_some() =>
+            {
+                Throttle { due_at: resume_at, ..earlier }
+            }
+            earlier => Throttle::after(error, earlier, resume_at),
+        };
         let backlog = self.requests_of(session).count();
-        self.throttles.insert(session, Throttle::after(error, earlier, resume_at, backlog));
+        self.throttles.insert(session, Throttle { backlog, ..throttle });
     }
 
-    /// Adds a new request to its session's backlog, if there is one. Fails if a rate limit would
-    /// make it time out there: it would still be sent, and so make every later one time out too.
-    pub(super) fn join_backlog(&mut self, session: SessionId) -> Result<(), SubmitError> {
-        let throttle = self.throttles.get_mut(&session).filter(|throttle| throttle.has_backlog());
-        let Some(throttle) = throttle else { return Ok(()) };
+    /// Fails if a rate limit would make a new request of `session` time out in its backlog. It would
+    /// still be sent, and so make every later one time out too.
+    pub(super) fn check_throttle(&self, session: SessionId) -> Result<(), SubmitError> {
+        let Some(throttle) = self.throttles.get(&session) else { return Ok(()) };
         let wait_max = self.options.request_timeout / 4 * 3;
         let retry_after = throttle.time_for(throttle.backlog).saturating_sub(wait_max);
-        if let Some(limit) = throttle.limit.filter(|_| !retry_after.is_zero()) {
-            let RateLimit { what, per_second: max } = limit;
-            return Err(SubmitError::RateLimited { session, what, max, retry_after });
-        }
-        throttle.backlog += 1;
-        Ok(())
+        let limit = throttle.limit.filter(|_| !retry_after.is_zero());
+        let Some(RateLimit { what, per_second: max }) = limit else { return Ok(()) };
+        Err(SubmitError::RateLimited { session, what, max, retry_after })
+    }
+
+    /// Counts a new request of `session`. Returns whether it joins or closely follows a backlog.
+    pub(super) fn join_backlog(&mut self, session: SessionId) -> bool {
+        let Some(throttle) = self.throttles.get_mut(&session) else { return false };
+        throttle.backlog += usize::from(throttle.has_backlog());
+        true
     }
 
     /// Returns the time at which [`send_throttled`](Self::send_throttled) has work.
@@ -144,7 +159,9 @@ impl Link {
                     seq.acked = seq.acked.max(oldest.saturating_sub(1));
                 }
                 self.send_request(number);
+                throttle.last_paced = number;
             }
+            self.keep_alive_until_close(session);
         }
         self.throttles.insert(session, throttle);
     }

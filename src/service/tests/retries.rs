@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::{path, remote::RemoteClient};
 use crate::{
+    Consistency,
     client::Error,
+    client::{Completion, Session, Written},
     driver::tests::Trio,
     op::{LimitName, Op, Txn},
     request::SubmitError,
@@ -69,4 +71,55 @@ fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
 fn a_write_that_a_stopped_node_refused_is_retried_in_a_new_session() {
     let error = Error::Submit(SubmitError::Ended("removed".to_owned()));
     assert!(error.is_session_lost() && error.is_transient() && !error.outcome_unknown());
+}
+
+/// Returns a remote session with `count` writes behind a limit of 100 per second, after an outage.
+fn with_backlog(ttl: u64, count: usize) -> (RemoteClient, Session, Vec<Completion<Written>>) {
+    let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 20)));
+    let session = world.session(ttl);
+    world.go_offline();
+    let writes = (0..count).map(|_| session.set(&path("/"), "", None)).collect();
+    world.run(Duration::from_millis(100));
+    world.go_online();
+    (world, session, writes)
+}
+
+#[test]
+fn a_remote_session_above_its_rate_limit_releases_its_lock() {
+    let (mut world, session, _writes) = with_backlog(30, 700);
+    let mut lock = session.lock(&path("/lock"));
+    let mut has_held = false;
+    // Each request of the recipe waits for 7.5 s.
+    for _ in 0..1_000 {
+        let _load: Vec<_> = (0..15).map(|_| session.set(&path("/"), "", None)).collect();
+        world.run(Duration::from_millis(50));
+        has_held |= !has_held && lock.try_take().is_some_and(|guard| guard.is_ok());
+    }
+    assert!(has_held);
+    let stat = world.wait(world.client.exists(&path("/lock"), Consistency::Linearizable));
+    assert_eq!(stat.expect("a leader").map_or(0, |stat| stat.children), 0);
+}
+
+#[test]
+fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_the_ttl() {
+    let (mut world, session, writes) = with_backlog(3, 600);
+    world.wait(session.close()).expect("it is closed");
+    for mut write in writes {
+        write.try_take().expect("it has ended").expect("it was applied");
+    }
+}
+
+#[test]
+fn sequential_writes_after_a_backlog_do_not_lower_the_pace_of_the_next() {
+    let (mut world, session, _writes) = with_backlog(30, 100);
+    let write = || session.set(&path("/"), "", None);
+    for _ in 0..150 {
+        let few: Vec<_> = (0..8).map(|_| write()).collect();
+        few.into_iter()
+            .try_for_each(|write| world.wait(write).map(drop))
+            .expect("they are delayed");
+    }
+    let mut burst: Vec<_> = (0..100).map(|_| write()).collect();
+    world.run(Duration::from_secs(3));
+    assert!(burst.iter_mut().all(|write| write.try_take().is_some_and(|result| result.is_ok())));
 }

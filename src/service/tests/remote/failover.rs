@@ -14,12 +14,12 @@ use crate::{
 
 impl RemoteClient {
     /// Breaks the connection, and lets no new one be made.
-    fn go_offline(&mut self) {
+    pub(in crate::service::tests) fn go_offline(&mut self) {
         self.members.clear();
         self.disconnect();
     }
 
-    fn go_online(&mut self) {
+    pub(in crate::service::tests) fn go_online(&mut self) {
         self.members = vec![1, 2, 3];
     }
 }
