@@ -49,10 +49,12 @@ impl PageWindow {
     }
 
     /// Records the size of a page. A large one shrinks the window at once; small ones widen it
-    /// gradually.
-    pub(super) fn record(&mut self, bytes: usize) {
+    /// gradually, unless they are only the remainder of a scan with larger pages.
+    pub(super) fn record(&mut self, bytes: usize, is_remainder: bool) {
         if !self.in_flight.is_empty() {
-            self.page_bytes = Some(bytes.max(self.expected_bytes() / 4 * 3));
+            let expected = self.expected_bytes();
+            let least = if is_remainder { expected } else { expected / 4 * 3 };
+            self.page_bytes = Some(bytes.max(least));
         }
     }
 

@@ -509,7 +509,8 @@ impl Link {
             return;
         };
         if let ReadOutcome::Scanned { page, .. } = &outcome {
-            self.pages.record(page.children_bytes());
+            let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
+            self.pages.record(page.children_bytes(), is_later && page.head.resume.is_none());
         }
         if let (Some(session), ReadOutcome::Lease(stat)) = (read.caller.session(), &outcome) {
             self.learn_lease(session, stat.lease, stat.ttl);

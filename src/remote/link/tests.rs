@@ -503,8 +503,12 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let page = crate::op::Page { children: Vec::new(), resume: None, stat, count: None };
     let page = crate::namespace::ScanPage::encode(&page);
     let outcome = crate::request::ReadOutcome::Scanned { page, snapshot };
-    tell(&mut link, first[0].0, ServerPayload::Found { zxid: Zxid::ZERO, outcome });
+    let found = ServerPayload::Found { zxid: Zxid::ZERO, outcome };
+    tell(&mut link, first[0].0, found.clone());
     assert_eq!(sent(&mut link), [later, first[19], first[18]]);
+    // The end of a longer scan does not.
+    tell(&mut link, later.0, found);
+    assert_eq!(sent(&mut link), [first[17]]);
 
     link.connected();
     tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
