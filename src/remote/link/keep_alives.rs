@@ -101,12 +101,18 @@ impl Link {
         }
     }
 
-    /// Renews a session whose close waits behind a backlog. The handles have stopped doing so.
+    /// Renews a session and its leases while its close waits behind a backlog, because the handles
+    /// have stopped doing so. Once the close has timed out, the session is left to expire.
     pub(super) fn keep_alive_until_close(&mut self, session: SessionId) {
-        let closing = self.sessions.get(&session).filter(|its| its.closed_by.is_some());
-        let kept = closing.and_then(|its| its.leases.get(&None));
-        if kept.is_some_and(|kept| self.now.saturating_sub(kept.sent_at) >= kept.ttl / 3) {
-            self.send_keep_alive(session, None);
+        let Some(its) = self.sessions.get(&session) else { return };
+        let close = its.closed_by.and_then(|number| self.pending.get(&number));
+        let Some(close) = close.filter(|close| !close.given_up) else { return };
+        let due = its.leases.iter().filter(|(_, kept)| {
+            kept.is_kept(close.requested_at)
+                && self.now.saturating_sub(kept.sent_at) >= kept.ttl / 3
+        });
+        for lease in due.map(|(&lease, _)| lease).collect::<Vec<_>>() {
+            self.send_keep_alive(session, lease);
         }
     }
 

@@ -2,7 +2,10 @@
 //!
 //! Responses arrive in order, so every requested page delays the writes and keep-alives behind it.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::op::List;
 
@@ -10,7 +13,8 @@ use crate::op::List;
 #[derive(Debug, Default)]
 pub(super) struct PageWindow {
     in_flight: BTreeSet<u64>,
-    waiting: BTreeSet<(PageKind, u64)>,
+    /// Each with the time since which it waits.
+    waiting: BTreeMap<(PageKind, u64), Duration>,
     /// The expected size of a page, once one has arrived since the window was last empty.
     page_bytes: Option<usize>,
 }
@@ -24,28 +28,38 @@ pub(super) enum PageKind {
 
 impl PageWindow {
     /// Returns whether the request may be sent now. Otherwise it waits for [`next`](Self::next).
-    pub(super) fn admit(&mut self, number: u64, kind: PageKind) -> bool {
+    pub(super) fn admit(&mut self, number: u64, kind: PageKind, now: Duration) -> bool {
         if self.has_room() && self.waiting.is_empty() {
             self.in_flight.insert(number);
         }
         let is_admitted = self.in_flight.contains(&number);
         if !is_admitted {
-            self.waiting.insert((kind, number));
+            self.waiting.entry((kind, number)).or_insert(now);
         }
         is_admitted
     }
 
-    /// Admits and returns the next waiting request, if there is room.
-    ///
-    /// The newest scan begins first. Under overload the oldest is always about to time out, so none
-    /// would succeed.
-    pub(super) fn next(&mut self) -> Option<u64> {
-        let (_, number) = match self.waiting.first().filter(|_| self.has_room())? {
-            (PageKind::Later, _) => self.waiting.pop_first()?,
-            (PageKind::First, _) => self.waiting.pop_last()?,
-        };
+    /// Admits and returns the next waiting request, if there is room. `timeout` is that of requests.
+    pub(super) fn next(&mut self, now: Duration, timeout: Duration) -> Option<u64> {
+        let key = self.has_room().then(|| self.choose(now, timeout))??;
+        self.waiting.remove(&key);
+        let (_, number) = key;
         self.in_flight.insert(number);
         Some(number)
+    }
+
+    fn choose(&self, now: Duration, timeout: Duration) -> Option<(PageKind, u64)> {
+        let has_waited = |since: &Duration, time| now.saturating_sub(*since) >= time;
+        let mut later = self.waiting.range(..(PageKind::First, 0));
+        let mut first = self.waiting.range((PageKind::First, 0)..);
+        // Under overload the oldest is always about to time out, so none would succeed.
+        let fresh = first.clone().find(|(_, since)| !has_waited(since, timeout / 2));
+        let is_overdue = |(_, since): (_, &Duration)| has_waited(since, timeout / 8);
+        let oldest_later = later.next();
+        // Long scans must not keep others from beginning, unless they already fill the link.
+        let has_capacity = !oldest_later.is_some_and(is_overdue) && later.nth(LATER_MAX).is_none();
+        let passing = fresh.filter(|first| has_capacity && is_overdue(*first));
+        passing.or(oldest_later).or(fresh).or(first.next_back()).map(|(&key, _)| key)
     }
 
     /// Records the size of a page. A large one shrinks the window at once; small ones widen it
@@ -91,3 +105,5 @@ impl PageWindow {
 const WINDOW_BYTES: usize = 4 * List::BYTES_MAX;
 /// The smallest expected size of a page, which limits the window to 256 pages.
 const PAGE_BYTES_MIN: usize = WINDOW_BYTES / 256;
+/// The number of waiting later pages beyond which no first page passes them.
+const LATER_MAX: usize = 64;

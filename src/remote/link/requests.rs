@@ -24,7 +24,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) what: Operation,
-    requested_at: Duration,
+    pub(super) requested_at: Duration,
     bytes: usize,
     /// Whether it may have reached a member.
     pub(super) sent: bool,
@@ -144,6 +144,9 @@ impl Link {
 
     pub(super) fn take_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_version(read_release(&read.op))?;
+        if let Some(session) = read.caller.session() {
+            self.check_attached(session, 0)?;
+        }
         if let Some(list) = read.op.list() {
             // A member cannot decode a longer bound, and would close the connection.
             let value = list.name_bytes().into_iter().max().unwrap_or(0) as u64;
@@ -247,7 +250,7 @@ impl Link {
                 return;
             }
         }
-        if pending.what.page().is_some_and(|kind| !self.pages.admit(number, kind)) {
+        if pending.what.page().is_some_and(|kind| !self.pages.admit(number, kind, self.now)) {
             return;
         }
         let what = match pending.what.clone() {
@@ -284,7 +287,10 @@ impl Link {
 
     /// Sends the waiting pages that the window has room for.
     pub(super) fn send_pages(&mut self) {
-        while let Some(number) = self.may_send().then(|| self.pages.next()).flatten() {
+        let timeout = self.options.request_timeout;
+        while let Some(number) =
+            self.may_send().then(|| self.pages.next(self.now, timeout)).flatten()
+        {
             self.send_request(number);
         }
     }

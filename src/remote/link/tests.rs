@@ -505,14 +505,41 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let outcome = crate::request::ReadOutcome::Scanned { page, snapshot };
     let found = ServerPayload::Found { zxid: Zxid::ZERO, outcome };
     tell(&mut link, first[0].0, found.clone());
-    assert_eq!(sent(&mut link), [later, first[19], first[18]]);
+    assert_eq!(sent(&mut link), [later, first[4], first[5]]);
     // The end of a longer scan does not.
     tell(&mut link, later.0, found);
-    assert_eq!(sent(&mut link), [first[17]]);
+    assert_eq!(sent(&mut link), [first[6]]);
+
+    // Those that are likely to time out make way.
+    link.begin_turn(Duration::from_secs(9));
+    let fresh = scan(&mut link, None).expect("there is room");
+    let result = Err(crate::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
+    tell(&mut link, first[6].0, ServerPayload::Reply { zxid: Zxid::ZERO, result });
+    assert_eq!(sent(&mut link), [fresh]);
 
     link.connected();
     tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
     assert!(sent(&mut link).ends_with(&first[1..5]));
+}
+
+#[test]
+fn long_scans_do_not_keep_another_from_beginning() {
+    let scan = |link: &mut Link, snapshot| {
+        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot };
+        let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+        link.read(read).expect("there is room")
+    };
+    let snapshot = Some((Lineage::NONE, Zxid::ZERO));
+    let mut link = link();
+    waiting(&mut link, false);
+    let later = [(); 4].map(|()| scan(&mut link, snapshot));
+    let first = scan(&mut link, None);
+    assert_eq!(sent(&mut link), later);
+    link.begin_turn(Duration::from_secs(2));
+    scan(&mut link, snapshot);
+    let result = Err(crate::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
+    tell(&mut link, later[0].0, ServerPayload::Reply { zxid: Zxid::ZERO, result });
+    assert_eq!(sent(&mut link), [first]);
 }
 
 #[test]

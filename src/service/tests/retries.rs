@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{path, remote::RemoteClient};
 use crate::{
-    Consistency,
+    Consistency, CreateMode, List,
     client::Error,
     client::{Completion, Session, Written},
     driver::tests::Trio,
@@ -107,6 +107,35 @@ fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_th
     for mut write in writes {
         write.try_take().expect("it has ended").expect("it was applied");
     }
+}
+
+#[test]
+fn a_session_expires_once_its_close_has_timed_out_behind_a_backlog() {
+    let (mut world, session, _writes) = with_backlog(3, 3_000);
+    assert!(world.wait(session.close()).is_err());
+    world.run(Duration::from_secs(12));
+    let root = world.wait(world.client.exists(&path("/"), Consistency::Linearizable));
+    // The timeout and the TTL allow for about 1,400 writes.
+    assert!(root.expect("a leader").is_some_and(|stat| stat.version < 1_600));
+}
+
+#[test]
+fn a_remote_scan_fails_at_once_after_its_session_has_ended() {
+    let mut world = RemoteClient::new();
+    let session = world.session(30);
+    for name in ["/a", "/b"] {
+        world.wait(session.create(&path(name), "", CreateMode::Persistent)).expect("a leader");
+    }
+    let pages = List::of(path("/")).limit(1);
+    let mut scan = world.wait(session.scan(pages, Consistency::Local)).expect("a leader");
+    world.wait(session.close()).expect("it is closed");
+    assert!(scan.next().is_some_and(|child| child.is_ok()));
+    let mut second = Box::pin(scan.next_async());
+    let result = world.until("the next page", |_| super::poll(&mut second.as_mut()));
+    assert!(
+        matches!(result, Some(Err(Error::Submit(SubmitError::NotAttached { .. })))),
+        "{result:?}"
+    );
 }
 
 #[test]
