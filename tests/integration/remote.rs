@@ -34,6 +34,10 @@ impl Cluster {
         let founders = Founders::new("remote", 3, data.path());
         let mut cluster = Self { founders, members: vec![], options, _data: data };
         cluster.members = (0..3).map(|at| Some(cluster.member(at))).collect();
+        // On a slow machine, the bootstrap can take longer than the timeout of a request.
+        for member in cluster.members.iter().flatten() {
+            wait::until_ok("a ready member", || member.ready().wait());
+        }
         cluster
     }
 
