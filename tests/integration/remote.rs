@@ -129,7 +129,8 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     assert!(counts.iter().all(|it| *it > CLIENTS / 4), "{counts:?}");
 }
 
-const CLIENTS: usize = 400;
+/// Wine serves all sockets from one thread, which takes too long for 400 connections at once.
+const CLIENTS: usize = if cfg!(windows) { 100 } else { 400 };
 
 #[test]
 fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {
