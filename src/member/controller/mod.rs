@@ -364,7 +364,12 @@ impl Controller {
         let Some(node) = self.node.as_mut().filter(|it| it.id == status.id) else {
             return false;
         };
-        let is_isolated = matches!(status.waiting, Some(Waiting::Voters(_)));
+        let is_isolated = match status.waiting {
+            Some(Waiting::Voters(_)) => true,
+            // These take precedence over missing voters in the status.
+            Some(Waiting::CutTail | Waiting::GoodState) => status.leader.is_none(),
+            _ => false,
+        };
         node.isolated_since = node.isolated_since.or(Some(now)).filter(|_| is_isolated);
         node.refused_rescue.take_if(|_| status.leader.is_some());
         if status.belongs && status.lineage != Lineage::NONE {

@@ -39,7 +39,7 @@ impl PageWindow {
         is_admitted
     }
 
-    /// Admits and returns the next waiting request, if there is room. `timeout` is that of requests.
+    /// Admits and returns the next waiting request, if there is room.
     pub(super) fn next(&mut self, now: Duration, timeout: Duration) -> Option<u64> {
         let key = self.has_room().then(|| self.choose(now, timeout))??;
         self.waiting.remove(&key);

@@ -107,8 +107,8 @@ impl Link {
         self.throttles.insert(session, Throttle { backlog, ..throttle });
     }
 
-    /// Fails if a rate limit would make a new request of `session` time out in its backlog. It would
-    /// still be sent, and so make every later one time out too.
+    /// Fails if a rate limit would make a new request of `session` time out in its backlog. It
+    /// would still be sent, and so make every later one time out too.
     pub(super) fn check_throttle(&self, session: SessionId) -> Result<(), SubmitError> {
         let Some(throttle) = self.throttles.get(&session) else { return Ok(()) };
         let wait_max = self.options.request_timeout / 4 * 3;
