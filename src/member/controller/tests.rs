@@ -90,6 +90,22 @@ fn a_member_moves_to_a_successor_only_after_it_has_been_without_a_quorum() {
 }
 
 #[test]
+fn a_member_that_cannot_vote_moves_to_a_successor_unless_it_has_a_leader() {
+    let successor = Introduction { succeeded: [OWN].into(), ..member(9, OTHER) };
+    for waiting in [Waiting::CutTail, Waiting::GoodState] {
+        let mut controller = controller();
+        let mut status = status();
+        status.waiting = Some(waiting);
+        status.leader = Some(id(2));
+        assert!(!stops(&mut controller, &status, &successor, at(1)));
+        assert!(!stops(&mut controller, &status, &successor, at(60)));
+        status.leader = None;
+        assert!(!stops(&mut controller, &status, &successor, at(61)));
+        assert!(stops(&mut controller, &status, &successor, at(71)));
+    }
+}
+
+#[test]
 fn a_cluster_is_not_its_own_successor() {
     let mut controller = controller();
     let mut isolated = status();
