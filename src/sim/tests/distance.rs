@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::manual_faults::path;
 use crate::{
-    Bytes, Consistency, Limits,
+    Consistency, Limits,
     client::{Completion, LeaseState},
     id::NodeId,
     node::NotReady,
