@@ -46,7 +46,8 @@ use crate::{
 /// acquire them again.
 ///
 /// Dropping the last handle closes the session and deletes its ephemeral znodes, without blocking.
-/// To keep the session and attach it elsewhere, use [`leave`](Self::leave).
+/// A lock counts as a handle until its release, which follows the session's earlier writes, has
+/// been applied. To keep the session and attach it elsewhere, use [`leave`](Self::leave).
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -157,7 +158,8 @@ impl Session {
         self.contend(Start::Join { layout, role: Role::Candidate, path, data }, LeaderGuard::new)
     }
 
-    /// Closes the session after all earlier requests, and deletes its ephemeral znodes.
+    /// Closes the session after all earlier writes, and deletes its ephemeral znodes. A read that
+    /// is still pending may fail.
     ///
     /// Closing discards the retained replies. If the member is partitioned meanwhile, the outcome
     /// of an earlier write can therefore be unknown; await the write first to rule that out.
