@@ -110,6 +110,22 @@ fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_th
 }
 
 #[test]
+fn a_lease_lasts_while_the_close_of_its_session_waits_behind_a_backlog() {
+    let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 20)));
+    let session = world.session(30);
+    let lease = world.wait(session.grant_lease(Duration::from_secs(3))).expect("a leader");
+    world.go_offline();
+    let put = Op::PutLeased { path: path("/key"), data: "".into(), lease: Some(lease.id()) };
+    let writes: Vec<_> = (0..600).map(|_| session.txn(put.clone().into())).collect();
+    world.run(Duration::from_millis(100));
+    world.go_online();
+    world.wait(session.close()).expect("it is closed");
+    for mut write in writes {
+        write.try_take().expect("it has ended").expect("it was applied");
+    }
+}
+
+#[test]
 fn a_session_expires_once_its_close_has_timed_out_behind_a_backlog() {
     let (mut world, session, _writes) = with_backlog(3, 3_000);
     assert!(world.wait(session.close()).is_err());
