@@ -5,9 +5,10 @@ use std::{
     io,
     os::windows::fs::{FileExt as _, OpenOptionsExt as _},
     path::Path,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
+
+use super::retry::retry;
 
 pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     retry(IN_USE_TIMEOUT, is_file_in_use(path), || options.open(path))
@@ -91,23 +92,6 @@ pub(crate) fn drop_cached(_: &File) -> io::Result<()> {
 
 pub(crate) fn start_writeback(_: &File) {}
 
-/// Repeats `operation` for up to `timeout`, while it fails with a transient error.
-fn retry<T>(
-    timeout: Duration,
-    is_transient: impl Fn(&io::Error) -> bool,
-    mut operation: impl FnMut() -> io::Result<T>,
-) -> io::Result<T> {
-    let start = Instant::now();
-    let mut delay = DELAY_MIN;
-    loop {
-        match operation() {
-            Err(error) if is_transient(&error) && start.elapsed() < timeout => thread::sleep(delay),
-            result => return result,
-        }
-        delay = (delay * 2).min(DELAY_MAX);
-    }
-}
-
 /// Returns [`is_in_use`] for a path that must not be a directory. Windows denies access to one
 /// with the same error code, and waiting would not help.
 fn is_file_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
@@ -137,8 +121,6 @@ pub(crate) const NO_MEMORY: &[i32] =
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that Windows gets to release the lock of a process that has ended.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(2);
-const DELAY_MIN: Duration = Duration::from_millis(1);
-const DELAY_MAX: Duration = Duration::from_millis(50);
 
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
 const ERROR_INVALID_FUNCTION: i32 = 1;
@@ -155,6 +137,8 @@ const ERROR_NO_SYSTEM_RESOURCES: i32 = 1450;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     #[test]

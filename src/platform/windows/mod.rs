@@ -3,5 +3,6 @@
 pub(crate) mod file;
 #[cfg(feature = "driver")]
 pub(crate) mod net;
+mod retry;
 #[cfg(feature = "driver")]
 pub(crate) mod system;

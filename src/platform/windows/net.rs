@@ -4,10 +4,13 @@ use std::{
     io::{self, IoSlice, Write as _},
     net::{Ipv4Addr, SocketAddr},
     os::windows::io::AsRawSocket as _,
+    time::Duration,
 };
 
 use mio::net::{TcpListener, TcpStream};
 use socket2::{Domain, SockRef, Socket, Type};
+
+use super::retry::retry;
 
 pub(crate) type PairedSocket = std::net::TcpStream;
 
@@ -34,6 +37,11 @@ pub(crate) fn paired_as_tcp(socket: PairedSocket) -> TcpStream {
 }
 
 pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+    retry(RELEASE_TIMEOUT, is_in_use, || bind_once(address))
+}
+
+fn bind_once(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     // As on Linux and macOS, `[::]` stands for all addresses.
     if address.is_ipv6() && address.ip().is_unspecified() {
@@ -74,6 +82,8 @@ pub(crate) const PEER_MEANS_CONNECTED: bool = false;
 /// `WSAEAFNOSUPPORT`.
 pub(crate) const NO_ADDRESS_FAMILY: i32 = 10_047;
 
+/// The time that Windows gets to release the port of a listener that has just been closed.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// `SOMAXCONN_HINT(4096)`, which negates its argument.
 const BACKLOG: i32 = -4096;
 /// The number of foreign connections that the creation of one pair discards.
@@ -84,6 +94,18 @@ mod tests {
     use std::io::Read as _;
 
     use super::*;
+
+    #[test]
+    fn a_port_that_is_released_late_is_bound() {
+        let earlier = bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = earlier.local_addr().unwrap();
+        assert_eq!(bind(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(100));
+            drop(earlier);
+        });
+        assert_eq!(bind(address).unwrap().local_addr().unwrap(), address);
+    }
 
     #[test]
     fn a_pair_excludes_a_connection_that_arrives_first() {
