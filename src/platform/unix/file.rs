@@ -63,6 +63,11 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// Returns the directories whose syncs make the path of `dir` durable.
+pub(crate) fn syncs_for_entries(dir: &Path) -> impl Iterator<Item = &Path> {
+    dir.ancestors().skip(1)
+}
+
 /// Returns whether an error of [`sync_dir`] means that the file system cannot sync directories.
 pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
     match Errno::from_io_error(error) {

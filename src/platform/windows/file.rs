@@ -68,9 +68,14 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     // A flush needs write access, and a directory opens only with this flag.
     let mut options = File::options();
     options.write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
-    // Access to the ancestors of a data directory is often denied for good.
+    // Unlike with a file, a denial of access is not a sign that the directory is in use.
     let is_transient = |error: &io::Error| error.raw_os_error() == Some(ERROR_SHARING_VIOLATION);
     retry(IN_USE_TIMEOUT, is_transient, || options.open(dir))?.sync_all()
+}
+
+/// A flush persists the directory structure. The ancestors often deny the write access it needs.
+pub(crate) fn syncs_for_entries(dir: &Path) -> impl Iterator<Item = &Path> {
+    std::iter::once(dir)
 }
 
 pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
