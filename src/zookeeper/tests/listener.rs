@@ -302,6 +302,14 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
     // The timeout starts only when the server has buffered 1 MiB of requests. One write for each
     // would take too long where system calls are slow.
     let requests = [&length[..], &packet].concat().repeat(1_000);
+    let ask = |word: &[u8]| {
+        let mut other = dial(listener.local_addr());
+        other.write_all(word).expect("it is open");
+        let mut text = String::new();
+        other.read_to_string(&mut text).expect("it is answered");
+        text
+    };
+    assert!(ask(b"srvr").contains("Connections: 2\n"));
     let begun = Instant::now();
     let mut taken = 0;
     let ended = loop {
@@ -317,11 +325,12 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
         }
         // A few megabytes wait here and in the system's buffers; requests wait in the socket.
         assert!(taken < 64 << 20, "it takes what it cannot answer");
-        let mut other = dial(listener.local_addr());
-        other.write_all(b"ruok").expect("it is open");
-        let mut text = String::new();
-        other.read_to_string(&mut text).expect("it is answered");
-        assert_eq!(text, "imok");
+        assert_eq!(ask(b"ruok"), "imok");
+        // Wine queues the rest of a short send, and keeps a closed socket until that is read. So no
+        // reset arrives, and only the server can tell. Its count includes the asking connection.
+        if cfg!(windows) && ask(b"srvr").contains("Connections: 1\n") {
+            break true;
+        }
     };
     assert!(ended, "it takes nothing and says nothing that is looked at: it is gone");
 }
