@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io::{self, Read as _, Write as _},
+    io::{self, Write as _},
     net::SocketAddr,
     time::Duration,
 };
@@ -15,10 +15,11 @@ use mio::event::Event;
 use slog::{debug, warn};
 
 use super::{
-    hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
+    hello::{Hello, TcpRefusal, Welcome},
     listener::{LISTENER, Listener},
     network::LocalContext,
     options::TcpOptions,
+    refused::Refused,
     responder::{Rejection, Responder},
     status::InboundStatus,
 };
@@ -43,6 +44,7 @@ pub(super) struct Handshakes {
     ready: VecDeque<usize>,
     next_number: usize,
     authenticated: Vec<Authenticated>,
+    refused: Refused,
     log_limiter: LogRateLimiter,
     /// Only the counters of accepted and refused connections are used.
     status: InboundStatus,
@@ -95,6 +97,7 @@ impl Handshakes {
             ready: VecDeque::new(),
             next_number: FIRST_NUMBER,
             authenticated: Vec::new(),
+            refused: Refused::default(),
             log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
@@ -142,6 +145,7 @@ impl Handshakes {
         if self.listener.is_ready() {
             self.connection_arrived();
         }
+        self.refused.close_due(now);
         let steps_min = if local.options.has_certificates() { 1 } else { STEPS_MIN };
         for steps in 1.. {
             // Started handshakes come first, so that they finish before their deadlines under load.
@@ -175,8 +179,10 @@ impl Handshakes {
             let welcome = Welcome { from: local.id, verdict: Err(refusal) };
             // The send buffer of a new socket has room for it, so this fails only if it is closed.
             let _ = stream.write(&welcome.encode());
-            // An unread hello would reset the connection, and Windows then discards the welcome.
-            let _ = stream.read(&mut [0; HELLO_BYTES]);
+            if !self.budget.is_reserved(&stream) {
+                stream.deregister(&local.registration);
+                self.refused.keep(stream, now);
+            }
         }
         let logger = &local.options.logger;
         if refusal == TcpRefusal::Late {
@@ -197,7 +203,7 @@ impl Handshakes {
             return Duration::ZERO;
         }
         let deadline = self.next_deadline(options).map_or(Duration::MAX, |(_, it)| it);
-        deadline.min(self.next_accept(options))
+        deadline.min(self.next_accept(options)).min(self.refused.next_deadline())
     }
 
     pub(super) fn status(&self) -> &InboundStatus {

@@ -37,6 +37,7 @@ mod listener;
 mod network;
 mod options;
 mod outbound;
+mod refused;
 mod remote_connections;
 mod responder;
 mod secret;

@@ -68,6 +68,20 @@ fn refuses_connections_that_are_not_from_peers() {
 }
 
 #[test]
+fn a_refused_connection_is_not_reset_before_its_initiator_has_read_the_reason() {
+    let b = member(2, quick());
+    let mut stream = TcpStream::connect(b.transport.local_addr()).expect("it listens");
+    stream.write_all(&[&hello(1, 3).encode()[..], &[0; 100]].concat()).expect("there is room");
+    until("the refusal", || b.inbound().refused.contains_key(&TcpRefusal::OtherReceiver));
+    stream.write_all(b"more").expect("it is not reset");
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).expect("it ends in order");
+    let welcome = hello::Welcome::decode(&answer.try_into().expect("one answer"));
+    assert_eq!(welcome.expect("it is right").verdict, Err(TcpRefusal::OtherReceiver));
+    until("the close", || stream.write_all(b"more").is_err());
+}
+
+#[test]
 fn a_dialer_learns_why_it_is_refused() {
     let a = member(1, quick());
     let b = member(2, quick());

@@ -1,0 +1,36 @@
+//! Refused connections that stay open until their initiators have read the reason.
+//!
+//! Closing a socket that has unread data, or that receives more, resets the connection. Windows then
+//! discards what the initiator has received but not yet read.
+
+use std::{collections::VecDeque, time::Duration};
+
+use crate::net::Stream;
+
+/// The connections with their deadlines, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Refused(VecDeque<(Stream, Duration)>);
+
+impl Refused {
+    /// Ends the output of `stream`, and closes it later. It must not be registered.
+    pub(super) fn keep(&mut self, mut stream: Stream, now: Duration) {
+        stream.finish();
+        if self.0.len() == KEPT_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((stream, now.saturating_add(KEPT_FOR)));
+    }
+
+    pub(super) fn close_due(&mut self, now: Duration) {
+        self.0.retain(|(_, deadline)| now < *deadline);
+    }
+
+    pub(super) fn next_deadline(&self) -> Duration {
+        self.0.front().map_or(Duration::MAX, |(_, deadline)| *deadline)
+    }
+}
+
+/// It is small, because the descriptors count towards no other limit.
+const KEPT_MAX: usize = 8;
+/// Several of the longest supported round trips. If it is too short, only the reason is lost.
+const KEPT_FOR: Duration = Duration::from_secs(2);
