@@ -138,7 +138,7 @@ impl OutboundHandshake {
         in_clear: bool,
         now: Duration,
     ) -> Result<Self, DialFault> {
-        stream.set_nodelay()?;
+        stream.set_nodelay();
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = options.certificates.as_ref().filter(|_| !in_clear) {
             stream.secure(certificates.connect()?);

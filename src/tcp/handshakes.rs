@@ -263,9 +263,8 @@ impl Handshakes {
         }
         let number = self.next_number;
         self.next_number += 1;
-        if let Err(error) =
-            stream.register(&local.registration, number).and_then(|()| stream.set_nodelay())
-        {
+        stream.set_nodelay();
+        if let Err(error) = stream.register(&local.registration, number) {
             return self.accept_failed(&error, local, now);
         }
         let responder = Responder::default();

@@ -346,8 +346,8 @@ impl Server {
         let Ok(number) = usize::try_from(id) else {
             return;
         };
-        if stream.register(&self.registration, number).and_then(|()| stream.set_nodelay()).is_err()
-        {
+        stream.set_nodelay();
+        if stream.register(&self.registration, number).is_err() {
             return;
         }
         #[cfg(feature = "tls-no-provider")]
