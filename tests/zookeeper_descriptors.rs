@@ -1,7 +1,7 @@
 //! A listener in a process that has no descriptors left. It is alone in its process, for the limit
 //! is the whole process's.
-// Windows has no such limit.
-#![cfg(unix)]
+// Windows has no such limit, and macOS drops a connection that it cannot accept.
+#![cfg(target_os = "linux")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{
