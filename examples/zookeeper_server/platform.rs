@@ -2,5 +2,5 @@
 
 #[cfg_attr(unix, path = "../../cli/src/platform/unix/process.rs")]
 #[cfg_attr(windows, path = "../../cli/src/platform/windows/process.rs")]
-#[expect(dead_code, clippy::disallowed_types, reason = "the rest is for zoo.cfg and the HTTP port")]
+#[expect(dead_code, reason = "the rest is for zoo.cfg")]
 pub(crate) mod process;

@@ -7,6 +7,6 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(crate) use unix::{JobCommand, file, process};
+pub(crate) use unix::{JobCommand, file, net, process};
 #[cfg(windows)]
-pub(crate) use windows::{JobCommand, file, process};
+pub(crate) use windows::{JobCommand, file, net, process};

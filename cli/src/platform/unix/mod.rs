@@ -3,6 +3,7 @@
 pub(crate) mod file;
 mod job;
 mod lock;
+pub(crate) mod net;
 pub(crate) mod process;
 
 use std::process::ExitCode;

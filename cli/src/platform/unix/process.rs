@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    net::TcpListener,
     sync::{Arc, atomic::AtomicBool},
     thread,
 };
@@ -39,11 +38,6 @@ pub(crate) fn raise_file_limit() {
     if set(maximum).is_err() && current.is_some_and(|current| current < OPEN_MAX) {
         let _ = set(Some(OPEN_MAX));
     }
-}
-
-/// Changes the length of the kernel's accept queue, where the system allows that.
-pub(crate) fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
-    Ok(rustix::net::listen(listener, backlog)?)
 }
 
 pub(crate) fn host_name() -> String {

@@ -1,6 +1,7 @@
 //! Windows.
 
 pub(crate) mod file;
+pub(crate) mod net;
 pub(crate) mod process;
 
 use std::{ffi::OsString, process::ExitCode};

@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    net::TcpListener,
     sync::{Arc, atomic::AtomicBool},
 };
 
@@ -21,11 +20,6 @@ pub(crate) fn file_limit() -> usize {
 }
 
 pub(crate) fn raise_file_limit() {}
-
-/// Windows ignores a second `listen`.
-pub(crate) fn set_backlog(_: &TcpListener, _: i32) -> io::Result<()> {
-    Ok(())
-}
 
 pub(crate) fn host_name() -> String {
     gethostname::gethostname().to_string_lossy().into_owned()

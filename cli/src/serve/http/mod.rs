@@ -6,7 +6,7 @@
 mod slots;
 
 use std::{
-    io::{self, Read as _, Write as _},
+    io::{self, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     thread,
@@ -20,7 +20,7 @@ use super::server::{
     Failure, ListenAddress,
     listen::{listen, look_up},
 };
-use crate::console;
+use crate::{console, platform::net};
 use slots::{Slot, Slots};
 
 /// The state from which requests are answered.
@@ -56,11 +56,8 @@ pub(super) fn spawn(address: &ListenAddress, stop: &AtomicBool) -> Result<Arc<En
 fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let (mut listeners, mut error) = (Vec::new(), io::ErrorKind::AddrNotAvailable.into());
     for address in addresses {
-        match TcpListener::bind(address) {
-            Ok(listener) => {
-                crate::platform::process::set_backlog(&listener, BACKLOG)?;
-                listeners.push(listener);
-            }
+        match net::bind(*address, BACKLOG) {
+            Ok(listener) => listeners.push(listener),
             Err(failed) => error = failed,
         }
     }
@@ -142,13 +139,11 @@ impl Endpoints {
 }
 
 /// Returns the method and the target, or `None` if the request is malformed or too large.
-fn read_request(mut connection: &TcpStream) -> io::Result<Option<(String, String)>> {
+fn read_request(connection: &TcpStream) -> io::Result<Option<(String, String)>> {
     let deadline = Instant::now() + TIMEOUT;
     let (mut buffer, mut length) = (vec![0; REQUEST_BYTES_MAX], 0);
     while length < buffer.len() {
-        // A timeout of zero is an error, which ends the connection.
-        connection.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now())))?;
-        match connection.read(&mut buffer[length..])? {
+        match net::read(connection, &mut buffer[length..], deadline)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => length += count,
         }

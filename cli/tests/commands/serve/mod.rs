@@ -3,6 +3,7 @@
 
 mod data;
 mod ensemble;
+mod http;
 // It uses signals and `ulimit`.
 #[cfg(unix)]
 mod process;
@@ -152,48 +153,12 @@ fn exchange(port: u16, request: &str) -> String {
     response
 }
 
+fn is_alive(http: u16) -> bool {
+    exchange(http, "GET /alive HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200")
+}
+
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-#[test]
-fn the_http_port_serves_metrics_and_probes() {
-    let (mut servers, port) = (Servers::new(), ports::port());
-    let lines = servers.lines(&[1, 2]);
-    let http = format!("metricsProvider.httpHost=127.0.0.1\nmetricsProvider.httpPort={port}\n");
-    servers.start(1, &(http + &lines), &[]);
-    let get = |path: &str| exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
-    wait::until("the reason", || get("/ready").contains("to bootstrap the cluster"));
-    assert!(get("/ready").starts_with("HTTP/1.1 503") && get("/alive").starts_with("HTTP/1.1 200"));
-    servers.start(2, &lines, &[]);
-    wait::until("readiness", || get("/ready?verbose").starts_with("HTTP/1.1 200"));
-    wait::until("the metric", || get("/metrics").contains("quorate_has_leader{member=\"1\"} 1"));
-    assert!(get("/other").starts_with("HTTP/1.1 404"));
-    assert!(exchange(port, "\0\r\n\r\n").starts_with("HTTP/1.1 400"));
-}
-
-#[test]
-fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
-    let mut servers = Servers::new();
-    let lines = servers.lines(&[0, 1, 2]);
-    (0..3).for_each(|n| servers.start(n, &lines, &[]));
-    servers.wait_for_voters(&[0, 1, 2]);
-    servers.kill(2);
-    let value = servers.path("value");
-    fs::write(&value, vec![b'x'; 512 << 10]).unwrap();
-    (0..20)
-        .for_each(|_| servers.wait_for(0, &["set", "/a", "--file", value.to_str().unwrap()], ""));
-    let clients = servers.clients;
-    // `hash` reports the local state whether or not the server is ready.
-    let zxid =
-        |n: usize| u64::from_str_radix(exchange(clients[n], "hash").split_once(':')?.0, 16).ok();
-    let missed = wait::until_some("the last zxid", || zxid(0));
-
-    let port = ports::port();
-    servers.start(2, &lines, &["--http", &format!("127.0.0.1:{port}")]);
-    let probe = || exchange(port, "GET /ready HTTP/1.1\r\nHost: a\r\n\r\n");
-    wait::until("readiness", || probe().starts_with("HTTP/1.1 200"));
-    assert!(wait::until_some("the zxid", || zxid(2)) >= missed);
 }
 
 #[test]

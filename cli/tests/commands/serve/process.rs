@@ -39,10 +39,6 @@ fn open_sessions(port: u16, count: usize) -> Vec<TcpStream> {
     sockets
 }
 
-fn is_alive(http: u16) -> bool {
-    exchange(http, "GET /alive HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200")
-}
-
 #[test]
 fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
     let servers = Servers::new();

@@ -1,0 +1,71 @@
+//! The HTTP port.
+
+use std::{
+    net::TcpListener,
+    time::{Duration, Instant},
+};
+
+use super::*;
+
+#[test]
+fn the_http_port_serves_metrics_and_probes() {
+    let (mut servers, port) = (Servers::new(), ports::port());
+    let lines = servers.lines(&[1, 2]);
+    let http = format!("metricsProvider.httpHost=127.0.0.1\nmetricsProvider.httpPort={port}\n");
+    servers.start(1, &(http + &lines), &[]);
+    let get = |path: &str| exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
+    wait::until("the reason", || get("/ready").contains("to bootstrap the cluster"));
+    assert!(get("/ready").starts_with("HTTP/1.1 503") && get("/alive").starts_with("HTTP/1.1 200"));
+    servers.start(2, &lines, &[]);
+    wait::until("readiness", || get("/ready?verbose").starts_with("HTTP/1.1 200"));
+    wait::until("the metric", || get("/metrics").contains("quorate_has_leader{member=\"1\"} 1"));
+    assert!(get("/other").starts_with("HTTP/1.1 404"));
+    assert!(exchange(port, "\0\r\n\r\n").starts_with("HTTP/1.1 400"));
+}
+
+#[test]
+fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[0, 1, 2]);
+    (0..3).for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for_voters(&[0, 1, 2]);
+    servers.kill(2);
+    let value = servers.path("value");
+    fs::write(&value, vec![b'x'; 512 << 10]).unwrap();
+    (0..20)
+        .for_each(|_| servers.wait_for(0, &["set", "/a", "--file", value.to_str().unwrap()], ""));
+    let clients = servers.clients;
+    // `hash` reports the local state whether or not the server is ready.
+    let zxid =
+        |n: usize| u64::from_str_radix(exchange(clients[n], "hash").split_once(':')?.0, 16).ok();
+    let missed = wait::until_some("the last zxid", || zxid(0));
+
+    let port = ports::port();
+    servers.start(2, &lines, &["--http", &format!("127.0.0.1:{port}")]);
+    let probe = || exchange(port, "GET /ready HTTP/1.1\r\nHost: a\r\n\r\n");
+    wait::until("readiness", || probe().starts_with("HTTP/1.1 200"));
+    assert!(wait::until_some("the zxid", || zxid(2)) >= missed);
+}
+
+#[test]
+fn idle_connections_give_way_to_a_probe() {
+    let mut servers = Servers::new();
+    let port = ports::port();
+    servers.start(1, "", &["--http", &format!("127.0.0.1:{port}")]);
+    wait::until("the port", || is_alive(port));
+    let start = Instant::now();
+    let _idle: Vec<_> =
+        (0..200).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
+    assert!(is_alive(port));
+    // Waiting for them to time out would take three times 5 s.
+    assert!(start.elapsed() < Duration::from_secs(14), "{:?}", start.elapsed());
+}
+
+#[test]
+fn the_wildcard_of_ipv6_also_serves_ipv4() {
+    let mut servers = Servers::new();
+    let port = ports::port();
+    let host = if TcpListener::bind("[::1]:0").is_ok() { "[::]" } else { "*" };
+    servers.start(1, "", &["--http", &format!("{host}:{port}")]);
+    wait::until("an answer", || is_alive(port));
+}
