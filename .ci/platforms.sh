@@ -32,6 +32,23 @@ exchange() {
         "$output/$target/debug/examples/platform_probe$suffix" "${runner[@]}"
 }
 
+# Checks that the server stops in order on Ctrl+C, into which Wine turns SIGINT.
+interrupt() {
+    local dir server
+    dir=$(mktemp -d)
+    # Without job control, a background process ignores SIGINT.
+    set -m
+    "${runner[@]}" "$output/$target/debug/quorate$suffix" serve --id 1 --client 127.0.0.1:0 \
+        --data "$dir/data" >"$dir/log" 2>&1 &
+    server=$!
+    set +m
+    timeout 60 sh -c 'until grep -q "$1" "$0"; do sleep 0.2; done' "$dir/log" "serving" || true
+    kill -INT "$server"
+    wait "$server" || { cat "$dir/log" >&2 && return 1; }
+    grep stopp "$dir/log"
+    rm -r "$dir"
+}
+
 # type_check CARGO_OPTION...
 type_check() {
     # The build script of ring needs a C compiler for the target, and only linking needs its output.
@@ -47,6 +64,7 @@ case $target in
     export RUST_TEST_THREADS=1
     run_tests --lib --bins --test integration --test commands
     quickstart
+    interrupt
     exchange
     ;;
 x86_64-*-linux-* | i686-*-linux-*)

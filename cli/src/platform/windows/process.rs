@@ -2,17 +2,16 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
-
-use signal_hook::consts::{SIGBREAK, SIGINT};
 
 /// Ctrl+C and Ctrl+Break stop the server. Windows has no request to reload.
 pub(crate) fn handle_signals(stop: &Arc<AtomicBool>, _on_reload: fn()) -> io::Result<()> {
-    for signal in [SIGINT, SIGBREAK] {
-        signal_hook::flag::register(signal, Arc::clone(stop))?;
-    }
-    Ok(())
+    let stop = Arc::clone(stop);
+    ctrlc::set_handler(move || stop.store(true, Ordering::Release)).map_err(io::Error::other)
 }
 
 pub(crate) fn file_limit() -> usize {
