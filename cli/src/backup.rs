@@ -16,7 +16,9 @@ use quorate::{
 };
 use tempfile::NamedTempFile;
 
-use crate::{cluster::Cluster, ended::Failure, print, progress, status};
+use crate::{
+    cluster::Cluster, ended::Failure, platform::file::when_unused, print, progress, status,
+};
 
 #[derive(Args)]
 pub(crate) struct Backup {
@@ -141,7 +143,14 @@ impl<'a> Output<'a> {
 fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<usize> {
     let bytes = copy(image, temporary.as_file_mut())?;
     progress::report(|| "syncing the backup".to_owned(), || temporary.as_file().sync_all())?;
-    temporary.persist_noclobber(path)?;
+    let mut unnamed = Some(temporary);
+    when_unused(|| {
+        let temporary = unnamed.take().expect("a failed attempt returns the file");
+        temporary.persist_noclobber(path).map_err(|failed| {
+            unnamed = Some(failed.file);
+            failed.error
+        })
+    })?;
     // A directory that is only writable cannot be opened, and so not be synced.
     match OsFs.sync_dir(directory_of(path)) {
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),

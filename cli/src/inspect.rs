@@ -67,7 +67,7 @@ impl Inspect {
 /// no lock file.
 fn lock(dir: &Path) -> Result<Option<File>, Failure> {
     let path = dir.join(LOCK);
-    let file = match File::open(&path) {
+    let file = match platform::file::when_unused(|| File::open(&path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(|error| Failure::io(&path, error))?,
     };
@@ -108,7 +108,8 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
         let path = entry.map_err(|error| Failure::io(dir, error))?.path();
         if let Some(name) = path.file_name().and_then(|it| it.to_str()).filter(is_needed) {
             is_store |= name == MANIFEST;
-            let bytes = std::fs::read(&path).map_err(|error| Failure::io(&path, error))?;
+            let bytes = platform::file::when_unused(|| std::fs::read(&path))
+                .map_err(|error| Failure::io(&path, error))?;
             files.push((name.to_owned(), bytes));
         }
     }

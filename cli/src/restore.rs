@@ -17,7 +17,7 @@ use quorate::{
 use crate::{
     cluster::member_id,
     ended::Failure,
-    platform::file::{DIRECTORY_LOCK, lock_directory},
+    platform::file::{DIRECTORY_LOCK, lock_directory, when_unused},
     print, progress,
     serve::{
         server::{CLUSTER, existing::STORE_DIR},
@@ -186,7 +186,7 @@ impl Staging {
         })?;
         let path = target.join(STAGING);
         if path.exists() {
-            fs::remove_dir_all(&path)?;
+            when_unused(|| fs::remove_dir_all(&path))?;
         }
         Ok(Self { path, target: target.to_owned(), _lock: lock, moved: Vec::new() })
     }
@@ -213,7 +213,7 @@ impl Drop for Staging {
         for file in self.moved.iter().rev() {
             let _ = OsFs.remove(file);
         }
-        let _ = fs::remove_dir_all(&self.path);
+        let _ = when_unused(|| fs::remove_dir_all(&self.path));
     }
 }
 

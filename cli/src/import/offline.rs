@@ -57,7 +57,10 @@ pub(super) fn import(
         remove(&staging).map_err(named)?;
         let built = build(options, source, &staging, id, limits).map_err(unwritten);
         let moved = built.and_then(|()| Ok(install(&staging.join(RESTORED), data).map_err(named)?));
-        remove(&staging).map_err(named)?;
+        // The result stands, whether or not the remains can be removed.
+        if let Err(error) = remove(&staging) {
+            console::log(format_args!("warning: cannot remove {}: {error}", staging.display()));
+        }
         moved
     })();
     if built.is_err() && !existed {
@@ -109,7 +112,7 @@ fn install(from: &Path, data: &Path) -> io::Result<()> {
 }
 
 fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
+    match platform::file::when_unused(|| fs::remove_dir_all(dir)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

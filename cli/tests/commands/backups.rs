@@ -117,3 +117,29 @@ fn a_cluster_whose_root_is_not_readable_is_healthy_and_can_be_restored() {
     let target = tempfile::tempdir().expect("a directory");
     server.say(&["restore", &file, "--data", &target.path().join("new").display().to_string()]);
 }
+
+// Only on Windows can a program block others by having a file open.
+#[cfg(windows)]
+#[test]
+fn a_restore_and_an_inspection_wait_for_a_file_that_a_scanner_has_open() {
+    use std::{os::windows::fs::OpenOptionsExt as _, thread, time::Duration};
+
+    let scan = |path: String| {
+        let file = File::options().read(true).share_mode(0).open(path).expect("it exists");
+        thread::spawn(move || {
+            thread::sleep(Duration::from_secs(2));
+            drop(file);
+        });
+    };
+    let server = Server::start();
+    server.say(&["ls"]);
+    let backup = server.path("backup");
+    assert_exit(&back_up(&server, &backup), 0, "wrote");
+    let data = server.path("restored");
+    fs::create_dir_all(format!("{data}/restore.tmp")).expect("it is new");
+    fs::write(format!("{data}/restore.tmp/MANIFEST"), "").expect("written");
+    scan(format!("{data}/restore.tmp/MANIFEST"));
+    assert_exit(&server.run(&["restore", &backup, "--data", &data]), 0, "first member");
+    scan(format!("{data}/MANIFEST"));
+    assert!(server.say(&["inspect", &data]).contains("every checksum holds"));
+}

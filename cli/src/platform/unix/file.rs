@@ -29,6 +29,11 @@ pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
     }
 }
 
+/// Runs an operation on files, and repeats it while another program blocks it by having one open.
+pub(crate) fn when_unused<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    operation()
+}
+
 /// Creates a directory that is closed to users outside the owner's group, unless it exists.
 pub(crate) fn create_private_directory(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(dir)

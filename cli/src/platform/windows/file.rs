@@ -5,6 +5,8 @@ use std::{
     io,
     os::windows::fs::OpenOptionsExt as _,
     path::Path,
+    thread,
+    time::{Duration, Instant},
 };
 
 pub(crate) fn lock_shared(file: &File) -> io::Result<()> {
@@ -19,6 +21,21 @@ pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
         Some(ERROR_SHARING_VIOLATION) => io::ErrorKind::WouldBlock.into(),
         _ => error,
     })
+}
+
+pub(crate) fn when_unused<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let is_in_use = |error: &io::Error| {
+        matches!(error.raw_os_error(), Some(ERROR_SHARING_VIOLATION | ERROR_DIR_NOT_EMPTY))
+    };
+    let start = Instant::now();
+    loop {
+        match operation() {
+            Err(error) if is_in_use(&error) && start.elapsed() < IN_USE_TIMEOUT => {
+                thread::sleep(RETRY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
 }
 
 pub(crate) fn create_private_directory(dir: &Path) -> io::Result<()> {
@@ -36,5 +53,9 @@ pub(crate) fn other_owner(_: &Path) -> Option<(u32, u32)> {
 pub(crate) const DIRECTORY_LOCK: Option<&str> = Some(LOCK_NAME);
 
 const LOCK_NAME: &str = "restore.lock";
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const FILE_FLAG_DELETE_ON_CLOSE: u32 = 0x0400_0000;
 const ERROR_SHARING_VIOLATION: i32 = 32;
+/// A removed file stays in its directory until all programs have closed it.
+const ERROR_DIR_NOT_EMPTY: i32 = 145;
