@@ -11,7 +11,7 @@ mod server_line;
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use quorate::zookeeper::Word;
 
@@ -68,6 +68,13 @@ impl ZooCfg {
             None if options.data.is_none() => return Err("dataDir is missing".to_owned()),
             dir => dir.map(PathBuf::from),
         };
+        // `C:\data` is read as `C:data`, which Windows places in the working directory.
+        if let Some(dir) = data_dir.as_ref().filter(|dir| is_relative_to_drive(dir)) {
+            return Err(format!(
+                "dataDir is {}, because a backslash starts an escape: use slashes, as in C:/data",
+                dir.display()
+            ));
+        }
         let creates = keys.boolean("datadir.autocreate")?.unwrap_or(true);
         if let Some(dir) = data_dir.as_ref().filter(|it| !creates && !it.is_dir()) {
             return Err(format!("datadir.autocreate is false, but {} is missing", dir.display()));
@@ -138,6 +145,10 @@ impl ZooCfg {
         self.http = port.map(|port| listen_address(PORT, host.as_deref(), port));
         Ok(())
     }
+}
+
+fn is_relative_to_drive(path: &Path) -> bool {
+    matches!(path.components().next(), Some(Component::Prefix(_))) && !path.has_root()
 }
 
 /// Sets an option that no flag has set.

@@ -176,3 +176,11 @@ fn tls_settings_are_applied() {
     assert_eq!(options.zoo_cfg.verified_hosts.unwrap(), ["a"]);
     assert_eq!(options.zoo_cfg.quorum_tls.unwrap().key_store, Some("q.pem".into()));
 }
+
+// Only Windows has drives.
+#[cfg(windows)]
+#[test]
+fn a_data_directory_that_has_lost_its_backslashes_is_refused() {
+    let error = parse("dataDir=C:\\zk\\data\nclientPort=2181").map(drop).unwrap_err();
+    assert!(error.contains("C:zkdata") && error.contains("use slashes"), "{error}");
+}
