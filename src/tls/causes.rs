@@ -19,6 +19,12 @@ pub(super) fn explain_key(key: &PrivateKeyDer<'_>, error: impl Display) -> Strin
     let names = |oid: &[u8]| key.secret_der().windows(oid.len()).any(|it| it == oid);
     let cause = match CURVES.iter().find(|(oid, _)| names(oid)) {
         Some((_, curve)) => format!("the curve {curve} is not supported"),
+        None if SUPPORTED_CURVES.into_iter().any(names) => {
+            return format!(
+                "{error}: an ECDSA key must include its public half, which Java omits: add it with \
+                 `openssl ec -in FILE -out ecdsa.pem`"
+            );
+        }
         None => error.to_string(),
     };
     format!(
@@ -51,4 +57,9 @@ const CURVES: [(&[u8], &str); 5] = [
     (&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x0a], "secp256k1"),
     (&[0x06, 0x09, 0x2b, 0x24, 0x03, 0x03, 0x02, 0x08], "Brainpool"),
     (&[0x06, 0x03, 0x2b, 0x65, 0x71], "Ed448"),
+];
+/// The same for P-256 and P-384.
+const SUPPORTED_CURVES: [&[u8]; 2] = [
+    &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07],
+    &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22],
 ];

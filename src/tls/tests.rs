@@ -156,6 +156,7 @@ fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     refused(&key, &pem("RSA PRIVATE KEY", traditional), "encrypted");
     // Only the object identifier of the curve.
     refused(&key, &pem("EC PRIVATE KEY", "BgUrgQQAIw=="), "P-521");
+    refused(&key, &pem("EC PRIVATE KEY", "BggqhkjOPQMBBw=="), "public half");
     refused(&certificate, include_str!("version-1.pem"), "version 1");
 }
 
