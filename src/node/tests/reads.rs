@@ -101,7 +101,7 @@ fn rule_6_a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
 }
 
 #[test]
-fn rule_6_a_round_that_overtakes_an_earlier_one_is_answered_without_a_retry() {
+fn a_round_that_overtakes_an_earlier_one_is_answered_without_a_retry() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let leader = cluster.leader().expect("elected");

@@ -300,7 +300,7 @@ fn rule_9_a_later_attachment_fences_off_the_older_one() {
 }
 
 #[test]
-fn rule_7_a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
+fn a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, Duration::from_secs(60)).session;

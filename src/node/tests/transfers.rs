@@ -307,7 +307,7 @@ fn exchange_in_reverse(cluster: &mut Cluster) {
 }
 
 #[test]
-fn rule_11_chunks_and_pulls_that_overtake_each_other_are_not_sent_again() {
+fn chunks_and_pulls_that_overtake_each_other_are_not_sent_again() {
     let mut cluster = cluster();
     let (_, lagging) = lagging(&mut cluster);
     cluster.record = true;

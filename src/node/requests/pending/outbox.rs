@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_9_a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
+    fn a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
         let (mut pending, _) = attached();
         for ticket in 1..=30 {
             pending.push_plain(Ticket(ticket), None, Bytes::new());
