@@ -154,6 +154,7 @@ mod tests {
         for message in messages {
             assert_eq!(supervisor.receive().unwrap(), Some(message));
         }
-        assert!(supervisor.receive().is_err());
+        // A process that another test is starting has a copy of the socket until it calls `exec`.
+        testkit::wait::until("the end of the stream", || supervisor.receive().is_err());
     }
 }
