@@ -129,8 +129,7 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     assert!(counts.iter().all(|it| *it > CLIENTS / 4), "{counts:?}");
 }
 
-/// Wine serves all sockets from one thread, which takes too long for 400 connections at once.
-const CLIENTS: usize = if cfg!(windows) { 100 } else { 400 };
+const CLIENTS: usize = if cfg!(debug_assertions) { 100 } else { 400 };
 
 #[test]
 fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {

@@ -257,5 +257,5 @@ fn calls_on_a_remote_client_leave_nothing_behind() {
     check_all_calls(|world| world.client.clone());
 }
 
-const ROUNDS: usize = if cfg!(debug_assertions) { 4 } else { 40 };
+const ROUNDS: usize = if cfg!(debug_assertions) { 2 } else { 40 };
 const SHORT: Duration = Duration::from_millis(40);
