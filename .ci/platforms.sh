@@ -45,7 +45,6 @@ interrupt() {
     timeout 60 sh -c 'until grep -q "$1" "$0"; do sleep 0.2; done' "$dir/log" "serving" || true
     kill -INT "$server"
     wait "$server" || { cat "$dir/log" >&2 && return 1; }
-    grep stopp "$dir/log"
     rm -r "$dir"
 }
 

@@ -1,7 +1,7 @@
 //! Refused connections that stay open until their initiators have read the reason.
 //!
-//! Closing a socket that has unread data, or that receives more, resets the connection. Windows then
-//! discards what the initiator has received but not yet read.
+//! Closing a socket that has unread data, or that receives more, resets the connection. Windows
+//! then discards what the initiator has received but not yet read.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -68,7 +68,7 @@ impl ZooCfg {
             None if options.data.is_none() => return Err("dataDir is missing".to_owned()),
             dir => dir.map(PathBuf::from),
         };
-        // `C:\data` is read as `C:data`, which Windows places in the working directory.
+        // Without its backslashes, a path with a drive is relative to the working directory.
         if let Some(dir) = data_dir.as_ref().filter(|dir| is_relative_to_drive(dir)) {
             return Err(format!(
                 "dataDir is {}, because a backslash starts an escape: use slashes, as in C:/data",
