@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io::{self, Write as _},
+    io::{self, Read as _, Write as _},
     net::SocketAddr,
     time::Duration,
 };
@@ -15,7 +15,7 @@ use mio::event::Event;
 use slog::{debug, warn};
 
 use super::{
-    hello::{Hello, TcpRefusal, Welcome},
+    hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
     listener::{LISTENER, Listener},
     network::LocalContext,
     options::TcpOptions,
@@ -179,6 +179,8 @@ impl Handshakes {
             let welcome = Welcome { from: local.id, verdict: Err(refusal) };
             // The send buffer of a new socket has room for it, so this fails only if it is closed.
             let _ = stream.write(&welcome.encode());
+            // If the connection must be closed early, an unread hello would reset it.
+            let _ = stream.read(&mut [0; HELLO_BYTES]);
             if !self.budget.is_reserved(&stream) {
                 stream.deregister(&local.registration);
                 self.refused.keep(stream, now);
