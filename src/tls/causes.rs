@@ -22,7 +22,7 @@ pub(super) fn explain_key(key: &PrivateKeyDer<'_>, error: impl Display) -> Strin
         None if SUPPORTED_CURVES.into_iter().any(names) => {
             return format!(
                 "{error}: an ECDSA key must include its public half, which Java omits: add it with \
-                 `openssl ec -in FILE -out ecdsa.pem`"
+                 `openssl ec -in FILE -out ecdsa.pem`, and append the certificates"
             );
         }
         None => error.to_string(),
