@@ -109,7 +109,7 @@ impl Restore {
 
     fn read(&self) -> io::Result<Vec<Bytes>> {
         if self.backup != Path::new("-") {
-            return Image::read_backup(File::open(&self.backup)?);
+            return Image::read_backup(when_unused(|| File::open(&self.backup))?);
         }
         if io::stdin().is_terminal() {
             return Err(io::Error::other(

@@ -24,9 +24,8 @@ pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
 }
 
 pub(crate) fn when_unused<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let is_in_use = |error: &io::Error| {
-        matches!(error.raw_os_error(), Some(ERROR_SHARING_VIOLATION | ERROR_DIR_NOT_EMPTY))
-    };
+    let is_in_use =
+        |error: &io::Error| error.raw_os_error().is_some_and(|code| IN_USE.contains(&code));
     let start = Instant::now();
     loop {
         match operation() {
@@ -56,6 +55,19 @@ const LOCK_NAME: &str = "restore.lock";
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const FILE_FLAG_DELETE_ON_CLOSE: u32 = 0x0400_0000;
+/// The errors that another program can cause by having a file open.
+const IN_USE: [i32; 6] = [
+    ERROR_ACCESS_DENIED,
+    ERROR_SHARING_VIOLATION,
+    ERROR_LOCK_VIOLATION,
+    ERROR_DIR_NOT_EMPTY,
+    ERROR_DELETE_PENDING,
+    ERROR_USER_MAPPED_FILE,
+];
+const ERROR_ACCESS_DENIED: i32 = 5;
 const ERROR_SHARING_VIOLATION: i32 = 32;
+const ERROR_LOCK_VIOLATION: i32 = 33;
 /// A removed file stays in its directory until all programs have closed it.
 const ERROR_DIR_NOT_EMPTY: i32 = 145;
+const ERROR_DELETE_PENDING: i32 = 303;
+const ERROR_USER_MAPPED_FILE: i32 = 1224;
