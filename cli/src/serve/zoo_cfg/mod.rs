@@ -68,13 +68,9 @@ impl ZooCfg {
             None if options.data.is_none() => return Err("dataDir is missing".to_owned()),
             dir => dir.map(PathBuf::from),
         };
-        // Without its backslashes, a path with a drive is relative to the working directory.
-        if let Some(dir) = data_dir.as_ref().filter(|dir| is_relative_to_drive(dir)) {
-            return Err(format!(
-                "dataDir is {}, because a backslash starts an escape: use slashes, as in C:/data",
-                dir.display()
-            ));
-        }
+        let data_log_dir = keys.path("dataLogDir");
+        check_drive("dataDir", data_dir.as_deref())?;
+        check_drive("dataLogDir", data_log_dir.as_deref())?;
         let creates = keys.boolean("datadir.autocreate")?.unwrap_or(true);
         if let Some(dir) = data_dir.as_ref().filter(|it| !creates && !it.is_dir()) {
             return Err(format!("datadir.autocreate is false, but {} is missing", dir.display()));
@@ -82,7 +78,7 @@ impl ZooCfg {
         // Use a subdirectory, so that ZooKeeper's own files are left untouched.
         fill(&mut options.data, data_dir.as_ref().map(|it| it.join(STORE_DIR)));
         options.zoo_cfg.data_dir = data_dir;
-        options.zoo_cfg.data_log_dir = keys.path("dataLogDir");
+        options.zoo_cfg.data_log_dir = data_log_dir;
         if options.zoo_cfg.data_log_dir.is_some() {
             let remark = "dataLogDir: only imported; the log and snapshots share one directory";
             self.remarks.push(remark.to_owned());
@@ -147,8 +143,17 @@ impl ZooCfg {
     }
 }
 
-fn is_relative_to_drive(path: &Path) -> bool {
-    matches!(path.components().next(), Some(Component::Prefix(_))) && !path.has_root()
+/// Refuses a path with a drive that has lost its backslashes. Windows would place it in the working
+/// directory.
+fn check_drive(key: &str, path: Option<&Path>) -> Result<(), String> {
+    let has_drive = |path: &Path| matches!(path.components().next(), Some(Component::Prefix(_)));
+    match path {
+        Some(path) if has_drive(path) && !path.has_root() => Err(format!(
+            "{key} is {}, because a backslash starts an escape: use slashes, as in C:/data",
+            path.display()
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Sets an option that no flag has set.

@@ -183,4 +183,6 @@ fn tls_settings_are_applied() {
 fn a_data_directory_that_has_lost_its_backslashes_is_refused() {
     let error = parse("dataDir=C:\\zk\\data\nclientPort=2181").map(drop).unwrap_err();
     assert!(error.contains("C:zkdata") && error.contains("use slashes"), "{error}");
+    let error = parse("dataLogDir=D:\\log\nclientPort=2181").map(drop).unwrap_err();
+    assert!(error.contains("dataLogDir is D:log"), "{error}");
 }
