@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Read as _},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     time::Instant,
 };
 
@@ -14,13 +14,25 @@ pub(crate) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener>
     Ok(listener)
 }
 
-/// Waits for data until `deadline`, or until another thread shuts down the socket.
-pub(crate) fn read(
-    mut socket: &TcpStream,
-    buffer: &mut [u8],
-    deadline: Instant,
-) -> io::Result<usize> {
-    // A timeout of zero is an error, as it should be after the deadline.
-    socket.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now())))?;
-    socket.read(buffer)
+/// A socket whose reads another thread can end.
+pub(crate) struct Connection {
+    pub(crate) socket: TcpStream,
+}
+
+impl Connection {
+    pub(crate) fn new(socket: TcpStream) -> Self {
+        Self { socket }
+    }
+
+    /// Waits for data until `deadline`.
+    pub(crate) fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
+        // A timeout of zero is an error, as it should be after the deadline.
+        self.socket.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now())))?;
+        (&self.socket).read(buffer)
+    }
+
+    /// Makes reads return what has arrived, and then report the end of the input.
+    pub(crate) fn end_input(&self) {
+        let _ = self.socket.shutdown(Shutdown::Read);
+    }
 }

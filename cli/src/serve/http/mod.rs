@@ -7,7 +7,7 @@ mod slots;
 
 use std::{
     io::{self, Write as _},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpListener},
     sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     thread,
     time::{Duration, Instant},
@@ -91,8 +91,7 @@ impl Endpoints {
     }
 
     fn answer(&self, slot: &Slot) -> io::Result<()> {
-        let mut connection = &*slot.stream;
-        let request = read_request(connection)?;
+        let request = read_request(&slot.connection)?;
         let (code, body) = match &request {
             Some((method, path)) if method == "GET" || method == "HEAD" => self.get(path),
             Some(_) => ("405 Method Not Allowed", "use GET\n".to_owned()),
@@ -106,8 +105,9 @@ impl Endpoints {
         if request.is_none_or(|(method, _)| method != "HEAD") {
             response += &body;
         }
-        connection.set_write_timeout(Some(TIMEOUT))?;
-        connection.write_all(response.as_bytes())
+        let mut socket = &slot.connection.socket;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        socket.write_all(response.as_bytes())
     }
 
     fn get(&self, target: &str) -> (&'static str, String) {
@@ -139,11 +139,11 @@ impl Endpoints {
 }
 
 /// Returns the method and the target, or `None` if the request is malformed or too large.
-fn read_request(connection: &TcpStream) -> io::Result<Option<(String, String)>> {
+fn read_request(connection: &net::Connection) -> io::Result<Option<(String, String)>> {
     let deadline = Instant::now() + TIMEOUT;
     let (mut buffer, mut length) = (vec![0; REQUEST_BYTES_MAX], 0);
     while length < buffer.len() {
-        match net::read(connection, &mut buffer[length..], deadline)? {
+        match connection.read(&mut buffer[length..], deadline)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => length += count,
         }

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::platform::process::file_limit;
+use crate::platform::{net::Connection, process::file_limit};
 
 /// The open connections, oldest first.
 #[derive(Default)]
@@ -18,13 +18,13 @@ pub(super) struct Slots {
 }
 
 struct Entry {
-    stream: Arc<TcpStream>,
+    connection: Arc<Connection>,
     accepted_at: Instant,
 }
 
 /// A connection that counts towards the limit until it is dropped.
 pub(super) struct Slot {
-    pub(super) stream: Arc<TcpStream>,
+    pub(super) connection: Arc<Connection>,
     slots: Arc<Slots>,
 }
 
@@ -38,18 +38,20 @@ impl Slots {
         while let Some(oldest) = open.front().filter(|_| open.len() >= max) {
             let mut pause = GRACE.saturating_sub(oldest.accepted_at.elapsed());
             if pause.is_zero() {
-                // After `Read`, a request that has already arrived is still answered.
-                let how = if has_waited { Shutdown::Both } else { Shutdown::Read };
-                let _ = oldest.stream.shutdown(how);
+                // A request that has already arrived is still answered.
+                oldest.connection.end_input();
+                if has_waited {
+                    let _ = oldest.connection.socket.shutdown(Shutdown::Both);
+                }
                 has_waited = true;
                 pause = RESPONSE_TIME;
             }
             let waited = self.freed.wait_timeout_while(open, pause, |open| open.len() >= max);
             open = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        let stream = Arc::new(stream);
-        open.push_back(Entry { stream: Arc::clone(&stream), accepted_at: Instant::now() });
-        Slot { stream, slots: Arc::clone(self) }
+        let connection = Arc::new(Connection::new(stream));
+        open.push_back(Entry { connection: Arc::clone(&connection), accepted_at: Instant::now() });
+        Slot { connection, slots: Arc::clone(self) }
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Entry>> {
@@ -59,7 +61,7 @@ impl Slots {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.slots.lock().retain(|entry| !Arc::ptr_eq(&entry.stream, &self.stream));
+        self.slots.lock().retain(|entry| !Arc::ptr_eq(&entry.connection, &self.connection));
         self.slots.freed.notify_all();
     }
 }
