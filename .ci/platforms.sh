@@ -44,6 +44,7 @@ interrupt() {
     set +m
     timeout 60 sh -c 'until grep -q "$1" "$0"; do sleep 0.2; done' "$dir/log" "serving" || true
     kill -INT "$server"
+    timeout 60 tail --pid "$server" -f /dev/null || kill -KILL "$server"
     wait "$server" || { cat "$dir/log" >&2 && return 1; }
     rm -r "$dir"
 }
