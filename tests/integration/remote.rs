@@ -126,7 +126,9 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     thread::sleep(ttl);
     assert!(sessions.iter().all(|it| matches!(it.state(), LeaseState::Held { .. })));
     let counts: Vec<_> = cluster.members.iter().filter(|it| it.is_some()).map(count).collect();
-    assert!(counts.iter().all(|it| *it > CLIENTS / 4), "{counts:?}");
+    // If handshakes are slow, a client dials both members and stays with the quicker one. The tests
+    // of the dialer check that the first choice is even.
+    assert!(counts.iter().all(|count| *count > CLIENTS / 10), "{counts:?}");
 }
 
 const CLIENTS: usize = if cfg!(debug_assertions) { 100 } else { 400 };

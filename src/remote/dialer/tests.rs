@@ -175,7 +175,7 @@ fn voters_and_learners(learners: usize) -> Vec<String> {
 #[test]
 fn clients_spread_over_the_voters_and_dial_no_learner() {
     let mut chosen = BTreeMap::<String, u32>::new();
-    for seed in SEEDS {
+    for seed in 0..200 {
         let mut scene = Scene::connected(seed, voters_and_learners(50), 2);
         scene.set("b", Behavior::Serves(1));
         scene.set("c", Behavior::Serves(1));
@@ -185,6 +185,7 @@ fn clients_spread_over_the_voters_and_dial_no_learner() {
         *chosen.entry(scene.dialed.remove(0)).or_default() += 1;
     }
     assert_eq!(Vec::from_iter(chosen.keys()), ["b", "c"]);
+    assert!(chosen.values().all(|clients| *clients > 70), "{chosen:?}");
 }
 
 #[test]
