@@ -69,18 +69,16 @@ impl Options {
             max_committed_size_per_ready: (self.committed_bytes_max as u64 / 3).max(1),
             ..raft::Config::default()
         };
-        match config.validate() {
-            _ if self.committed_bytes_max == 0 || self.message_bytes_max == 0 => {
-                Err(OpenError::Options(
-                    "committed_bytes_max and message_bytes_max must not be 0".into(),
-                ))
-            }
-            _ if self.election_ticks > u32::MAX / 2 => {
-                Err(OpenError::Options("election_ticks must be less than 2^31".into()))
-            }
-            Ok(()) => Ok(config),
-            Err(error) => Err(OpenError::Options(error.to_string())),
+        if self.committed_bytes_max == 0 || self.message_bytes_max == 0 {
+            let why = "committed_bytes_max and message_bytes_max must not be 0";
+            return Err(OpenError::Options(why.into()));
         }
+        // The validation of raft doubles this number in a `usize`, which may have 32 bits.
+        if self.election_ticks > u32::MAX / 2 {
+            return Err(OpenError::Options("election_ticks must be less than 2^31".into()));
+        }
+        config.validate().map_err(|error| OpenError::Options(error.to_string()))?;
+        Ok(config)
     }
 }
 
