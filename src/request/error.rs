@@ -398,8 +398,8 @@ pub enum RequestError {
     /// [`Status::waiting`](crate::node::Status::waiting) shows what it is waiting for. The
     /// transport's status shows whether the peers are reachable.
     #[error(
-        "request timed out with no leader to take it, and was not applied; check the member's \
-         status and its load"
+        "request timed out with no leader to take it or behind earlier writes, and was not \
+         applied; check the member's status and its load"
     )]
     NoLeader,
     /// A read, or the wait for a lock, got no response from a quorum in time. It had no effect.
