@@ -76,6 +76,39 @@ fn relocating_gives_up_a_dead_connection_before_the_silence_limit() {
 }
 
 #[test]
+fn a_peer_that_restarts_without_closing_its_sockets_is_dialed_before_the_silence_limit() {
+    let mut a = member(1, TcpOptions { silence_max: WAIT * 100, ..quick() });
+    let dead = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = dead.local_addr().unwrap();
+    a.transport.connect(node(2), address).unwrap();
+    let (mut accepted, _) = dead.accept().unwrap();
+    accepted.write_all(&hello::Welcome { from: node(2), verdict: Ok(()) }.encode()).unwrap();
+    let _dialed = connect_as_second(&a, [127, 0, 0, 1]);
+    until("it is connected", || a.peer(2).connected);
+    drop(dead);
+
+    let restarted = member_at(2, address, patient());
+    restarted.dial(&a);
+    wait_for_delivery(&mut a, &restarted);
+}
+
+/// Opens a connection from `ip` to member 1, and completes the handshake as member 2.
+fn connect_as_second(first: &Member, ip: [u8; 4]) -> TcpStream {
+    let hello = hello::Hello {
+        cluster: cluster(),
+        from: node(2),
+        to: node(1),
+        hears: false,
+        proves: false,
+        serves: true,
+    };
+    let mut stream = testkit::ports::connect_from(ip, first.transport.local_addr());
+    stream.write_all(&hello.encode()).unwrap();
+    stream.read_exact(&mut [0; hello::WELCOME_BYTES]).unwrap();
+    stream
+}
+
+#[test]
 fn a_peer_that_makes_contact_is_dialed_without_waiting_for_the_backoff() {
     let backoff = Duration::from_secs(3_600);
     let options = TcpOptions { backoff_min: backoff, backoff_max: backoff, ..patient() };
@@ -95,14 +128,7 @@ fn only_contact_from_another_ip_address_closes_an_open_connection() {
     let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
     wait_for_delivery(&mut a, &b);
-    let (cluster, from, to) = (cluster(), node(2), node(1));
-    let hello = hello::Hello { cluster, from, to, hears: false, proves: false, serves: true };
-    let connect_from = |ip: [u8; 4]| {
-        let mut stream = testkit::ports::connect_from(ip, a.transport.local_addr());
-        stream.write_all(&hello.encode()).unwrap();
-        stream.read_exact(&mut [0; hello::WELCOME_BYTES]).unwrap();
-        stream
-    };
+    let connect_from = |ip: [u8; 4]| connect_as_second(&a, ip);
     let _open = [connect_from([127, 0, 0, 1]), connect_from([127, 0, 0, 1])];
     assert_eq!(a.peer(2).failures, 0);
     // Other systems have only one loopback address.
