@@ -95,15 +95,8 @@ impl Answers {
 #[derive(Debug)]
 pub(super) struct Contact {
     pub(super) peer: NodeId,
-    /// The source of the connection that it replaces, if the peer has left that open.
-    pub(super) replaced: Option<SourceIp>,
-}
-
-/// The IP address of a peer's previous connection, compared with that of its new one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SourceIp {
-    Same,
-    Different,
+    /// Whether it replaces an open connection from another IP address.
+    pub(super) has_moved: bool,
 }
 
 /// The result of a turn.
@@ -237,14 +230,8 @@ impl Inbound {
         } else {
             let older = self.members.insert(from, number);
             let older = older.and_then(|number| self.connections.remove(&number));
-            let replaced = older.map(|older| {
-                if older.address.ip() == address.ip() {
-                    SourceIp::Same
-                } else {
-                    SourceIp::Different
-                }
-            });
-            self.contacts.push(Contact { peer: from, replaced });
+            let has_moved = older.is_some_and(|it| it.address.ip() != address.ip());
+            self.contacts.push(Contact { peer: from, has_moved });
             info!(options.logger, "a peer has connected"; "peer" => from.as_u64(),
                 "address" => %address);
             Phase::PeerConnection(Box::new(PeerConnection {

@@ -257,7 +257,7 @@ impl Network {
         }
         for contact in inbound.take_contacts() {
             if let Some(peer) = self.peers.get_mut(&contact.peer) {
-                peer.contacted(contact.replaced, &self.local, now);
+                peer.contacted(contact.has_moved, &self.local, now);
             }
         }
         let addresses =

@@ -20,7 +20,7 @@ use super::{
     fallback::Fallback,
     frames::FrameBatch,
     hello::{Hello, TcpRefusal, Welcome},
-    inbound::{ANSWER, ANSWER_BYTES_MAX, SourceIp},
+    inbound::{ANSWER, ANSWER_BYTES_MAX},
     network::LocalContext,
     options::TcpOptions,
     status::PeerStatus,
@@ -75,7 +75,7 @@ struct Connection {
     /// The time of the last liveness probe. `sign` is the time of the last received byte.
     probed: Duration,
     sign: Duration,
-    /// Whether the peer has changed its address or replaced its own connection since `sign`. It may
+    /// Whether the peer has changed its address or connected to this member since `sign`. It may
     /// have restarted without closing this connection, so it must answer a probe promptly.
     is_suspect: bool,
 }
@@ -171,22 +171,14 @@ impl Peer {
         self.status.address = address;
     }
 
-    /// Handles a new connection from the peer, which proves that it is running. `replaced` is
-    /// the source of a connection that it has left open.
-    pub(super) fn contacted(
-        &mut self,
-        replaced: Option<SourceIp>,
-        local: &LocalContext,
-        now: Duration,
-    ) {
+    /// Handles a new connection from the peer, which proves that it is running. `has_moved` is
+    /// whether it has left a connection from another IP address open.
+    pub(super) fn contacted(&mut self, has_moved: bool, local: &LocalContext, now: Duration) {
         match &mut self.state {
             // The backoff is kept, so that a peer that cannot be dialed does not speed it up.
             State::Pausing { .. } => self.state = State::Due,
-            State::Connected(connection) => match replaced {
-                Some(SourceIp::Different) => self.restart(local, now),
-                Some(SourceIp::Same) => connection.is_suspect = true,
-                None => {}
-            },
+            State::Connected(_) if has_moved => self.restart(local, now),
+            State::Connected(connection) => connection.is_suspect = true,
             State::Connecting(_) => self.was_contacted = true,
             _ => {}
         }

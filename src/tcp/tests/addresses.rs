@@ -83,7 +83,6 @@ fn a_peer_that_restarts_without_closing_its_sockets_is_dialed_before_the_silence
     a.transport.connect(node(2), address).unwrap();
     let (mut accepted, _) = dead.accept().unwrap();
     accepted.write_all(&hello::Welcome { from: node(2), verdict: Ok(()) }.encode()).unwrap();
-    let _dialed = connect_as_second(&a, [127, 0, 0, 1]);
     until("it is connected", || a.peer(2).connected);
     drop(dead);
 
