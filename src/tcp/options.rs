@@ -77,6 +77,8 @@ pub struct TcpOptions {
     pub probe_interval: Duration,
     /// The time after which a connection that receives nothing is closed. It must be at least twice
     /// `probe_interval`. Default: 10 s.
+    ///
+    /// A peer that may have restarted gets at most `probe_interval` plus `handshake_timeout`.
     #[doc(alias = "idle_timeout")]
     pub silence_max: Duration,
     /// The initial delay between connection attempts. It doubles after each failure. Default: 20
