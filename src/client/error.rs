@@ -20,8 +20,10 @@ use crate::{
 /// use quorate::client::Error;
 /// use quorate::node::{RequestError, Unknown};
 /// let error = Error::from(RequestError::Unknown(Unknown::TimedOut));
-/// assert!(error.outcome_unknown() && !error.is_retryable());
-/// assert!(Error::from(RequestError::NoLeader).is_retryable());
+/// assert!(error.is_transient() && error.outcome_unknown());
+///
+/// let error = Error::from(RequestError::NoLeader);
+/// assert!(error.is_transient() && !error.outcome_unknown());
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
