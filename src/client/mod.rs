@@ -353,7 +353,7 @@ impl Client {
     /// Replaces the cluster's *replicated* [`Limits`]. The other limits are local to each member.
     ///
     /// [`Status::limits`] has the current values to start from. State that exceeds a new limit is
-    /// kept, but cannot grow.
+    /// kept, but cannot grow. Not available to remote clients.
     pub fn set_limits(&self, limits: Limits) -> Completion<()> {
         self.change(Request::SetLimits(limits))
     }

@@ -177,7 +177,7 @@ settings! {
     limits(limits, renewal_ms):
     /// Maximum size of a znode's data, in bytes (*replicated*). Default: 1,048,575, the same as
     /// ZooKeeper's `jute.maxbuffer`. It also limits all values of one transaction together, and
-    /// must be at most 64 MiB.
+    /// must be at most 64 MiB. From 2 MiB on, raise `window_bytes_max` with it.
     payload_bytes_max: usize = 1_048_575, "payload bytes", 1..=SIZE_MAX => 6 payload_bytes_max;
     /// Minimum TTL of a session or lease (*replicated*). Default: 2 s. It must be at least twice
     /// the renewal interval.

@@ -19,8 +19,9 @@
 //! A [`Service`] uses one session for all of this. If the session expires, the service opens
 //! another, campaigns again and restores its registrations.
 //!
-//! Every call can be awaited on any runtime, or waited for without one. Background work runs on the
-//! member's host, including one that is simulated or driven by the application.
+//! Calls can be awaited on any runtime. Without one, use `.wait()` on those that return an
+//! [`Operation`] or a [`Completion`]. Background work runs on the member's host, including one that
+//! is simulated or driven by the application.
 //!
 //! The [manual](crate::manual::recipes) has a table of all recipes.
 //!
