@@ -123,7 +123,8 @@ impl Welcome {
 #[non_exhaustive]
 pub enum TcpRefusal {
     /// The first bytes are not a valid handshake message. The other side usually speaks another
-    /// protocol, such as ZooKeeper's: point it at the right port.
+    /// protocol, such as ZooKeeper's: point it at the right port. It may also use TLS while this
+    /// member has no certificates.
     #[error("the first bytes are not a quorate handshake")]
     Garbage,
     /// The peer uses a different protocol version. Run a compatible release on both sides.
@@ -193,9 +194,11 @@ impl TcpRefusal {
     /// Returns the remedy that the refusing side logs.
     pub(super) fn remedy(self) -> &'static str {
         match self {
-            Self::Garbage | Self::Checksum | Self::Late => {
-                "this is the member port; ZooKeeper clients must use the ZooKeeper port"
+            Self::Garbage => {
+                "this is the member port; ZooKeeper clients must use the ZooKeeper port, and \
+                peers can use TLS only if this member has certificates"
             }
+            Self::Checksum | Self::Late => "check the network path, including any proxy",
             Self::Version => "run compatible releases on all members",
             Self::OtherCluster => {
                 "give all members the same cluster name, and check their \

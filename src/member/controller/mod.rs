@@ -165,7 +165,11 @@ impl Controller {
     /// Describes a wait of the node for the user of a `Member`, who knows addresses but no ids.
     pub(super) fn describe(&self, waiting: &Waiting) -> String {
         match waiting {
-            Waiting::Admission => "waiting for the leader to add this instance".to_owned(),
+            Waiting::Admission => {
+                "waiting for the leader to add this instance: if this persists, check that a \
+                 majority of the voters is running with its data"
+                    .to_owned()
+            }
             _ => waiting.describe(|ids| self.directory.name(ids)),
         }
     }

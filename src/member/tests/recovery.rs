@@ -58,6 +58,21 @@ fn empty_founders_join_the_members_that_have_their_votes() {
 }
 
 #[test]
+fn an_empty_founder_of_a_cluster_without_a_quorum_says_what_it_needs() {
+    let at: [String; 2] = addresses();
+    let mut world = World::new(&at);
+    let [lost, survivor] = at.each_ref().map(|address| world.start(address, address));
+    ready(&[&lost, &survivor]);
+    drop(lost);
+
+    world.is_new = false;
+    let empty = world.start("empty", &at[0]);
+    until("it gives the remedy", || {
+        empty.waiting().filter(|why| why.contains("a majority of the voters is running"))
+    });
+}
+
+#[test]
 fn sole_voters_that_become_peers_refuse_clients() {
     let at: [String; 2] = addresses();
     let world = World::new(&at);

@@ -144,8 +144,9 @@ impl Waiting {
                  with: start the members that are down, or see `accept_cut_tail`",
             ),
             Self::Admission => f.write_str(
-                "waiting to be added to the cluster: add this member as a learner, and give its \
-                 address to every existing member",
+                "waiting to be added to the cluster, which needs a quorum: unless the leader does \
+                 so by itself, add this member as a learner, and give its address to every \
+                 existing member",
             ),
             Self::Tree(leader) => write!(
                 f,

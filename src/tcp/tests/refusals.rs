@@ -1,7 +1,7 @@
 //! Refused and closed connections: unknown peers, corrupt data, oversized frames and silence.
 
 use super::*;
-use crate::tcp::hello::Hello;
+use crate::{net::log_capture::LogCapture, tcp::hello::Hello};
 
 /// Sends raw bytes to `member`, and returns its response up to the close of the connection.
 fn speak(member: &Member, bytes: &[u8]) -> Vec<u8> {
@@ -65,6 +65,16 @@ fn refuses_connections_that_are_not_from_peers() {
     assert_eq!(b.next(), "unharmed");
     b.send(1, "too");
     assert_eq!(a.next(), "too");
+}
+
+#[test]
+fn a_member_without_certificates_says_that_tls_needs_them() {
+    let logged = LogCapture::default();
+    let b = member(2, TcpOptions { logger: logged.logger(), ..quick() });
+    let start_of_a_tls_record = [0x16, 3, 1];
+    speak(&b, &[&start_of_a_tls_record[..], &[0; 200]].concat());
+    until("the warning", || logged.text().contains("connection refused"));
+    assert!(logged.text().contains("only if this member has certificates"), "{}", logged.text());
 }
 
 #[test]
