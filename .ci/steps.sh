@@ -28,6 +28,9 @@ run_steps() {
     done
 
     trap 'print_summary $?' EXIT
+    # Otherwise the summary would report an interrupted run as a success.
+    trap 'exit 130' INT
+    trap 'exit 143' TERM
     for index in "${!step_names[@]}"; do
         [ $# -eq 0 ] || is_among "${step_names[index]}" "$@" || continue
         current_step=${step_names[index]}
