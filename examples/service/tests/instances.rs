@@ -69,7 +69,8 @@ impl World {
         let id = child.id().to_string();
         let sent = Command::new("kill").args([signal, &id]).status().expect("its own child");
         assert!(sent.success());
-        let ended = child.wait().expect("its own child");
+        let ended =
+            testkit::wait::until_some("it exits", || child.try_wait().expect("its own child"));
         assert!(signal == "-KILL" || ended.success(), "{instance} ended with {ended}");
     }
 

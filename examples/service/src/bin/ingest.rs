@@ -63,6 +63,7 @@ async fn main() -> ExitCode {
 
 async fn run() -> Result<(), BoxError> {
     let mut terminated = signal(SignalKind::terminate())?;
+    let mut draining = signal(SignalKind::terminate())?;
     let builder = match &env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => Member::standalone(),
         [listen, data, founders] => {
@@ -85,6 +86,7 @@ async fn run() -> Result<(), BoxError> {
     });
     select! {
         served = server => served?,
+        () = async { draining.recv().await; sleep(Duration::from_secs(3)).await } => {}
         failed = work(Arc::clone(&app), address) => failed?,
     }
     Ok(app.member.shutdown().await?)

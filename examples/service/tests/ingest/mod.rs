@@ -110,7 +110,12 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
     let reporter = of_kind(&events, "report").last().unwrap().instance;
     world.end(reporter, "-KILL");
     events.extend(until_balanced(&world, 7));
-    world.end((reporter + 1) % 3, "-TERM");
+    // A request that is never finished must not prevent the shutdown.
+    let stopping = (reporter + 1) % 3;
+    let mut unfinished = TcpStream::connect(&http[stopping]).unwrap();
+    unfinished.write_all(b"GET /ready HTTP/1.1\r\n").unwrap();
+    assert!(get(&http[stopping], "/alive").starts_with("HTTP/1.1 200"));
+    world.end(stopping, "-TERM");
 
     for (kind, field) in [("batch", "id"), ("report", "due")] {
         let mut seen = BTreeSet::new();
