@@ -34,7 +34,11 @@ pub(crate) struct Incoming {
     /// of the durable snapshot.
     pub(crate) progress_tick: u64,
     /// The tick at which a chunk was last requested or received.
-    pub(crate) asked_tick: u64,
+    asked_tick: u64,
+    /// The tick at which the last chunk arrived, whether or not it was new.
+    arrived_tick: u64,
+    /// The ticks that the link takes for one chunk, or 0 if it has not been measured.
+    chunk_ticks: u64,
     /// The leader (and its term) that offered a different snapshot and was notified of this one.
     pub(crate) told: Option<(NodeId, u64)>,
 }
@@ -65,6 +69,8 @@ impl Incoming {
             durable: false,
             progress_tick: tick,
             asked_tick: tick,
+            arrived_tick: tick,
+            chunk_ticks: 0,
             told: None,
         }
     }
@@ -82,6 +88,11 @@ impl Incoming {
         if id == self.id {
             // The link is still delivering, so a repeated pull would only queue more copies.
             self.asked_tick = tick;
+            if chunk.offset < self.offset {
+                // A needless copy queued behind the previous chunk. Any other gap may be a loss.
+                self.chunk_ticks = tick - self.arrived_tick;
+            }
+            self.arrived_tick = tick;
         }
         if id != self.id || is_empty || chunk.offset < self.offset || self.decoder.is_none() {
             return Received::Stale;
@@ -142,6 +153,13 @@ impl Incoming {
         Received::Finished
     }
 
+    /// Returns whether the next chunk is overdue by an election timeout. On a narrow link, each
+    /// chunk takes longer than that, and the copies from repeated pulls would fill the link.
+    pub(crate) fn is_silent(&self, tick: u64, election_ticks: u64) -> bool {
+        let expected_ticks = self.chunk_ticks.min(CHUNK_ELECTIONS_MAX * election_ticks);
+        tick - self.asked_tick >= expected_ticks + election_ticks
+    }
+
     /// Returns the request for the next chunk, to be sent to `from`.
     pub(crate) fn ask(&mut self, from: NodeId, tick: u64) -> Body {
         self.from = from;
@@ -156,3 +174,6 @@ impl Incoming {
         Body::SnapshotStaged { index, term, crc: self.crc }
     }
 }
+
+/// The longest time that a link is assumed to take for one chunk, in election timeouts.
+const CHUNK_ELECTIONS_MAX: u64 = 4;

@@ -35,9 +35,7 @@ impl Node {
             // This member has caught up through the log in the meantime.
             Some(it) if it.id.index <= self.consensus.applied_index() => self.drop_incoming(),
             Some(incoming)
-                if incoming.staged.is_none()
-                    && tick - incoming.asked_tick >= election
-                    && resumes =>
+                if incoming.staged.is_none() && incoming.is_silent(tick, election) && resumes =>
             {
                 // The request or its response appears to have been lost.
                 let from = incoming.from;
@@ -227,7 +225,7 @@ impl Node {
                 Some(incoming.staged_body())
             } else if same && incoming.staged.is_none() {
                 // The same sender repeats its offer while copies of earlier chunks are arriving.
-                let is_silent = tick - incoming.asked_tick >= u64::from(self.config.election_ticks);
+                let is_silent = incoming.is_silent(tick, self.config.election_ticks.into());
                 (is_silent || incoming.from != from).then(|| incoming.ask(from, tick))
             } else {
                 None

@@ -140,7 +140,11 @@ impl Quarantine {
     /// Returns whether to retry with the same peer (`true`) or move on to the next (`false`), or
     /// `None` if the request has not timed out yet.
     pub(in crate::node) fn should_retry(&mut self, tick: u64, answer_ticks: u64) -> Option<bool> {
-        if tick - self.asked_tick < answer_ticks {
+        let is_due = match &self.phase {
+            Phase::Fetch(incoming) => incoming.is_silent(tick, answer_ticks),
+            _ => tick - self.asked_tick >= answer_ticks,
+        };
+        if !is_due {
             return None;
         }
         self.tries += 1;
