@@ -29,6 +29,7 @@ mod grace;
 mod lag;
 mod membership;
 mod open;
+mod probes;
 mod rivals;
 mod status;
 mod storage;
@@ -62,6 +63,7 @@ use self::{
     grace::Grace,
     lag::LogEnds,
     membership::Members,
+    probes::RecentProbes,
     rivals::Rivals,
     storage::TailStore,
     suspicion::Suspicion,
@@ -103,6 +105,7 @@ pub(crate) struct Consensus {
     rivals: Rivals,
     log_ends: LogEnds,
     windows: Windows,
+    recent_probes: RecentProbes,
     /// The index after which some member lacks entries, according to the leader, or 0 if unknown.
     needed_after: u64,
     suspicion: Option<Suspicion>,
@@ -209,6 +212,7 @@ impl Consensus {
             rivals: Rivals::default(),
             log_ends: LogEnds::default(),
             windows: Windows::new(),
+            recent_probes: RecentProbes::new(),
             needed_after: 0,
             suspicion: None,
             early_pre_vote: None,
@@ -239,6 +243,7 @@ impl Consensus {
             return;
         }
         self.tick_windows();
+        self.tick_probes();
         self.tick_suspicion();
         if self.backoff.skips_tick(self.term()) {
             return;
@@ -492,6 +497,7 @@ impl Consensus {
         batch.take_reads(&mut ready);
         let mut messages = ready.take_messages();
         messages.splice(0..0, pending.messages);
+        self.drop_repeated_probes(&mut messages);
         let mut held = ready.take_persisted_messages();
         if elected {
             // Hold all messages: after a crash, a leader could forget a term that is not durable,

@@ -21,6 +21,30 @@ fn with_joiner() -> Cluster {
 }
 
 #[test]
+fn a_burst_of_responses_to_heartbeats_does_not_repeat_a_large_probe() {
+    let mut node = leader();
+    node.propose(Bytes::from(vec![7; 900_000])).unwrap();
+    flush(&mut node);
+    node.unreachable(id(2));
+    let copies_after_a_burst = |node: &mut Consensus| {
+        let mut sent = Vec::new();
+        for _ in 0..20 {
+            node.step(id(2), message(HEARTBEAT_RESPONSE, 3)).unwrap();
+            sent.extend(flush(node).0);
+        }
+        sent.iter().filter(|(to, message)| *to == id(2) && !message.entries.is_empty()).count()
+    };
+    assert_eq!(copies_after_a_burst(&mut node), 1);
+
+    let mut later_copies = 0;
+    for _ in 0..options(1).election_ticks {
+        node.tick();
+        later_copies += copies_after_a_burst(&mut node);
+    }
+    assert_eq!(later_copies, 1, "a lost probe is repeated after an election timeout");
+}
+
+#[test]
 fn a_joiner_gets_a_snapshot_then_entries_then_a_vote_and_leaves() {
     let mut cluster = with_joiner();
     let (leader, to, meta) = cluster.needed.pop().unwrap();

@@ -1,0 +1,61 @@
+//! Limits the copies of a large append to a peer that is being probed (docs/design/raft.md, "Lost
+//! appends").
+//!
+//! raft repeats a probe for every response to a heartbeat. Heartbeats queue behind a large append,
+//! so their responses arrive in a burst, and the copies would occupy the link many times as long.
+
+use std::collections::BTreeMap;
+
+use raft::{
+    ProgressState,
+    eraftpb::{Message, MessageType},
+};
+
+use super::Consensus;
+
+/// The large probe that each peer was sent recently, by raft's id of the peer.
+pub(super) type RecentProbes = BTreeMap<u64, RecentProbe>;
+
+#[derive(Debug)]
+pub(super) struct RecentProbe {
+    term: u64,
+    /// The index of the entry that precedes those in the probe.
+    index: u64,
+    /// The ticks until it may be repeated. Invariant: it is positive.
+    ticks_left: usize,
+}
+
+impl Consensus {
+    /// Drops the copies of recent probes. A later response to a heartbeat produces another copy.
+    pub(super) fn drop_repeated_probes(&mut self, messages: &mut Vec<Message>) {
+        messages.retain(|message| {
+            let &Message { to, term, index, .. } = message;
+            let progress = self.raw.raft.prs().get(to);
+            let is_probe = message.get_msg_type() == MessageType::MsgAppend
+                && progress.is_some_and(|progress| progress.state == ProgressState::Probe);
+            if !is_probe {
+                return true;
+            }
+            let recent = self.recent_probes.get(&to);
+            if recent.is_some_and(|recent| (recent.term, recent.index) == (term, index)) {
+                return false;
+            }
+            let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
+            let ticks_left = (bytes / BYTES_PER_TICK).min(self.options.election_ticks as usize);
+            if ticks_left > 0 {
+                self.recent_probes.insert(to, RecentProbe { term, index, ticks_left });
+            }
+            true
+        });
+    }
+
+    pub(super) fn tick_probes(&mut self) {
+        self.recent_probes.retain(|_, probe| {
+            probe.ticks_left -= 1;
+            probe.ticks_left > 0
+        });
+    }
+}
+
+/// The size of a probe that is repeated at most once per tick. It is about 5 Mbit/s by default.
+const BYTES_PER_TICK: usize = 32 << 10;
