@@ -223,6 +223,7 @@ impl Node {
         self.tick_disks();
         self.tick_mistakes();
         self.fragments.tick(&mut self.drain.messages);
+        self.tick_pieces();
         self.tick_order();
         Ok(())
     }

@@ -39,7 +39,6 @@ impl PeerActivity {
 impl Node {
     /// Reports that `peer` is in the middle of a frame that takes long to arrive
     /// (docs/design/elections.md, "Large frames").
-    #[cfg(feature = "driver")]
     pub(crate) fn partial_frame(&mut self, peer: NodeId) {
         // Without a limit, a leader whose link barely moves could never be replaced.
         let ticks_max = u64::from(self.config.election_ticks) * PARTIAL_FRAME_ELECTIONS;
@@ -51,6 +50,18 @@ impl Node {
             // There is no heartbeat to answer, so a read round tells the leader that it is heard.
             self.drain.is_due = true;
             self.reads.rounds.repeat();
+        }
+    }
+
+    /// Counts the pieces of split frames in place of the heartbeats that wait behind them.
+    pub(in crate::node) fn tick_pieces(&mut self) {
+        let heartbeat_ticks = u64::from(self.config.heartbeat_ticks);
+        for address in std::mem::take(&mut self.fragments.sending) {
+            for peer in self.ids_at(address) {
+                if !self.heard.within(peer, self.clock.tick, heartbeat_ticks) {
+                    self.partial_frame(peer);
+                }
+            }
         }
     }
 

@@ -217,7 +217,10 @@ impl Node {
         self.full_disks.tell(from, hello.disk_full, self.clock.tick);
         if hello.reply {
             self.greet(from, false);
-            if self.following.leader == Some(from) {
+            // A leader that knows this boot has rejected nothing. It asks because it hears nothing,
+            // perhaps behind a large command, and copies would prolong that.
+            let own = Pin { node: self.config.id, incarnation: self.identity.own };
+            if self.following.leader == Some(from) && !hello.pins.contains(&own) {
                 self.repeat_to_leader();
             }
         }

@@ -16,6 +16,32 @@ fn ask(cluster: &mut Cluster, at: NodeId) -> [Ticket; 3] {
     [plain(create("/n-")), session, Request::AddLearner(id(4))].map(|it| cluster.submit(at, it))
 }
 
+#[test]
+fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_it_can_pass() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    let session = cluster.open_session(at, 1, Duration::from_secs(600)).session;
+    let copies = Rc::new(Cell::new(0));
+    let counted = Rc::clone(&copies);
+    cluster.lose = Box::new(move |frame| {
+        let is_copy = matches!(&frame.body, Body::Forward(sent) if sent.commands.len() > 900_000);
+        counted.set(counted.get() + u32::from(is_copy));
+        frame.from == at
+    });
+    let large = Op::Set { path: crate::Path::root(), data: vec![7; 900_000].into(), version: None };
+    let ticket = cluster.submit_seq(at, session, 1, Txn::from(large)).unwrap();
+    cluster.run(60 * SECOND);
+    // Each takes 7 s at 1 Mbit/s.
+    assert!((3..=6).contains(&copies.get()), "it was sent {} times", copies.get());
+    assert!(cluster.answer(at, ticket).is_some());
+
+    cluster.lose = Box::new(|_| false);
+    cluster.run(35 * SECOND);
+    assert!(cluster.submit_seq(at, session, 2, create("/next")).is_ok());
+    cluster.run(SECOND);
+    assert!(cluster.exists(at, "/next"));
+}
+
 fn answered(cluster: &Cluster, at: NodeId, tickets: [Ticket; 3]) -> [bool; 3] {
     tickets.map(|ticket| match cluster.answer(at, ticket) {
         Some(Output::Reply { result, .. }) => result.is_ok(),

@@ -249,6 +249,33 @@ fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
 }
 
 #[test]
+fn a_large_write_in_pieces_costs_no_election_on_a_narrow_link() {
+    for bits_per_second in [3_000_000, 5_000_000, 10_000_000] {
+        let builder = apart(50 * MILLISECOND).bandwidth(bits_per_second);
+        let (mut cluster, leader, follower) =
+            ready(builder.config(|config| config.frame_bytes_max(64 << 10)));
+        let client = cluster.client(follower).expect("it runs");
+        let session = finish(&mut cluster, client.open_session(60 * SECOND));
+        let before = term(&cluster, leader);
+        finish(&mut cluster, session.set(&path("/"), vec![7; 900_000], None));
+        cluster.run_for(10 * SECOND).expect("nothing breaks");
+        let took = time(&mut cluster, session.set(&path("/"), vec![7], None));
+        assert!(took <= 250 * MILLISECOND, "{took:?} at {bits_per_second} bit/s");
+        assert_eq!(term(&cluster, leader), before, "at {bits_per_second} bit/s");
+    }
+}
+
+#[test]
+fn a_snapshot_completes_if_each_chunk_takes_longer_than_an_election_timeout() {
+    for bits_per_second in [500_000, 1_000_000] {
+        let (mut cluster, learner) = joining_by_snapshot(bits_per_second);
+        let at_full_speed = SECOND * (8 * SNAPSHOT_BYTES / bits_per_second) as u32;
+        let is_ready = |cluster: &mut Cluster| readiness(cluster, learner).ok();
+        cluster.run_until(2 * at_full_speed, is_ready).expect("it takes about the link's time");
+    }
+}
+
+#[test]
 fn large_writes_fill_a_long_link() {
     let (mut cluster, _, follower) = ready(apart(250 * MILLISECOND).bandwidth(20_000_000));
     let client = cluster.client(follower).expect("it runs");
@@ -317,19 +344,27 @@ fn a_keep_alive_that_a_snapshot_includes_is_acknowledged() {
     cluster.run_until(3 * SECOND, is_renewed).expect("it is renewed before the next one is due");
 }
 
-#[test]
-fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
+const SNAPSHOT_BYTES: u64 = 2_000_000;
+
+/// Returns a sole voter with a learner that needs a snapshot of [`SNAPSHOT_BYTES`].
+fn joining_by_snapshot(bits_per_second: u64) -> (Cluster, NodeId) {
     let limits =
         Limits { log_tail_bytes_max: 1 << 18, history_bytes_max: 1 << 10, ..Limits::default() };
-    let builder = apart(50 * MILLISECOND).nodes(1).bandwidth(1_500_000);
+    let builder = apart(50 * MILLISECOND).nodes(1).bandwidth(bits_per_second);
     let mut cluster = builder.config(move |config| config.limits(limits.clone())).build().unwrap();
     let leader = cluster.run_until(LONG, |cluster| cluster.leader()).expect("it elects itself");
     for _ in 0..8 {
-        write(&mut cluster, leader, 250_000);
+        write(&mut cluster, leader, SNAPSHOT_BYTES as usize / 8);
     }
     let learner = cluster.join();
     let client = cluster.client(leader).expect("it runs");
     finish(&mut cluster, client.add_learner(learner));
+    (cluster, learner)
+}
+
+#[test]
+fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
+    let (mut cluster, learner) = joining_by_snapshot(1_500_000);
     cluster.run_for(4 * SECOND).expect("nothing breaks");
     cluster.pause(learner, 800 * MILLISECOND);
     let is_ready = |cluster: &mut Cluster| readiness(cluster, learner).ok();

@@ -10,7 +10,7 @@
 mod incoming;
 mod outgoing;
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use bytes::Bytes;
 
@@ -27,6 +27,8 @@ pub(in crate::node) struct Fragments {
     pub(super) addressing: Addressing,
     outgoing: Outgoing,
     incoming: Incoming,
+    /// The peers from which a piece has arrived in this tick.
+    pub(super) sending: BTreeSet<NodeId>,
 }
 
 impl Fragments {
@@ -35,6 +37,7 @@ impl Fragments {
             addressing: Addressing::default(),
             outgoing: Outgoing::new(limit, nonce),
             incoming: Incoming::default(),
+            sending: BTreeSet::new(),
         }
     }
 
@@ -55,6 +58,7 @@ impl Fragments {
         Ok(match Fragment::decode(&message)? {
             None => Some(message),
             Some(Fragment::Piece { frame, index, bytes }) => {
+                self.sending.insert(from);
                 self.incoming.add_piece((from, frame), index, &bytes, out)
             }
             Some(Fragment::Missing { id, indexes }) => {

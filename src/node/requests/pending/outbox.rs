@@ -6,11 +6,15 @@
 //! sent to a later leader only when it is certain that it was never applied
 //! (docs/design/requests.md, "Frames of commands").
 
-use std::{collections::BTreeMap, mem};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use bytes::Bytes;
 
-use super::{PendingCommands, session_queue::SessionQueue, window::Position};
+use super::{
+    PendingCommands,
+    session_queue::SessionQueue,
+    window::{self, Position},
+};
 use crate::{command::KeepAlive, id::SessionId, mutant::Mutant};
 
 /// The commands and keep-alives to send to the leader.
@@ -29,6 +33,7 @@ pub(crate) struct Resend {
     pub(crate) first_ticks: u64,
     /// The expected time of an answer. No timeout is shorter.
     pub(crate) answer_ticks: u64,
+    pub(crate) tick_interval: Duration,
 }
 
 /// The key of a pending command.
@@ -59,6 +64,8 @@ pub(super) struct Attempt {
     /// The tick at which its retry timer started.
     pub(super) tick: u64,
     pub(super) repeats: u32,
+    /// The size of the largest command in the last resend.
+    pub(super) repeated_bytes: usize,
 }
 
 impl PendingCommands {
@@ -279,6 +286,7 @@ impl PendingCommands {
     pub(super) fn repeat_due(&mut self, resend: Resend) {
         let tick = self.tick;
         let answered_tick = self.answered_tick;
+        let answered_sent_tick = self.answered_sent_tick;
         // A large backlog is more likely queued than lost. Its newest command is enough to find
         // out.
         let is_backlog = self.window.has_backlog();
@@ -287,7 +295,11 @@ impl PendingCommands {
         let is_due = |attempt: Attempt, is_queued: bool| {
             let since = if is_queued { attempt.tick.max(answered_tick) } else { attempt.tick };
             let queueing = if is_backlog && is_queued { BACKLOG_TIMEOUTS } else { 0 };
-            tick - since >= resend.timeout_ticks(attempt.repeats) + queueing * resend.first_ticks
+            // The answer to a later command proves that the last copy has left the link.
+            let is_overtaken = attempt.tick < answered_sent_tick;
+            let copying = if is_overtaken { 0 } else { resend.copying_ticks(attempt) };
+            tick - since
+                >= resend.timeout_ticks(attempt.repeats) + queueing * resend.first_ticks + copying
         };
         // Visit only the sessions with pending commands, because a million may be attached.
         for &session in &self.waiting {
@@ -304,7 +316,8 @@ impl PendingCommands {
             let Some(Sent { frame, first_tick, tick, repeats, .. }) = plain.sent else { continue };
             let is_queued = frame >= self.answered_frame && first_tick >= self.answered_sent_tick;
             let is_probed = is_queued && newest_frame.is_some_and(|newest| frame < newest);
-            let attempt = Attempt { first_tick, tick, repeats };
+            let attempt =
+                Attempt { first_tick, tick, repeats, repeated_bytes: plain.command.len() };
             if !is_probed && is_due(attempt, is_queued) && !Mutant::PlainNotRepeated.active() {
                 self.retransmits.insert(ticket);
             }
@@ -317,17 +330,24 @@ impl Resend {
         let timeout = self.first_ticks << repeats.min(DOUBLINGS_MAX);
         timeout.max(self.answer_ticks)
     }
+
+    /// Returns the time that the copies of a large command may still occupy a narrow link. Without
+    /// it, they would be sent faster than the link carries them, and none would be answered.
+    fn copying_ticks(self, attempt: Attempt) -> u64 {
+        let copying = window::excess_time(attempt.repeated_bytes).saturating_mul(attempt.repeats);
+        copying.min(COPYING_MAX).div_duration_f64(self.tick_interval) as u64
+    }
 }
 
 /// The first timeouts that are added for a backlog, which the window lets queue for seconds.
 const BACKLOG_TIMEOUTS: u64 = 5;
 /// The maximum number of times that the retry interval doubles.
 const DOUBLINGS_MAX: u32 = 2;
+/// The most time that is added to a timeout for the copies of a large command.
+const COPYING_MAX: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::{
         id::Zxid,
@@ -337,7 +357,8 @@ mod tests {
         time::Now,
     };
 
-    const RESEND: Resend = Resend { first_ticks: 10, answer_ticks: 0 };
+    const RESEND: Resend =
+        Resend { first_ticks: 10, answer_ticks: 0, tick_interval: Duration::from_millis(50) };
 
     fn attached() -> (PendingCommands, SessionId) {
         let session = SessionId::new(1).expect("valid");

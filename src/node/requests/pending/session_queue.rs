@@ -39,6 +39,8 @@ pub(crate) struct SessionQueue {
     repeats: u32,
     /// The first sequence number of the last resend.
     repeated_from: u64,
+    /// The size of the largest command in the last resend.
+    repeated_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -193,6 +195,8 @@ impl SessionQueue {
             self.sent_tick = tick;
             self.repeats += 1;
             self.repeated_from = self.pending[0].seq;
+            let sizes = self.pending.range(..self.in_flight).map(|sent| sent.command.len());
+            self.repeated_bytes = sizes.max().unwrap_or(0);
         }
         self.pending.range(..self.in_flight).map(|sent| sent.command.clone())
     }
@@ -204,6 +208,7 @@ impl SessionQueue {
         self.sent_tick = tick;
         self.repeats += 1;
         self.repeated_from = 0;
+        self.repeated_bytes = newest.command.len();
         Some(newest.command.clone())
     }
 
@@ -234,7 +239,12 @@ impl SessionQueue {
     /// Returns the transmissions of the oldest command, if it is in flight.
     pub(super) fn attempt(&self) -> Option<Attempt> {
         let (first_tick, _) = self.pending.front().filter(|_| self.in_flight > 0)?.sent?;
-        Some(Attempt { first_tick, tick: self.sent_tick, repeats: self.repeats })
+        Some(Attempt {
+            first_tick,
+            tick: self.sent_tick,
+            repeats: self.repeats,
+            repeated_bytes: self.repeated_bytes,
+        })
     }
 
     /// Returns whether the last resend started at the oldest pending command.

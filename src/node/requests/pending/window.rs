@@ -52,7 +52,7 @@ impl Window {
             return true;
         }
         // What is in flight may be lost. If it is not, this adds to it at a low rate.
-        let pause = SILENCE + Duration::from_secs_f64(bytes as f64 / SILENT_BYTES_PER_SECOND);
+        let pause = SILENCE + narrow_link_time(bytes as u64);
         self.now.saturating_sub(self.active_at) >= pause
     }
 
@@ -108,6 +108,16 @@ impl Window {
     }
 }
 
+/// Returns the time that a narrow link takes for the part of `bytes` that exceeds the window of an
+/// idle member.
+pub(super) fn excess_time(bytes: usize) -> Duration {
+    narrow_link_time((bytes as u64).saturating_sub(BYTES_MIN))
+}
+
+fn narrow_link_time(bytes: u64) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / NARROW_BYTES_PER_SECOND)
+}
+
 /// The window of an idle member. It takes 0.1 s at 10 Mbit/s.
 const BYTES_MIN: u64 = 128 << 10;
 const HORIZON_MIN: Duration = Duration::from_secs(1);
@@ -115,4 +125,5 @@ const HORIZON_MIN: Duration = Duration::from_secs(1);
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
 /// The time without an answer after which a shut window admits a small command.
 const SILENCE: Duration = Duration::from_millis(250);
-const SILENT_BYTES_PER_SECOND: f64 = 128_000.0;
+/// The rate that is assumed for a link while nothing is answered: 1 Mbit/s.
+const NARROW_BYTES_PER_SECOND: f64 = 128_000.0;
