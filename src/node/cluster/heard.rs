@@ -119,5 +119,4 @@ impl Node {
 }
 
 /// The election timeouts after a peer's last whole frame for which a partial one shows it alive.
-#[cfg(feature = "driver")]
 const PARTIAL_FRAME_ELECTIONS: u64 = 6;

@@ -126,8 +126,12 @@ impl Node {
         let election = u64::from(self.config.election_ticks);
         // A forwarded write takes as many round trips as a read, and a commit.
         let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election);
-        let tick_interval = self.config.tick_interval;
-        let resend = Resend { first_ticks: election, answer_ticks, tick_interval };
+        let resend = Resend {
+            first_ticks: election,
+            answer_ticks,
+            confirmed_tick: self.reads.rounds.confirmed_tick(),
+            tick_interval: self.config.tick_interval,
+        };
         let resend = (!self.is_leader()).then_some(resend);
         self.pending.tick(&self.clock, resend, give_up, zxid, &mut self.drain.outputs);
         for waiting in self.reads.tick(self.clock.tick, give_up) {

@@ -38,6 +38,8 @@ pub(in crate::node) struct ReadRounds {
     last_tick: u64,
     /// The ticks that the last confirmed round took, unless it was deferrable.
     round_ticks: u64,
+    /// The tick at which the last confirmed round began.
+    confirmed_tick: u64,
 }
 
 /// A round whose request has been sent.
@@ -81,6 +83,7 @@ impl ReadRounds {
             last_number: 0,
             last_tick: 0,
             round_ticks: 0,
+            confirmed_tick: 0,
         }
     }
 
@@ -160,6 +163,7 @@ impl ReadRounds {
         if Mutant::AbandonsReadRound.active() && tick - newest.tick >= self.repeat_ticks() {
             return None;
         }
+        self.confirmed_tick = newest.tick;
         if !newest.is_deferrable {
             self.round_ticks = tick - newest.tick;
         }
@@ -190,6 +194,12 @@ impl ReadRounds {
     /// one from the leader to a quorum. No safety rule may depend on it.
     pub(in crate::node) fn round_ticks(&self) -> u64 {
         self.round_ticks
+    }
+
+    /// Returns a tick before which no frame to the leader is still queued, because a round that
+    /// began in it has been confirmed. No safety rule may depend on it.
+    pub(in crate::node) fn confirmed_tick(&self) -> u64 {
+        self.confirmed_tick
     }
 
     fn repeat_ticks(&self) -> u64 {

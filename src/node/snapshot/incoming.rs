@@ -37,7 +37,7 @@ pub(crate) struct Incoming {
     asked_tick: u64,
     /// The tick at which the last chunk arrived, whether or not it was new.
     arrived_tick: u64,
-    /// The ticks that the link takes for one chunk, or 0 if it has not been measured.
+    /// The most ticks that the link has taken for one chunk, or 0 if that has not been measured.
     chunk_ticks: u64,
     /// The leader (and its term) that offered a different snapshot and was notified of this one.
     pub(crate) told: Option<(NodeId, u64)>,
@@ -90,7 +90,7 @@ impl Incoming {
             self.asked_tick = tick;
             if chunk.offset < self.offset {
                 // A needless copy queued behind the previous chunk. Any other gap may be a loss.
-                self.chunk_ticks = tick - self.arrived_tick;
+                self.chunk_ticks = self.chunk_ticks.max(tick - self.arrived_tick);
             }
             self.arrived_tick = tick;
         }

@@ -36,10 +36,8 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
     assert!(cluster.answer(at, ticket).is_some());
 
     cluster.lose = Box::new(|_| false);
-    cluster.run(35 * SECOND);
-    assert!(cluster.submit_seq(at, session, 2, create("/next")).is_ok());
-    cluster.run(SECOND);
-    assert!(cluster.exists(at, "/next"));
+    cluster.run(6 * SECOND);
+    assert_eq!(cluster.nodes[&at].pending.len(), 0, "it is applied soon after the link is free");
 }
 
 fn answered(cluster: &Cluster, at: NodeId, tickets: [Ticket; 3]) -> [bool; 3] {

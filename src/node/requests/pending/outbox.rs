@@ -33,6 +33,8 @@ pub(crate) struct Resend {
     pub(crate) first_ticks: u64,
     /// The expected time of an answer. No timeout is shorter.
     pub(crate) answer_ticks: u64,
+    /// A tick before which all copies have either reached the leader or been lost.
+    pub(crate) confirmed_tick: u64,
     pub(crate) tick_interval: Duration,
 }
 
@@ -286,7 +288,6 @@ impl PendingCommands {
     pub(super) fn repeat_due(&mut self, resend: Resend) {
         let tick = self.tick;
         let answered_tick = self.answered_tick;
-        let answered_sent_tick = self.answered_sent_tick;
         // A large backlog is more likely queued than lost. Its newest command is enough to find
         // out.
         let is_backlog = self.window.has_backlog();
@@ -295,11 +296,10 @@ impl PendingCommands {
         let is_due = |attempt: Attempt, is_queued: bool| {
             let since = if is_queued { attempt.tick.max(answered_tick) } else { attempt.tick };
             let queueing = if is_backlog && is_queued { BACKLOG_TIMEOUTS } else { 0 };
-            // The answer to a later command proves that the last copy has left the link.
-            let is_overtaken = attempt.tick < answered_sent_tick;
-            let copying = if is_overtaken { 0 } else { resend.copying_ticks(attempt) };
             tick - since
-                >= resend.timeout_ticks(attempt.repeats) + queueing * resend.first_ticks + copying
+                >= resend.timeout_ticks(attempt.repeats)
+                    + queueing * resend.first_ticks
+                    + resend.copying_ticks(attempt)
         };
         // Visit only the sessions with pending commands, because a million may be attached.
         for &session in &self.waiting {
@@ -334,6 +334,9 @@ impl Resend {
     /// Returns the time that the copies of a large command may still occupy a narrow link. Without
     /// it, they would be sent faster than the link carries them, and none would be answered.
     fn copying_ticks(self, attempt: Attempt) -> u64 {
+        if attempt.tick < self.confirmed_tick {
+            return 0;
+        }
         let copying = window::excess_time(attempt.repeated_bytes).saturating_mul(attempt.repeats);
         copying.min(COPYING_MAX).div_duration_f64(self.tick_interval) as u64
     }
@@ -357,8 +360,12 @@ mod tests {
         time::Now,
     };
 
-    const RESEND: Resend =
-        Resend { first_ticks: 10, answer_ticks: 0, tick_interval: Duration::from_millis(50) };
+    const RESEND: Resend = Resend {
+        first_ticks: 10,
+        answer_ticks: 0,
+        confirmed_tick: 0,
+        tick_interval: Duration::from_millis(50),
+    };
 
     fn attached() -> (PendingCommands, SessionId) {
         let session = SessionId::new(1).expect("valid");
