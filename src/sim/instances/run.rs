@@ -70,7 +70,11 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
         run.world.dismiss_learners();
         run.any_scenario()?;
         // The applications take about as long as all the rest.
-        if run.rng.below(2) == 0 { run.any_recipe_scenario() } else { Ok(()) }
+        if run.rng.below(2) == 0 {
+            run.any_recipe_scenario()?;
+        }
+        // Faults in quick succession may have suspended the progress check throughout.
+        run.wait("a call has been timed", |world| (world.progress.completed > 0).then_some(()))
     })
 }
 
