@@ -34,6 +34,8 @@ pub(super) struct Incomplete {
     bytes: usize,
     /// No piece below this index is missing.
     first_missing: u32,
+    /// No piece from this index on has been requested.
+    first_unrequested: u32,
     progress_tick: u64,
     /// Whether the missing pieces will not arrive unless they are requested.
     is_stalled: bool,
@@ -85,7 +87,10 @@ impl Incoming {
         let is_announced = frame.pieces.len() == 1
             && index + 1 == split.pieces()
             && split.pieces() as usize > WINDOW_FIRST;
-        frame.is_stalled |= is_announced;
+        // Any other piece that nobody has requested is part of a burst, whose rest may follow.
+        if index >= frame.first_unrequested {
+            frame.is_stalled = is_announced;
+        }
         let is_complete = frame.pieces.len() == split.pieces() as usize;
         let whole = if is_complete { self.complete(key) } else { None };
         let tick = self.tick;
@@ -173,6 +178,8 @@ impl Incoming {
                 .filter(|index| !skipped.contains(&(split, *index)));
             let indexes: Vec<u32> = missing.take(room).collect();
             room -= indexes.len();
+            let end = indexes.last().map_or(0, |last| last + 1);
+            frame.first_unrequested = frame.first_unrequested.max(end);
             pull.round.extend(indexes.iter().map(|index| (split, *index)));
             for indexes in indexes.chunks(MISSING_MAX) {
                 let request = Fragment::Missing { id: split.id, indexes: indexes.to_vec() };

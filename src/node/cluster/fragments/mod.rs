@@ -163,6 +163,41 @@ mod tests {
         panic!("the frame never arrived");
     }
 
+    /// Delivers the pieces of a burst in this order. Returns the requests that they cause.
+    fn deliver(
+        receiver: &mut Fragments,
+        pieces: &[Message],
+        order: impl IntoIterator<Item = usize>,
+    ) -> Vec<Message> {
+        let mut requests = Vec::new();
+        for index in order {
+            receiver.receive(id(1), pieces[index].bytes.clone(), &mut requests).unwrap();
+        }
+        requests
+    }
+
+    #[test]
+    fn a_burst_that_its_last_piece_overtakes_causes_one_request() {
+        let pieces = split(&mut Fragments::new(Some(256), 0), &frame(10_000));
+        let order = [pieces.len() - 1, 20].into_iter().chain(0..pieces.len());
+        assert_eq!(deliver(&mut Fragments::new(None, 0), &pieces, order).len(), 1);
+    }
+
+    #[test]
+    fn a_reordered_burst_with_one_lost_piece_is_no_sign_of_a_short_queue() {
+        let mut sender = Fragments::new(Some(256), 0);
+        let mut receiver = Fragments::new(None, 0);
+        let pieces = split(&mut sender, &frame(4_000));
+        let order = (0..pieces.len()).rev().filter(|index| *index != 12);
+        let mut requests = deliver(&mut receiver, &pieces, order);
+        (0..2).for_each(|_| receiver.tick(&mut requests));
+        assert!(requests.len() > 1, "the lost piece is requested");
+        for request in requests {
+            sender.receive(id(2), request.bytes, &mut Vec::new()).unwrap();
+        }
+        assert_eq!(split(&mut sender, &frame(4_001)).len(), pieces.len());
+    }
+
     #[test]
     fn late_pieces_of_forgotten_frames_do_not_starve_a_new_one() {
         let mut sender = Fragments::new(Some(256), 0);

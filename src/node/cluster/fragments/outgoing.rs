@@ -33,7 +33,8 @@ pub(super) struct Sent {
     split: Split,
     frame: Bytes,
     used_tick: u64,
-    /// The number of pieces that have been requested, or `None` if they were not sent in a burst.
+    /// The number of pieces that have been requested, or `None` if that does not measure the loss
+    /// of a burst.
     requested: Option<usize>,
 }
 
@@ -86,6 +87,11 @@ impl Outgoing {
         let at = self.frames.iter().position(|sent| (sent.to, sent.split.id) == (to, id));
         let Some(mut sent) = at.and_then(|at| self.frames.remove(at)) else { return };
         out.extend(indexes.iter().filter_map(|index| sent.piece(*index)));
+        // A queue drops the tail of a burst. Its head is requested if the last piece has overtaken
+        // it, and then the other requested pieces were probably not lost either.
+        if indexes.contains(&0) {
+            sent.requested = None;
+        }
         // Only a burst shows what the transport can take. One request does not, because reordering
         // can cause it, and neither does the loss of a few pieces.
         if let Some(requested) = &mut sent.requested {
