@@ -22,7 +22,7 @@ pub(super) struct RecentProbe {
     /// The index of the entry that precedes those in the probe.
     index: u64,
     /// The ticks until it may be repeated. Invariant: it is positive.
-    ticks_left: usize,
+    ticks_left: u32,
 }
 
 impl Consensus {
@@ -41,8 +41,8 @@ impl Consensus {
                 return false;
             }
             let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
-            let ticks_left = (bytes / BYTES_PER_TICK).min(self.options.election_ticks as usize);
-            if ticks_left > 0 {
+            if bytes > SMALL_PROBE_BYTES_MAX {
+                let ticks_left = self.options.election_ticks;
                 self.recent_probes.insert(to, RecentProbe { term, index, ticks_left });
             }
             true
@@ -57,5 +57,5 @@ impl Consensus {
     }
 }
 
-/// The size of a probe that is repeated at most once per tick. It is about 5 Mbit/s by default.
-const BYTES_PER_TICK: usize = 32 << 10;
+/// The largest probe that is repeated for every heartbeat, which takes 0.3 Mbit/s by default.
+const SMALL_PROBE_BYTES_MAX: usize = 4 << 10;

@@ -63,7 +63,8 @@ impl Consensus {
 
 impl Window {
     fn after_loss(messages: usize) -> Self {
-        let threshold = (messages / 2).max(MESSAGES_MIN);
+        // Even two messages can overflow a short queue.
+        let threshold = (messages / 2).max(1);
         let messages = threshold.min(FIRST_BURST_MAX);
         Self { messages, threshold, acknowledgements: 0, ticks_since_loss: 0 }
     }
@@ -76,7 +77,6 @@ impl Window {
     }
 }
 
-const MESSAGES_MIN: usize = 4;
 /// It is 1 MiB with the default size of a message.
 const FIRST_BURST_MAX: usize = 16;
 /// Above its threshold, a window grows by one message for this many acknowledgements.
