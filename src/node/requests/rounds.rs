@@ -196,8 +196,7 @@ impl ReadRounds {
         self.round_ticks
     }
 
-    /// Returns a tick before which no frame to the leader is still queued, because a round that
-    /// began in it has been confirmed. No safety rule may depend on it.
+    /// Returns the tick at which the last confirmed round began.
     pub(in crate::node) fn confirmed_tick(&self) -> u64 {
         self.confirmed_tick
     }

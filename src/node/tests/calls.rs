@@ -36,8 +36,28 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
     assert!(cluster.answer(at, ticket).is_some());
 
     cluster.lose = Box::new(|_| false);
-    cluster.run(6 * SECOND);
+    // The longest timeout, and the time of one copy.
+    cluster.run(11 * SECOND);
     assert_eq!(cluster.nodes[&at].pending.len(), 0, "it is applied soon after the link is free");
+}
+
+#[test]
+fn a_large_write_that_reads_overtake_is_not_repeated_while_it_may_be_on_its_way() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    let session = cluster.open_session(at, 1, Duration::from_secs(600)).session;
+    let copies = Rc::new(Cell::new(0));
+    let counted = Rc::clone(&copies);
+    cluster.lose = Box::new(move |frame| {
+        let is_copy = matches!(&frame.body, Body::Forward(sent) if sent.commands.len() > 900_000);
+        counted.set(counted.get() + u32::from(is_copy));
+        is_copy
+    });
+    let large = Op::Set { path: crate::Path::root(), data: vec![7; 900_000].into(), version: None };
+    cluster.submit_seq(at, session, 1, Txn::from(large)).unwrap();
+    cluster.run(60 * SECOND);
+    // Each takes 7 s at 1 Mbit/s.
+    assert!((3..=8).contains(&copies.get()), "it was sent {} times", copies.get());
 }
 
 fn answered(cluster: &Cluster, at: NodeId, tickets: [Ticket; 3]) -> [bool; 3] {

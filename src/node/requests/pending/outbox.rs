@@ -33,7 +33,7 @@ pub(crate) struct Resend {
     pub(crate) first_ticks: u64,
     /// The expected time of an answer. No timeout is shorter.
     pub(crate) answer_ticks: u64,
-    /// A tick before which all copies have either reached the leader or been lost.
+    /// The tick at which the last confirmed read round began.
     pub(crate) confirmed_tick: u64,
     pub(crate) tick_interval: Duration,
 }
@@ -334,10 +334,11 @@ impl Resend {
     /// Returns the time that the copies of a large command may still occupy a narrow link. Without
     /// it, they would be sent faster than the link carries them, and none would be answered.
     fn copying_ticks(self, attempt: Attempt) -> u64 {
-        if attempt.tick < self.confirmed_tick {
-            return 0;
-        }
-        let copying = window::excess_time(attempt.repeated_bytes).saturating_mul(attempt.repeats);
+        // After a later read round, no queue of copies is left. The round may still have overtaken
+        // one that is being pulled, or that has a stream of its own.
+        let is_confirmed = attempt.tick < self.confirmed_tick;
+        let copies = if is_confirmed { attempt.repeats.min(1) } else { attempt.repeats };
+        let copying = window::excess_time(attempt.repeated_bytes).saturating_mul(copies);
         copying.min(COPYING_MAX).div_duration_f64(self.tick_interval) as u64
     }
 }
