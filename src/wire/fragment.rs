@@ -6,6 +6,8 @@
 //!          24 .. the piece
 //! request   0 4 magic "QRR1"   4 8 frame id   12 .. 4-byte indexes      all numbers little-endian
 //! ```
+//!
+//! An odd frame id marks a frame whose pieces the receiver must request.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -34,6 +36,17 @@ impl Split {
     /// Splits a frame of `frame_bytes` into messages of at most `message_bytes_max`.
     pub(crate) fn new(id: u64, frame_bytes: usize, message_bytes_max: usize) -> Self {
         Self { id, frame_bytes, piece_bytes: message_bytes_max - PIECE_HEADER_BYTES }
+    }
+
+    /// Marks a frame with an even id as one whose pieces must be requested.
+    pub(crate) fn pulled(self) -> Self {
+        Self { id: self.id | 1, ..self }
+    }
+
+    /// Returns whether the sender may be waiting for requests, instead of sending a burst. A sender
+    /// of 0.3 gives odd ids to bursts too.
+    pub(crate) fn may_be_pulled(&self) -> bool {
+        self.id % 2 == 1
     }
 
     pub(crate) fn pieces(&self) -> u32 {

@@ -27,11 +27,12 @@ const fn number(at: usize) -> NodeId {
     NodeId::new(at as u64 + 1).unwrap()
 }
 
-/// Three servers. Each link drops what does not fit into a queue of 100 ms.
+/// Three servers. Each link drops what does not fit into its queue.
 #[derive(Default)]
 struct Network {
     one_way: Duration,
     bytes_per_second: u32,
+    queue: Duration,
     loses_one_in: Option<u64>,
     jitter: Duration,
     isolated: Option<usize>,
@@ -51,7 +52,12 @@ struct Network {
 impl Network {
     fn new(round_trip_ms: u64, megabits: u32) -> Self {
         let one_way = Duration::from_millis(round_trip_ms / 2);
-        Self { one_way, bytes_per_second: megabits * 125_000, ..Self::default() }
+        Self {
+            one_way,
+            bytes_per_second: megabits * 125_000,
+            queue: SECOND / 10,
+            ..Self::default()
+        }
     }
 
     fn now(&self) -> Duration {
@@ -107,7 +113,7 @@ impl Network {
         let start = self.busy_until[from][to].max(self.now());
         if is_cut {
             self.stopped.push((from, to, bytes));
-        } else if !(is_lost || start - self.now() > SECOND / 10) {
+        } else if !(is_lost || start - self.now() > self.queue) {
             self.busy_until[from][to] = start + SECOND * bytes.len() as u32 / self.bytes_per_second;
             let jitter = self.jitter * (random % 1_000) as u32 / 1_000;
             let arrival = self.busy_until[from][to] + self.one_way + jitter;
@@ -167,14 +173,18 @@ fn started(mut network: Network) -> Network {
     network
 }
 
+fn started_with_small_datagrams(mut network: Network) -> Network {
+    for at in 0..3 {
+        let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
+        network.start(at, config.frame_bytes_max(1_200).build().unwrap()).unwrap();
+    }
+    network
+}
+
 #[test]
 fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
     for round_trip_ms in [80, 250] {
-        let mut network = Network::new(round_trip_ms, 100);
-        for at in 0..3 {
-            let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
-            network.start(at, config.frame_bytes_max(1_200).build().unwrap()).unwrap();
-        }
+        let mut network = started_with_small_datagrams(Network::new(round_trip_ms, 100));
         let follower = (network.settle() + 1) % 3;
         let service = Service::new(network.host(follower).client());
         network.finish(service.put("/value", ""));
@@ -189,6 +199,35 @@ fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
         assert!(writes.iter_mut().all(|write| matches!(write.try_take(), Some(Ok(_)))));
         assert!(network.bytes_to.iter().all(|&bytes| bytes < 12_000_000), "{:?}", network.bytes_to);
     }
+}
+
+#[test]
+fn an_overload_of_small_datagrams_ends_after_the_load() {
+    let mut network = started_with_small_datagrams(Network::new(80, 5));
+    let follower = (network.settle() + 1) % 3;
+    let service = Service::new(network.host(follower).client());
+    network.finish(service.put("/value", ""));
+    network.loses_one_in = Some(100);
+    for _ in 0..200 {
+        drop(service.put("/value", vec![7; 20_000]));
+        network.run_for(SECOND / 20);
+    }
+    network.run_for(50 * SECOND);
+    network.bytes_to = [0; 3];
+    network.finish(service.put("/value", ""));
+    network.run_for(5 * SECOND);
+    assert!(network.bytes_to.iter().all(|&bytes| bytes < 100_000), "{:?}", network.bytes_to);
+}
+
+#[test]
+fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
+    let network = Network { queue: 2 * SECOND + SECOND / 4, ..Network::new(50, 3) };
+    let mut network = started_with_small_datagrams(network);
+    let leader = network.settle();
+    let service = Service::new(network.host(leader).client());
+    network.finish(service.put("/value", ""));
+    network.finish(service.put("/value", vec![7; 900_000]));
+    network.finish(service.put("/value", ""));
 }
 
 #[test]

@@ -34,8 +34,6 @@ pub(super) struct Incomplete {
     bytes: usize,
     /// No piece below this index is missing.
     first_missing: u32,
-    /// No piece from this index on has been requested.
-    first_unrequested: u32,
     progress_tick: u64,
     /// Whether the missing pieces will not arrive unless they are requested.
     is_stalled: bool,
@@ -46,12 +44,16 @@ pub(super) struct Incomplete {
 struct Pull {
     /// The number of pieces per round.
     window: usize,
-    /// Whether a round has lost its tail. Until then the window doubles.
+    /// Whether a round has overflowed the transport's queue. Until then the window doubles.
     has_overflowed: bool,
     /// The ticks that the first piece of the last round took to arrive.
     round_trip_ticks: u64,
     /// The pieces of the current round, in the order in which they are sent.
     round: BTreeSet<(Split, u32)>,
+    /// The pieces of the round before it, if the last of them has arrived.
+    previous: BTreeSet<(Split, u32)>,
+    /// Whether the round that was checked last has lost half of its pieces.
+    was_lossy: bool,
     /// The tick at which the round was first requested, until one of its pieces arrives.
     unanswered_since: Option<u64>,
     /// The tick of the last request, or of the last requested piece.
@@ -82,24 +84,23 @@ impl Incoming {
         frame.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
         self.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
         frame.progress_tick = self.tick;
-        // The sender of a burst begins with the first piece. One that waits for requests sends only
-        // the last.
-        let is_announced = frame.pieces.len() == 1
+        // A sender that waits for requests sends only the last piece. That of a burst can also
+        // arrive first.
+        let is_announced = split.may_be_pulled()
+            && frame.pieces.len() == 1
             && index + 1 == split.pieces()
             && split.pieces() as usize > WINDOW_FIRST;
-        // Any other piece that nobody has requested is part of a burst, whose rest may follow.
-        if index >= frame.first_unrequested {
-            frame.is_stalled = is_announced;
-        }
+        frame.is_stalled |= is_announced;
         let is_complete = frame.pieces.len() == split.pieces() as usize;
         let whole = if is_complete { self.complete(key) } else { None };
         let tick = self.tick;
         let mut pull = self.pulls.get_mut(&from);
         if let Some(round) = pull.as_mut().and_then(|pull| pull.receive((split, index), tick)) {
+            self.check_previous_round(from, round.clone());
             // The rest of that round may only have been overtaken.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && pull.is_none_or(|pull| pull.round.is_empty()) {
-            // This may be a reordered burst, which a single request does not slow down.
+            // This may be a reordered burst from 0.3, which a single request does not slow down.
             self.request(from, &BTreeSet::new(), MISSING_MAX, out);
         }
         while self.bytes > BYTES_MAX || self.frames.len() > FRAMES_MAX {
@@ -147,6 +148,22 @@ impl Incoming {
         }
     }
 
+    /// Detects a queue that drops other messages than the newest, so that no round loses its tail.
+    /// What the round before `ended` still lacks has had a round trip to arrive.
+    fn check_previous_round(&mut self, from: NodeId, ended: BTreeSet<(Split, u32)>) {
+        let pull = self.pulls.get_mut(&from).expect("a round has just ended");
+        let previous = mem::replace(&mut pull.previous, ended);
+        let is_lost = |(split, index): &&(Split, u32)| {
+            self.frames.get(&(from, *split)).is_some_and(|frame| !frame.pieces.contains_key(index))
+        };
+        let lost = previous.iter().filter(is_lost).count();
+        let is_lossy = lost > 0 && 2 * lost >= previous.len();
+        // One such round may only have lost a request.
+        if mem::replace(&mut pull.was_lossy, is_lossy) && is_lossy {
+            pull.overflow();
+        }
+    }
+
     /// Begins a round with up to `pieces_max` missing pieces of a sender's oldest stalled frames,
     /// other than those in `skipped`. After an unanswered round, it takes the newest.
     fn request(
@@ -178,8 +195,6 @@ impl Incoming {
                 .filter(|index| !skipped.contains(&(split, *index)));
             let indexes: Vec<u32> = missing.take(room).collect();
             room -= indexes.len();
-            let end = indexes.last().map_or(0, |last| last + 1);
-            frame.first_unrequested = frame.first_unrequested.max(end);
             pull.round.extend(indexes.iter().map(|index| (split, *index)));
             for indexes in indexes.chunks(MISSING_MAX) {
                 let request = Fragment::Missing { id: split.id, indexes: indexes.to_vec() };
@@ -215,6 +230,8 @@ impl Pull {
             has_overflowed: false,
             round_trip_ticks: 0,
             round: BTreeSet::new(),
+            previous: BTreeSet::new(),
+            was_lossy: false,
             unanswered_since: None,
             active_tick: tick,
             failures: 0,
@@ -241,6 +258,11 @@ impl Pull {
         Some(mem::take(&mut self.round))
     }
 
+    fn overflow(&mut self) {
+        self.has_overflowed = true;
+        self.window = self.window.div_ceil(2);
+    }
+
     fn is_overdue(&self, tick: u64) -> bool {
         let is_answered = self.unanswered_since.is_none();
         let timeout = if is_answered { 1 } else { self.round_trip_ticks + (1 << self.failures) };
@@ -250,9 +272,9 @@ impl Pull {
     /// Ends an overdue round. Returns its pieces if the sender no longer has them.
     fn time_out(&mut self) -> BTreeSet<(Split, u32)> {
         let round = mem::take(&mut self.round);
+        self.previous.clear();
         if self.unanswered_since.is_none() {
-            self.has_overflowed = true;
-            self.window = self.window.div_ceil(2);
+            self.overflow();
         } else if self.failures < FAILURES_MAX {
             self.failures += 1;
         } else {

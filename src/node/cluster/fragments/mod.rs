@@ -85,7 +85,7 @@ impl Fragments {
 const BYTES_MAX: usize = FRAME_BYTES_MAX / 2 * 3;
 /// The bound on the number of retained, of incomplete and of recently completed frames.
 const FRAMES_MAX: usize = 1_024;
-/// The time for which an unused frame is kept.
+/// The time for which an unused frame is kept. Its sender keeps a large one longer.
 const RETAINED_TICKS: u64 = 40;
 /// The number of pieces in the first request. A frame with no more pieces is always sent whole.
 const WINDOW_FIRST: usize = 8;
@@ -163,39 +163,47 @@ mod tests {
         panic!("the frame never arrived");
     }
 
-    /// Delivers the pieces of a burst in this order. Returns the requests that they cause.
-    fn deliver(
-        receiver: &mut Fragments,
-        pieces: &[Message],
-        order: impl IntoIterator<Item = usize>,
-    ) -> Vec<Message> {
-        let mut requests = Vec::new();
-        for index in order {
-            receiver.receive(id(1), pieces[index].bytes.clone(), &mut requests).unwrap();
+    #[test]
+    fn a_burst_that_its_last_piece_overtakes_causes_no_request() {
+        // Both values of the lowest bit of the boot nonce.
+        for nonce in 0..2 {
+            let mut sender = Fragments::new(Some(256), nonce);
+            let mut receiver = Fragments::new(None, 0);
+            let mut requests = Vec::new();
+            for large in [frame(10_000), frame(10_001)] {
+                let mut pieces = split(&mut sender, &large);
+                pieces.rotate_right(1);
+                let receive = |piece: Message| receiver.receive(id(1), piece.bytes, &mut requests);
+                assert_eq!(pieces.into_iter().map(receive).last(), Some(Ok(Some(large))));
+            }
+            assert_eq!(requests, []);
         }
-        requests
     }
 
+    /// The transport carries only the last 8 messages of each round trip.
     #[test]
-    fn a_burst_that_its_last_piece_overtakes_causes_one_request() {
-        let pieces = split(&mut Fragments::new(Some(256), 0), &frame(10_000));
-        let order = [pieces.len() - 1, 20].into_iter().chain(0..pieces.len());
-        assert_eq!(deliver(&mut Fragments::new(None, 0), &pieces, order).len(), 1);
-    }
-
-    #[test]
-    fn a_reordered_burst_with_one_lost_piece_is_no_sign_of_a_short_queue() {
+    fn a_frame_passes_a_queue_that_drops_its_oldest_messages_without_flooding_it() {
         let mut sender = Fragments::new(Some(256), 0);
         let mut receiver = Fragments::new(None, 0);
-        let pieces = split(&mut sender, &frame(4_000));
-        let order = (0..pieces.len()).rev().filter(|index| *index != 12);
-        let mut requests = deliver(&mut receiver, &pieces, order);
-        (0..2).for_each(|_| receiver.tick(&mut requests));
-        assert!(requests.len() > 1, "the lost piece is requested");
-        for request in requests {
-            sender.receive(id(2), request.bytes, &mut Vec::new()).unwrap();
+        let large = frame(70_000);
+        let mut pieces = split(&mut sender, &large);
+        let mut sent = 0;
+        for _ in 0..1_000 {
+            sent += pieces.len();
+            let mut requests = Vec::new();
+            for piece in pieces.split_off(pieces.len().saturating_sub(8)) {
+                if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    assert!(sent < 4 * 70_000 / 232, "{sent} pieces were sent");
+                    return assert_eq!(whole, large);
+                }
+            }
+            pieces.clear();
+            receiver.tick(&mut requests);
+            for request in requests {
+                sender.receive(id(2), request.bytes, &mut pieces).unwrap();
+            }
         }
-        assert_eq!(split(&mut sender, &frame(4_001)).len(), pieces.len());
+        panic!("the frame never arrived");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::{
 pub(super) struct Outgoing {
     /// The transport's size limit.
     limit: Option<usize>,
-    /// It starts at the boot nonce, so that ids differ between boots.
+    /// It starts at the boot nonce, so that ids differ between boots. Invariant: it is even.
     next_id: u64,
     tick: u64,
     /// The split frames, from the least to the most recently used.
@@ -33,8 +33,7 @@ pub(super) struct Sent {
     split: Split,
     frame: Bytes,
     used_tick: u64,
-    /// The number of pieces that have been requested, or `None` if that does not measure the loss
-    /// of a burst.
+    /// The number of pieces that have been requested, or `None` if they were not sent in a burst.
     requested: Option<usize>,
 }
 
@@ -42,7 +41,7 @@ impl Outgoing {
     pub(super) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
             limit,
-            next_id: nonce,
+            next_id: nonce & !1,
             tick: 0,
             frames: VecDeque::new(),
             bytes: 0,
@@ -63,9 +62,10 @@ impl Outgoing {
             // This is a retransmission of a frame that is still on its way.
             return;
         }
-        let split = Split::new(self.next_id, message.bytes.len(), limit);
-        self.next_id = self.next_id.wrapping_add(1);
-        let is_burst = !is_congested || split.pieces() as usize <= WINDOW_FIRST;
+        let burst = Split::new(self.next_id, message.bytes.len(), limit);
+        self.next_id = self.next_id.wrapping_add(2);
+        let is_burst = !is_congested || burst.pieces() as usize <= WINDOW_FIRST;
+        let split = if is_burst { burst } else { burst.pulled() };
         let sent = Sent {
             to: message.to,
             split,
@@ -87,11 +87,6 @@ impl Outgoing {
         let at = self.frames.iter().position(|sent| (sent.to, sent.split.id) == (to, id));
         let Some(mut sent) = at.and_then(|at| self.frames.remove(at)) else { return };
         out.extend(indexes.iter().filter_map(|index| sent.piece(*index)));
-        // A queue drops the tail of a burst. Its head is requested if the last piece has overtaken
-        // it, and then the other requested pieces were probably not lost either.
-        if indexes.contains(&0) {
-            sent.requested = None;
-        }
         // Only a burst shows what the transport can take. One request does not, because reordering
         // can cause it, and neither does the loss of a few pieces.
         if let Some(requested) = &mut sent.requested {
@@ -109,7 +104,8 @@ impl Outgoing {
     pub(super) fn tick(&mut self) {
         self.tick += 1;
         let tick = self.tick;
-        while self.frames.front().is_some_and(|sent| tick - sent.used_tick > RETAINED_TICKS) {
+        while self.frames.front().is_some_and(|sent| tick - sent.used_tick > sent.retained_ticks())
+        {
             self.forget_oldest();
         }
         self.congested.retain(|_, since| tick - *since <= CONGESTED_TICKS);
@@ -121,6 +117,12 @@ impl Outgoing {
 }
 
 impl Sent {
+    /// Returns the time for which it is kept without use. Its lost tail is requested only when the
+    /// rest has left the transport's queue.
+    fn retained_ticks(&self) -> u64 {
+        RETAINED_TICKS.max((self.frame.len() / NARROW_TICK_BYTES) as u64)
+    }
+
     fn piece(&self, index: u32) -> Option<Message> {
         let bytes = self.frame.slice(self.split.range(index)?);
         Some(Message::new(self.to, Fragment::Piece { frame: self.split, index, bytes }.encode()))
@@ -129,3 +131,5 @@ impl Sent {
 
 /// The time after a heavy loss at which the sender tries a burst again.
 const CONGESTED_TICKS: u64 = 20;
+/// What a link of 1 Mbit/s carries in a default tick.
+const NARROW_TICK_BYTES: usize = 6_400;
