@@ -14,11 +14,18 @@ pub(in crate::sim) struct Bounds {
     /// The duration of a sync.
     commit: Duration,
     pub(super) is_remote: bool,
+    /// The time that a keep-alive may take in addition, because it is lost and repeated.
+    pub(super) keep_alive_retry: Duration,
 }
 
 impl Bounds {
     pub(in crate::sim) fn new(world: &World, is_remote: bool) -> Self {
-        Self { round_trip: world.round_trip_max(), commit: world.commit_latency, is_remote }
+        Self {
+            round_trip: world.round_trip_max(),
+            commit: world.commit_latency,
+            is_remote,
+            keep_alive_retry: Duration::ZERO,
+        }
     }
 
     /// Returns the sum of a fixed time and of numbers of round trips and commits.
@@ -77,7 +84,7 @@ impl Bounds {
 
     /// Returns the TTL whose [`margin`] is just enough for a renewal.
     fn renewal_ttl(self) -> Duration {
-        self.sum(1_000, 4, 20) + 2 * self.client_trip()
+        self.sum(1_000, 4, 20) + 2 * self.client_trip() + self.keep_alive_retry * 3 / 2
     }
 
     /// Returns the shortest TTL that is held without a gap while one member fails, if the

@@ -7,11 +7,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a cluster with probes, which is checked against the bounds of the ideal world.
 fn probed(builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
-    probed_in(&World::IDEAL, builder)
+    probed_with(Bounds::new(&World::IDEAL, false), builder)
 }
 
-fn probed_in(world: &World, builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
-    let progress = Rc::new(RefCell::new(Progress::new(Bounds::new(world, false))));
+fn probed_with(bounds: Bounds, builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
+    let progress = Rc::new(RefCell::new(Progress::new(bounds)));
     let probes = Rc::clone(&progress);
     let checked = Rc::clone(&progress);
     let builder = builder
@@ -65,11 +65,13 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
     let world = World::apart(Duration::from_millis(80));
     // The bounds allow for no loss, and a lost message is repeated after about 300 ms. Those of the
     // longest supported round trip cover two repetitions.
-    let bounds = World::apart(Duration::from_millis(300));
+    let mut bounds = Bounds::new(&World::apart(Duration::from_millis(300)), false);
+    // A lost keep-alive waits longer: for up to a renewal interval and an election timeout.
+    bounds.keep_alive_retry = Duration::from_millis(1_500);
     for seed in 0..if cfg!(debug_assertions) { 1 } else { 20 } {
         let builder = world.configure(Cluster::builder()).seed(seed);
         let (mut cluster, progress) =
-            probed_in(&bounds, builder.config(|config| config.frame_bytes_max(1_200)));
+            probed_with(bounds, builder.config(|config| config.frame_bytes_max(1_200)));
         cluster.run_for(6 * SECOND).expect("nothing breaks");
         let conditions = &mut cluster.network.conditions;
         conditions.are_normal = true;
