@@ -42,7 +42,7 @@ mod window;
 
 use std::{
     any::Any,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
 };
@@ -106,6 +106,8 @@ pub(crate) struct Consensus {
     log_ends: LogEnds,
     windows: Windows,
     recent_probes: RecentProbes,
+    /// The peers whose links have recently lost much of a burst.
+    congested: BTreeSet<NodeId>,
     /// The index after which some member lacks entries, according to the leader, or 0 if unknown.
     needed_after: u64,
     suspicion: Option<Suspicion>,
@@ -213,6 +215,7 @@ impl Consensus {
             log_ends: LogEnds::default(),
             windows: Windows::new(),
             recent_probes: RecentProbes::new(),
+            congested: BTreeSet::new(),
             needed_after: 0,
             suspicion: None,
             early_pre_vote: None,

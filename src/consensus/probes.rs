@@ -22,7 +22,7 @@ pub(super) struct RecentProbe {
     /// The index of the entry that precedes those in the probe.
     index: u64,
     /// The ticks until it may be repeated. Invariant: it is positive.
-    ticks_left: u32,
+    ticks_left: usize,
 }
 
 impl Consensus {
@@ -41,8 +41,15 @@ impl Consensus {
                 return false;
             }
             let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
-            if bytes > SMALL_PROBE_BYTES_MAX {
-                let ticks_left = self.options.election_ticks;
+            let ticks_max = self.options.election_ticks as usize;
+            // On a congested link, an earlier copy may still be waiting to be pulled.
+            let is_congested = self.congested.iter().any(|peer| peer.as_u64() == to);
+            let ticks_left = if is_congested && bytes > CONGESTED_BYTES_MAX {
+                ticks_max
+            } else {
+                (bytes / BYTES_PER_TICK).min(ticks_max)
+            };
+            if ticks_left > 0 {
                 self.recent_probes.insert(to, RecentProbe { term, index, ticks_left });
             }
             true
@@ -57,5 +64,7 @@ impl Consensus {
     }
 }
 
-/// The largest probe that is repeated for every heartbeat, which takes 0.3 Mbit/s by default.
-const SMALL_PROBE_BYTES_MAX: usize = 4 << 10;
+/// The size of a probe that is repeated at most once per tick. It is about 5 Mbit/s by default.
+const BYTES_PER_TICK: usize = 32 << 10;
+/// The largest probe that is repeated for every heartbeat on a congested link.
+const CONGESTED_BYTES_MAX: usize = 4 << 10;

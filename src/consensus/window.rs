@@ -4,7 +4,7 @@
 //! After a loss, raft refills its whole window at once. A transport with a short queue drops most
 //! of that burst, so the peer would never catch up under load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Consensus, Replication, Role, status::Progress};
 use crate::id::NodeId;
@@ -22,6 +22,11 @@ pub(super) struct Window {
 }
 
 impl Consensus {
+    /// Names the peers whose links have recently lost much of a burst.
+    pub(crate) fn set_congested(&mut self, peers: BTreeSet<NodeId>) {
+        self.congested = peers;
+    }
+
     /// Adapts the window of `peer` to its response to an append. `before` is its earlier progress.
     pub(super) fn adapt_window(&mut self, peer: NodeId, before: &Progress) {
         let Some(after) = self.progress(peer) else { return };
@@ -30,7 +35,10 @@ impl Consensus {
             before.replication == Replication::Replicate && after.replication == Replication::Probe;
         if is_loss {
             let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
-            self.windows.insert(peer, Window::after_loss(messages));
+            // Two messages can overflow a short queue. Other losses, as in a reconnect, say little
+            // about the link.
+            let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
+            self.windows.insert(peer, Window::after_loss(messages, min));
         }
         let Some(window) = self.windows.get_mut(&peer) else { return };
         if after.matched > before.matched {
@@ -62,9 +70,8 @@ impl Consensus {
 }
 
 impl Window {
-    fn after_loss(messages: usize) -> Self {
-        // Even two messages can overflow a short queue.
-        let threshold = (messages / 2).max(1);
+    fn after_loss(messages: usize, min: usize) -> Self {
+        let threshold = (messages / 2).max(min);
         let messages = threshold.min(FIRST_BURST_MAX);
         Self { messages, threshold, acknowledgements: 0, ticks_since_loss: 0 }
     }
@@ -77,6 +84,7 @@ impl Window {
     }
 }
 
+const MESSAGES_MIN: usize = 4;
 /// It is 1 MiB with the default size of a message.
 const FIRST_BURST_MAX: usize = 16;
 /// Above its threshold, a window grows by one message for this many acknowledgements.

@@ -223,6 +223,8 @@ impl Node {
         self.tick_disks();
         self.tick_mistakes();
         self.fragments.tick(&mut self.drain.messages);
+        let congested = self.fragments.congested().flat_map(|address| self.ids_at(address));
+        self.consensus.set_congested(congested.collect());
         self.tick_pieces();
         self.tick_order();
         Ok(())

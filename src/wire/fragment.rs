@@ -43,9 +43,9 @@ impl Split {
         Self { id: self.id | 1, ..self }
     }
 
-    /// Returns whether the sender may be waiting for requests, instead of sending a burst. A sender
-    /// of 0.3 gives odd ids to bursts too.
-    pub(crate) fn may_be_pulled(&self) -> bool {
+    /// Returns whether it has that mark. The ids of 0.3 are consecutive, so it marks half of all
+    /// frames, and the receiver requests its other pulled frames only when they have stalled.
+    pub(crate) fn is_marked_pulled(&self) -> bool {
         self.id % 2 == 1
     }
 

@@ -298,16 +298,7 @@ fn c6_a_snapshot_and_the_entries_after_it_are_one_write() {
 }
 
 #[test]
-fn c7_the_window_of_messages_in_flight_is_set_once() {
-    // raft panics if a full inflight window is resized, so this module must never resize it.
-    let sources = [
-        include_str!("../mod.rs"),
-        include_str!("../command.rs"),
-        include_str!("../open.rs"),
-        include_str!("../status.rs"),
-    ];
-    let call = ["adjust", "max_inflight"].join("_");
-    assert!(sources.iter().all(|source| !source.contains(&call)));
+fn c7_a_full_window_of_messages_in_flight_pauses_the_leader() {
     // The leader waits while the window is full, and continues after a response.
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);

@@ -249,6 +249,25 @@ fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
 }
 
 #[test]
+fn a_connection_that_breaks_every_second_under_load_costs_no_lease() {
+    let (mut cluster, leader, follower) = ready(apart(80 * MILLISECOND).bandwidth(100_000_000));
+    let writer = cluster.client(leader).expect("it runs");
+    let holder = cluster.client(follower).expect("it runs");
+    let session = finish(&mut cluster, holder.open_session(10 * SECOND));
+    let value = Bytes::from(vec![7; 20_000]);
+    for step in 0..2_500 {
+        match step % 100 {
+            0 => cluster.cut(leader, follower),
+            10 => cluster.mend(leader, follower),
+            _ => {}
+        }
+        drop(writer.set(&path("/"), value.clone(), None));
+        cluster.run_for(10 * MILLISECOND).expect("nothing breaks");
+        assert!(matches!(session.state(), LeaseState::Held { .. }), "at step {step}");
+    }
+}
+
+#[test]
 fn a_large_write_in_pieces_costs_no_election_on_a_narrow_link() {
     for bits_per_second in [3_000_000, 5_000_000, 10_000_000] {
         let builder = apart(50 * MILLISECOND).bandwidth(bits_per_second);

@@ -86,7 +86,7 @@ impl Incoming {
         frame.progress_tick = self.tick;
         // A sender that waits for requests sends only the last piece. That of a burst can also
         // arrive first.
-        let is_announced = split.may_be_pulled()
+        let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
             && split.pieces() as usize > WINDOW_FIRST;

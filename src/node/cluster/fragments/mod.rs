@@ -73,6 +73,11 @@ impl Fragments {
         self.incoming.incomplete(from)
     }
 
+    /// Returns the addresses whose links have recently lost much of a burst.
+    pub(in crate::node) fn congested(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.outgoing.congested()
+    }
+
     /// Discards old frames, and requests the pieces of those that have stalled.
     pub(in crate::node) fn tick(&mut self, out: &mut Vec<Message>) {
         self.outgoing.tick();

@@ -53,7 +53,8 @@ impl Outgoing {
         let Some(limit) = self.limit.filter(|limit| message.bytes.len() > *limit) else {
             return out.push(message);
         };
-        let is_congested = self.congested.contains_key(&message.to);
+        let is_congested =
+            self.congested.get(&message.to).is_some_and(|since| self.tick - since <= PULLED_TICKS);
         let is_pulled = |sent: &Sent| is_congested || sent.requested != Some(0);
         let is_copy = |sent: &Sent| sent.to == message.to && sent.frame == message.bytes;
         let mut recent =
@@ -111,13 +112,17 @@ impl Outgoing {
         self.congested.retain(|_, since| tick - *since <= CONGESTED_TICKS);
     }
 
+    pub(super) fn congested(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.congested.keys().copied()
+    }
+
     fn forget_oldest(&mut self) {
         self.bytes -= self.frames.pop_front().map_or(0, |sent| sent.frame.len());
     }
 }
 
 impl Sent {
-    /// Returns the time for which it is kept without use. Its lost tail is requested only when the
+    /// Returns the least time for which it is kept without use. Its lost tail is requested only when the
     /// rest has left the transport's queue.
     fn retained_ticks(&self) -> u64 {
         RETAINED_TICKS.max((self.frame.len() / NARROW_TICK_BYTES) as u64)
@@ -130,6 +135,8 @@ impl Sent {
 }
 
 /// The time after a heavy loss at which the sender tries a burst again.
-const CONGESTED_TICKS: u64 = 20;
+const PULLED_TICKS: u64 = 20;
+/// The time after a heavy loss for which the link counts as congested.
+const CONGESTED_TICKS: u64 = 200;
 /// What a link of 1 Mbit/s carries in a default tick.
 const NARROW_TICK_BYTES: usize = 6_400;
