@@ -122,8 +122,8 @@ impl Outgoing {
 }
 
 impl Sent {
-    /// Returns the least time for which it is kept without use. Its lost tail is requested only when the
-    /// rest has left the transport's queue.
+    /// Returns the least time for which it is kept without use. Its lost tail is requested only
+    /// when the rest has left the transport's queue.
     fn retained_ticks(&self) -> u64 {
         RETAINED_TICKS.max((self.frame.len() / NARROW_TICK_BYTES) as u64)
     }
