@@ -35,8 +35,8 @@ impl Consensus {
             before.replication == Replication::Replicate && after.replication == Replication::Probe;
         if is_loss {
             let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
-            // Two messages can overflow a short queue. Other losses, as in a reconnect, say little
-            // about the link.
+            // Two messages can overflow a short queue. Other losses, as in most reconnects, say
+            // little about the link.
             let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
             self.windows.insert(peer, Window::after_loss(messages, min));
         }

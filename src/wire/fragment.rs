@@ -49,6 +49,10 @@ impl Split {
         self.id % 2 == 1
     }
 
+    pub(crate) fn piece_bytes(&self) -> usize {
+        self.piece_bytes
+    }
+
     pub(crate) fn pieces(&self) -> u32 {
         self.frame_bytes.div_ceil(self.piece_bytes) as u32
     }

@@ -173,10 +173,14 @@ fn started(mut network: Network) -> Network {
     network
 }
 
-fn started_with_small_datagrams(mut network: Network) -> Network {
+fn started_with_small_datagrams(network: Network) -> Network {
+    started_with_limit(network, 1_200)
+}
+
+fn started_with_limit(mut network: Network, bytes_max: usize) -> Network {
     for at in 0..3 {
         let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
-        network.start(at, config.frame_bytes_max(1_200).build().unwrap()).unwrap();
+        network.start(at, config.frame_bytes_max(bytes_max).build().unwrap()).unwrap();
     }
     network
 }
@@ -228,6 +232,35 @@ fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
     network.finish(service.put("/value", ""));
     network.finish(service.put("/value", vec![7; 900_000]));
     network.finish(service.put("/value", ""));
+}
+
+#[test]
+fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
+    for (megabits, queue) in [(3, 1_000 * SECOND), (4, 2 * SECOND)] {
+        let network = Network { queue, ..Network::new(80, megabits) };
+        let mut network = started_with_limit(network, 64 << 10);
+        let follower = (network.settle() + 1) % 3;
+        let service = Service::new(network.host(follower).client());
+        network.finish(service.put("/value", ""));
+        (0..5).for_each(|value| drop(service.put("/value", vec![value; 900_000])));
+        network.run_for(45 * SECOND);
+        network.bytes_to = [0; 3];
+        network.finish(service.put("/value", ""));
+        network.run_for(5 * SECOND);
+        assert!(network.bytes_to.iter().all(|&bytes| bytes < 100_000), "{:?}", network.bytes_to);
+    }
+}
+
+#[test]
+fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
+    let network = Network { queue: SECOND / 100, ..Network::new(340, 100) };
+    let mut network = started_with_limit(network, 256 << 10);
+    let leader = network.settle();
+    let service = Service::new(network.host(leader).client());
+    network.finish(service.put("/value", ""));
+    let begun = network.now();
+    network.finish(service.put("/value", vec![7; 600_000]));
+    assert!(network.now() - begun < 3 * SECOND, "{:?}", network.now() - begun);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST};
+use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, transfer_ticks};
 use crate::{
     id::NodeId,
     node::Message,
@@ -23,6 +23,7 @@ pub(super) struct Incoming {
     pub(super) bytes: usize,
     /// The senders whose pieces have been requested recently.
     pulls: BTreeMap<NodeId, Pull>,
+    arrivals: Arrivals,
     /// The frames that were completed last. Late duplicates of their pieces are ignored.
     completed: VecDeque<(NodeId, Split)>,
 }
@@ -38,6 +39,10 @@ pub(super) struct Incomplete {
     /// Whether the missing pieces will not arrive unless they are requested.
     is_stalled: bool,
 }
+
+/// The tick of each sender's last message, while frames are incomplete.
+#[derive(Debug, Default)]
+struct Arrivals(BTreeMap<NodeId, u64>);
 
 /// The requests to one sender.
 #[derive(Debug)]
@@ -63,6 +68,13 @@ struct Pull {
 }
 
 impl Incoming {
+    /// Records that a message of any kind has arrived.
+    pub(super) fn note_arrival(&mut self, from: NodeId) {
+        if !self.frames.is_empty() {
+            self.arrivals.0.insert(from, self.tick);
+        }
+    }
+
     /// Stores a piece. Returns the frame that it completes.
     pub(super) fn add_piece(
         &mut self,
@@ -122,16 +134,21 @@ impl Incoming {
         self.tick += 1;
         let tick = self.tick;
         self.pulls.retain(|_, pull| tick - pull.active_tick <= RETAINED_TICKS);
+        self.arrivals.0.retain(|_, arrival| tick - *arrival <= RETAINED_TICKS);
         let mut abandoned = Vec::new();
-        for (&from, pull) in self.pulls.iter_mut().filter(|(_, pull)| pull.is_overdue(tick)) {
-            abandoned.extend(pull.time_out().into_iter().map(|(split, _)| (from, split)));
+        for (&from, pull) in &mut self.pulls {
+            let Some(&(split, _)) = pull.round.last() else { continue };
+            if pull.is_overdue(tick, self.arrivals.extra_ticks((from, split), pull.active_tick)) {
+                abandoned.extend(pull.time_out().into_iter().map(|(split, _)| (from, split)));
+            }
         }
         let mut senders = BTreeSet::new();
         for (&key, frame) in &mut self.frames {
             let idle_ticks = tick - frame.progress_tick;
             // A piece that was only overtaken arrives within a tick, unless it is large.
-            let piece_bytes = key.1.range(0).map_or(0, |range| range.len());
-            frame.is_stalled |= idle_ticks > 1 + (piece_bytes / TICK_BYTES) as u64;
+            let overtaken_ticks = (key.1.piece_bytes() / TICK_BYTES) as u64;
+            let extra_ticks = self.arrivals.extra_ticks(key, frame.progress_tick);
+            frame.is_stalled |= idle_ticks > 1 + overtaken_ticks.max(extra_ticks);
             if idle_ticks > RETAINED_TICKS {
                 abandoned.push(key);
             } else if frame.is_stalled {
@@ -223,6 +240,17 @@ impl Incoming {
     }
 }
 
+impl Arrivals {
+    /// Returns the additional time for which to wait for a piece that is expected since `tick`.
+    ///
+    /// After a loss, later messages such as heartbeats still arrive. If none does, they are
+    /// probably queued behind a slow piece, and a request would make a narrow link carry it twice.
+    fn extra_ticks(&self, (from, split): (NodeId, Split), tick: u64) -> u64 {
+        let is_overtaken = self.0.get(&from).is_some_and(|arrival| *arrival > tick);
+        if is_overtaken { 0 } else { transfer_ticks(split.piece_bytes()).min(EXTRA_TICKS_MAX) }
+    }
+}
+
 impl Pull {
     fn new(tick: u64) -> Self {
         Self {
@@ -263,10 +291,10 @@ impl Pull {
         self.window = self.window.div_ceil(2);
     }
 
-    fn is_overdue(&self, tick: u64) -> bool {
+    fn is_overdue(&self, tick: u64, extra_ticks: u64) -> bool {
         let is_answered = self.unanswered_since.is_none();
         let timeout = if is_answered { 1 } else { self.round_trip_ticks + (1 << self.failures) };
-        !self.round.is_empty() && tick - self.active_tick > timeout
+        tick - self.active_tick > timeout + extra_ticks
     }
 
     /// Ends an overdue round. Returns its pieces if the sender no longer has them.
@@ -289,6 +317,8 @@ impl Pull {
 const PIECE_OVERHEAD_BYTES: usize = 96;
 /// What a link of 5 Mbit/s carries in a default tick.
 const TICK_BYTES: usize = 32 << 10;
+/// It leaves most of the time for which a frame is kept to its repair.
+const EXTRA_TICKS_MAX: u64 = RETAINED_TICKS / 4;
 const WINDOW_MAX: usize = 32 * MISSING_MAX;
 /// A longer measurement includes a lost request.
 const ROUND_TRIP_TICKS_MAX: u64 = 8;

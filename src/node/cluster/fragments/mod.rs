@@ -55,6 +55,7 @@ impl Fragments {
         message: Bytes,
         out: &mut Vec<Message>,
     ) -> Result<Option<Bytes>, FrameError> {
+        self.incoming.note_arrival(from);
         Ok(match Fragment::decode(&message)? {
             None => Some(message),
             Some(Fragment::Piece { frame, index, bytes }) => {
@@ -83,6 +84,11 @@ impl Fragments {
         self.outgoing.tick();
         self.incoming.tick(out);
     }
+}
+
+/// Returns the time that `bytes` take on a link of 1 Mbit/s, with the default tick.
+fn transfer_ticks(bytes: usize) -> u64 {
+    (bytes / 6_400) as u64
 }
 
 /// The bound on the size of retained frames, and on that of incomplete ones. The largest frame fits
@@ -209,6 +215,17 @@ mod tests {
             }
         }
         panic!("the frame never arrived");
+    }
+
+    #[test]
+    fn the_pieces_of_a_silent_sender_are_requested_long_before_its_frame_is_discarded() {
+        let mut sender = Fragments::new(Some(256 << 10), 0);
+        let mut receiver = Fragments::new(None, 0);
+        let first = split(&mut sender, &frame(900_000)).remove(0);
+        let mut requests = Vec::new();
+        assert_eq!(receiver.receive(id(1), first.bytes, &mut requests), Ok(None));
+        (0..RETAINED_TICKS / 2).for_each(|_| receiver.tick(&mut requests));
+        assert_eq!(requests.len(), 1);
     }
 
     #[test]

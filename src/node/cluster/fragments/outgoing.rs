@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST};
+use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, transfer_ticks};
 use crate::{
     id::NodeId,
     node::Message,
@@ -125,7 +125,7 @@ impl Sent {
     /// Returns the least time for which it is kept without use. Its lost tail is requested only
     /// when the rest has left the transport's queue.
     fn retained_ticks(&self) -> u64 {
-        RETAINED_TICKS.max((self.frame.len() / NARROW_TICK_BYTES) as u64)
+        RETAINED_TICKS.max(transfer_ticks(self.frame.len()))
     }
 
     fn piece(&self, index: u32) -> Option<Message> {
@@ -138,5 +138,3 @@ impl Sent {
 const PULLED_TICKS: u64 = 20;
 /// The time after a heavy loss for which the link counts as congested.
 const CONGESTED_TICKS: u64 = 200;
-/// What a link of 1 Mbit/s carries in a default tick.
-const NARROW_TICK_BYTES: usize = 6_400;
