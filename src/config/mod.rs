@@ -17,6 +17,7 @@ use thiserror::Error;
 use crate::{
     id::{ClusterId, NodeId},
     release::Release,
+    time::as_micros,
 };
 
 #[cfg(feature = "tracing")]
@@ -204,6 +205,12 @@ impl Config {
         check_frame_limit(bytes)?;
         self.frame_bytes_max = Some(self.frame_bytes_max.map_or(bytes, |it| it.min(bytes)));
         Ok(())
+    }
+
+    /// Returns the number of ticks in a link tick, the unit of times that depend on the network.
+    /// A shorter tick interval does not make a link faster.
+    pub(crate) fn ticks_per_link_tick(&self) -> u64 {
+        as_micros(LINK_TICK_MIN).div_ceil(as_micros(self.tick_interval))
     }
 
     pub(crate) fn upgrade_delay_ticks(&self) -> u64 {
@@ -577,6 +584,8 @@ pub(crate) const SIZE_BYTES_MAX: usize = 64 << 20;
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
 /// An upper bound for every configurable interval.
 const INTERVAL_US_MAX: u64 = 1 << 52;
+/// The default tick interval, for which the times of a repair were chosen.
+const LINK_TICK_MIN: Duration = Duration::from_millis(50);
 /// The size allowance for an operation or its reply in addition to the data: paths, stats, an ACL.
 const OP_OVERHEAD_BYTES: u64 = 8 << 10;
 /// The hard limit on operations per transaction, regardless of the cluster's limits.

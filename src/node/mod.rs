@@ -222,7 +222,9 @@ impl Node {
         self.tick_restore();
         self.tick_disks();
         self.tick_mistakes();
-        self.fragments.tick(&mut self.drain.messages);
+        if self.clock.tick % self.config.ticks_per_link_tick() == 0 {
+            self.fragments.tick(&mut self.drain.messages);
+        }
         let congested = self.fragments.congested().flat_map(|address| self.ids_at(address));
         self.consensus.set_congested(congested.collect());
         self.tick_pieces();

@@ -97,7 +97,8 @@ impl Node {
     fn is_due(&self, peer: NodeId, held: &Held) -> bool {
         let oldest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.start());
         let awaits_pieces = oldest_incomplete.is_some() && oldest_incomplete <= held.incomplete;
-        let ticks_max = if awaits_pieces { REPAIR_TICKS } else { REORDERING_TICKS };
+        let repair_ticks = REPAIR_LINK_TICKS * self.config.ticks_per_link_tick();
+        let ticks_max = if awaits_pieces { repair_ticks } else { REORDERING_TICKS };
         self.clock.tick - held.tick > ticks_max
             || self.order.held.len() > FRAMES_MAX
             || self.order.bytes > FRAME_BYTES_MAX
@@ -158,4 +159,4 @@ const FRAMES_MAX: usize = 8_192;
 /// A frame that was only overtaken arrives within a whole tick.
 const REORDERING_TICKS: u64 = 1;
 /// It covers a lost piece and a lost request for it, on the longest supported round trip.
-const REPAIR_TICKS: u64 = 30;
+const REPAIR_LINK_TICKS: u64 = 30;

@@ -264,6 +264,27 @@ fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
 }
 
 #[test]
+fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
+    for (round_trip_ms, megabits) in [(300, 100), (20, 5)] {
+        let mut network = Network { queue: SECOND / 100, ..Network::new(round_trip_ms, megabits) };
+        for at in 0..3 {
+            let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
+            let config = config.tick_interval(SECOND / 100).heartbeat_ticks(10).election_ticks(50);
+            network.start(at, config.frame_bytes_max(64 << 10).build().unwrap()).unwrap();
+        }
+        let follower = (network.settle() + 1) % 3;
+        let service = Service::new(network.host(follower).client());
+        network.finish(service.put("/value", ""));
+        drop(service.put("/value", vec![7; 1_000_000]));
+        network.run_for(30 * SECOND);
+        network.bytes_to = [0; 3];
+        network.finish(service.put("/value", ""));
+        network.run_for(5 * SECOND);
+        assert!(network.bytes_to.iter().all(|&bytes| bytes < 100_000), "{:?}", network.bytes_to);
+    }
+}
+
+#[test]
 fn reordered_messages_are_not_sent_again() {
     let mut network = started(Network::new(250, 30_000));
     let follower = (network.settle() + 1) % 3;

@@ -5,6 +5,8 @@
 //! transport with a short queue drops the tail of every such burst, so after a heavy loss the
 //! receiver pulls all pieces for a while, at a pace that it adapts.
 //!
+//! All times here are in link ticks, which last at least 50 ms (`Config::ticks_per_link_tick`).
+//!
 //! Invariant: retained and incomplete frames are each bounded in number, size and age.
 
 mod incoming;
@@ -27,7 +29,7 @@ pub(in crate::node) struct Fragments {
     pub(super) addressing: Addressing,
     outgoing: Outgoing,
     incoming: Incoming,
-    /// The peers from which a piece has arrived in this tick.
+    /// The peers from which a piece has arrived in this tick of the node.
     pub(super) sending: BTreeSet<NodeId>,
 }
 
@@ -79,7 +81,8 @@ impl Fragments {
         self.outgoing.congested()
     }
 
-    /// Discards old frames, and requests the pieces of those that have stalled.
+    /// Discards old frames, and requests the pieces of those that have stalled. Call it once per
+    /// link tick.
     pub(in crate::node) fn tick(&mut self, out: &mut Vec<Message>) {
         self.outgoing.tick();
         self.incoming.tick(out);
