@@ -207,10 +207,10 @@ impl Config {
         Ok(())
     }
 
-    /// Returns the number of ticks in a link tick, the unit of times that depend on the network.
-    /// A shorter tick interval does not make a link faster.
-    pub(crate) fn ticks_per_link_tick(&self) -> u64 {
-        as_micros(LINK_TICK_MIN).div_ceil(as_micros(self.tick_interval))
+    /// Converts ticks to whole link ticks, the unit of times that depend on the network. A shorter
+    /// tick interval does not make a link faster.
+    pub(crate) fn link_ticks(&self, ticks: u64) -> u64 {
+        ticks * as_micros(self.tick_interval.min(LINK_TICK_MIN)) / as_micros(LINK_TICK_MIN)
     }
 
     pub(crate) fn upgrade_delay_ticks(&self) -> u64 {

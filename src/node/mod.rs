@@ -222,7 +222,7 @@ impl Node {
         self.tick_restore();
         self.tick_disks();
         self.tick_mistakes();
-        if self.clock.tick % self.config.ticks_per_link_tick() == 0 {
+        if self.config.link_ticks(self.clock.tick) > self.config.link_ticks(self.clock.tick - 1) {
             self.fragments.tick(&mut self.drain.messages);
         }
         let congested = self.fragments.congested().flat_map(|address| self.ids_at(address));

@@ -97,9 +97,13 @@ impl Node {
     fn is_due(&self, peer: NodeId, held: &Held) -> bool {
         let oldest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.start());
         let awaits_pieces = oldest_incomplete.is_some() && oldest_incomplete <= held.incomplete;
-        let repair_ticks = REPAIR_LINK_TICKS * self.config.ticks_per_link_tick();
-        let ticks_max = if awaits_pieces { repair_ticks } else { REORDERING_TICKS };
-        self.clock.tick - held.tick > ticks_max
+        let ticks = self.clock.tick - held.tick;
+        let has_expired = if awaits_pieces {
+            self.config.link_ticks(ticks) > REPAIR_LINK_TICKS
+        } else {
+            ticks > REORDERING_TICKS
+        };
+        has_expired
             || self.order.held.len() > FRAMES_MAX
             || self.order.bytes > FRAME_BYTES_MAX
             || self.early_position(&held.frame).is_none()

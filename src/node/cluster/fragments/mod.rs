@@ -5,7 +5,7 @@
 //! transport with a short queue drops the tail of every such burst, so after a heavy loss the
 //! receiver pulls all pieces for a while, at a pace that it adapts.
 //!
-//! All times here are in link ticks, which last at least 50 ms (`Config::ticks_per_link_tick`).
+//! All times here are in link ticks, at most 20 per second (`Config::link_ticks`).
 //!
 //! Invariant: retained and incomplete frames are each bounded in number, size and age.
 
