@@ -147,6 +147,9 @@ impl Handshakes {
         }
         self.refused.close_due(now);
         let steps_min = if local.options.has_certificates() { 1 } else { STEPS_MIN };
+        let is_over = |steps: usize, limit: Duration| {
+            steps >= steps_min && local.clock.now().saturating_sub(now) >= limit
+        };
         for steps in 1.. {
             // Started handshakes come first, so that they finish before their deadlines under load.
             match self.ready.pop_front() {
@@ -154,12 +157,18 @@ impl Handshakes {
                 None if now >= self.next_accept(&local.options) => self.accept(local, now),
                 None => break,
             }
-            if steps >= steps_min && local.clock.now().saturating_sub(now) >= TURN_MAX {
+            if is_over(steps, TURN_MAX) {
                 break;
             }
         }
-        while let Some((oldest, _)) = self.next_deadline(&local.options).filter(|it| now >= it.1) {
+        // The handshakes of a burst time out together, so closing them has a time limit too.
+        for steps in 1.. {
+            let late = self.next_deadline(&local.options).filter(|it| now >= it.1);
+            let Some((oldest, _)) = late else { break };
             self.close(oldest, TcpRefusal::Late.into(), local, now);
+            if is_over(steps, 2 * TURN_MAX) {
+                break;
+            }
         }
         std::mem::take(&mut self.authenticated)
     }
@@ -249,7 +258,7 @@ impl Handshakes {
         self.accepts_at.max(evicts_at)
     }
 
-    fn connection_arrived(&mut self) {
+    pub(super) fn connection_arrived(&mut self) {
         self.accepts_at = Duration::ZERO;
         self.budget = DescriptorBudget::current();
     }
@@ -398,7 +407,8 @@ const MEMBER_HANDSHAKES_MAX: usize = 2 * crate::config::MEMBERS_MAX;
 /// The time for which a silent connection cannot be evicted. Its first bytes usually arrive just
 /// after it is accepted.
 const GRACE: Duration = Duration::from_millis(20);
-/// The time after which a turn ends, so that a burst of handshakes does not delay heartbeats.
+/// The time for which a turn advances handshakes, so that a burst of them does not delay
+/// heartbeats. It has as long again to close the late ones.
 const TURN_MAX: Duration = Duration::from_millis(5);
 /// The steps that a turn takes regardless of the time, unless TLS makes them expensive. On an
 /// overloaded machine, the time limit alone would let connections time out in the backlog.

@@ -227,10 +227,41 @@ mod certificates {
     }
 
     #[test]
+    fn a_turn_that_is_out_of_time_leaves_late_handshakes_to_the_next() {
+        let own = Certificates::sample(&Authority::new(), &["member.tests"], "two", 2040);
+        // The member only lends its context. Holding the lock keeps its loop from the sockets.
+        let b = member(2, with(own));
+        let network = b.transport.network.lock();
+        let local = network.local();
+        let listener = listener::Listener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut handshakes = handshakes::Handshakes::new(listener, &local.options).unwrap();
+        let _silent: Vec<_> = (0..4).map(|_| TcpStream::connect(address).unwrap()).collect();
+        let start = local.clock.now();
+        until("all are accepted", || {
+            handshakes.connection_arrived();
+            handshakes.turn(local, start);
+            handshakes.status().accepted == 4
+        });
+
+        // A turn that began in the past has used up its time.
+        let late = start + local.options.handshake_timeout;
+        until("that is long ago", || local.clock.now() > late + Duration::from_millis(100));
+        let mut closed = Vec::new();
+        while handshakes.next_turn(&local.options) <= late {
+            handshakes.turn(local, late);
+            closed.push(handshakes.status().refused[&TcpRefusal::Late]);
+        }
+        assert_eq!(closed, [1, 2, 3, 4]);
+    }
+
+    #[test]
     fn a_thousand_handshakes_at_once_delay_no_heartbeat() {
         let authority = Authority::new();
         let own = |n: &str| Certificates::sample(&authority, &["member.tests"], n, 2040);
-        let (mut a, b) = (member(1, with(own("one"))), member(2, with(own("two"))));
+        // A delay within the bound below must not close the connection and lose a heartbeat.
+        let options = |name: &str| TcpOptions { silence_max: WAIT, ..with(own(name)) };
+        let (mut a, b) = (member(1, options("one")), member(2, options("two")));
         a.dial(&b);
         until("connected", || a.peer(2).connected);
         // For each of these, the other side must send its certificate and compute a signature.
@@ -239,9 +270,11 @@ mod certificates {
         let mut client = own("three").connect(name).expect("sound certificates");
         client.write_tls(&mut handshake).expect("a vector takes all");
         let address = b.transport.local_addr();
+        // Under Wine, one poll of 500 sockets takes more than half of the bound below.
+        let count = if cfg!(windows) { 250 } else { 1000 };
         let crowd = thread::spawn(move || {
             let connect = |_| TcpStream::connect(address).expect("it listens");
-            let mut all: Vec<_> = (0..1000).map(connect).collect();
+            let mut all: Vec<_> = (0..count).map(connect).collect();
             all.iter_mut().map(|it| it.write_all(&handshake)).filter(Result::is_ok).count()
         });
         let (mut beats, mut longest) = (0, Duration::ZERO);
