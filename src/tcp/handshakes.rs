@@ -408,7 +408,7 @@ const MEMBER_HANDSHAKES_MAX: usize = 2 * crate::config::MEMBERS_MAX;
 /// after it is accepted.
 const GRACE: Duration = Duration::from_millis(20);
 /// The time for which a turn advances handshakes, so that a burst of them does not delay
-/// heartbeats. It has as long again to close the late ones.
+/// heartbeats. The turn then closes late ones until twice that time has passed.
 const TURN_MAX: Duration = Duration::from_millis(5);
 /// The steps that a turn takes regardless of the time, unless TLS makes them expensive. On an
 /// overloaded machine, the time limit alone would let connections time out in the backlog.

@@ -159,8 +159,9 @@ impl RemoteConnections {
             }
         }
         if now >= self.next_check {
-            self.next_check = now.saturating_add(CHECK_INTERVAL);
-            self.check_timeouts(local, now);
+            if self.close_idle(local, now) < IDLE_CLOSES_MAX {
+                self.next_check = now.saturating_add(CHECK_INTERVAL);
+            }
             self.needs_addresses = true;
         }
         self.hand_over(local, addresses);
@@ -191,8 +192,9 @@ impl RemoteConnections {
         }
     }
 
-    /// Closes the connections that are silent or do not read their responses.
-    fn check_timeouts(&mut self, local: &LocalContext, now: Duration) {
+    /// Closes up to [`IDLE_CLOSES_MAX`] connections that are silent or do not read their responses,
+    /// and returns their number.
+    fn close_idle(&mut self, local: &LocalContext, now: Duration) -> usize {
         let idle = |it: &RemoteConnection| {
             let is_silent = now.saturating_sub(it.last_received) >= CLIENT_SILENCE_MAX;
             let why = if is_silent {
@@ -203,9 +205,12 @@ impl RemoteConnections {
             };
             (is_silent || it.backlog.is_overlong()).then_some(why)
         };
-        let idle: Vec<_> =
-            self.connections.iter().filter_map(|(&number, it)| Some((number, idle(it)?))).collect();
-        idle.into_iter().for_each(|(number, why)| self.close(number, why, local));
+        let idle = self.connections.iter().filter_map(|(&number, it)| Some((number, idle(it)?)));
+        let idle: Vec<_> = idle.take(IDLE_CLOSES_MAX).collect();
+        for &(number, why) in &idle {
+            self.close(number, why, local);
+        }
+        idle.len()
     }
 
     fn close(&mut self, number: usize, why: &str, local: &LocalContext) {
@@ -379,4 +384,7 @@ const READ_BYTES: usize = 64 << 10;
 /// The size of one write, and the buffer capacity that an idle connection keeps.
 const OUT_BYTES: usize = 64 << 10;
 const OUT_BYTES_KEPT: usize = 1 << 10;
+/// The idle connections that one turn closes. In a partition, thousands of clients fall silent
+/// together, and closing them all at once can delay heartbeats enough to cause an election.
+const IDLE_CLOSES_MAX: usize = 128;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

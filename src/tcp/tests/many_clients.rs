@@ -75,6 +75,33 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
 }
 
 #[test]
+fn clients_that_fall_silent_together_are_closed_over_several_turns() {
+    // The member only lends its context.
+    let b = member(2, patient());
+    let network = b.transport.network.lock();
+    let local = network.local();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut clients = remote_connections::RemoteConnections::default();
+    let mut silent = Vec::new();
+    for number in 0..130 {
+        silent.push(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let (socket, address) = listener.accept().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let stream = crate::net::Stream::new(mio::net::TcpStream::from_std(socket));
+        let client =
+            remote_connections::AcceptedClient { number, stream, address, welcome: Vec::new() };
+        clients.admit(client, local, Duration::ZERO);
+    }
+
+    let late = crate::remote::CLIENT_SILENCE_MAX;
+    let (_, next) = clients.turn(local, Default::default, late);
+    assert_eq!(clients.len(), 2);
+    assert!(next <= late, "the next turn is due at once");
+    clients.turn(local, Default::default, late);
+    assert_eq!(clients.len(), 0);
+}
+
+#[test]
 fn clients_without_credentials_need_a_listed_address_or_a_wildcard() {
     for (address, verdict) in [
         ("127.0.0.1", Ok(())),
