@@ -280,7 +280,8 @@ fn under(epoch: u64) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// Another change is in progress. Only one is allowed at a time. Retry later.
+    /// Another change is in progress. Only one is allowed at a time, and the leader may finish it
+    /// shortly after it is acknowledged. Retry later.
     #[error("another membership change is in progress")]
     UnderWay,
     /// The id belonged to a removed member, and ids cannot be reused. Use a new id.

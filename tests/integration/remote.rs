@@ -222,6 +222,8 @@ fn credentials_on_the_builder_survive_transport_options() {
 /// A user without permission is refused. An authenticated superuser can change the membership.
 #[test]
 fn acls_apply_to_users() {
+    use quorate::node::{MembershipError, RequestError};
+
     let (ann, chief) = (("ann", "pw"), ("chief", "secret"));
     let mut options = TcpOptions::default();
     options.superusers = vec![Identity::Digest(DigestId::of_password(chief.0, chief.1).unwrap())];
@@ -241,7 +243,14 @@ fn acls_apply_to_users() {
     let refused = ann.add_learner(learner).wait().unwrap_err();
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
     chief.add_learner(learner).wait().unwrap();
-    chief.remove(learner).wait().unwrap();
+    // The leader may not have finished the first change when it is acknowledged.
+    let under_way = RequestError::Membership(MembershipError::UnderWay);
+    let removed =
+        wait::until_some("the first change ends", || match chief.remove(learner).wait() {
+            Err(quorate::Error::Request(error)) if error == under_way => None,
+            result => Some(result),
+        });
+    removed.unwrap();
 }
 
 #[cfg(feature = "tls")]
