@@ -1,7 +1,7 @@
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
-import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.recipes.cache.CuratorCache;
@@ -9,6 +9,7 @@ import org.apache.curator.framework.recipes.leader.LeaderLatch;
 import org.apache.curator.framework.recipes.nodes.PersistentNode;
 import org.apache.curator.framework.state.ConnectionState;
 import org.apache.zookeeper.CreateMode;
+import org.apache.zookeeper.Watcher;
 import org.apache.zookeeper.Watcher.Event.KeeperState;
 import org.apache.zookeeper.ZooKeeper;
 
@@ -49,8 +50,9 @@ final class Sessions {
             states.clear();
             long ended = end(it.one, it.hosts);
             it.two.create().forPath(it.at + "/meanwhile-" + round);
-            Trial.eventually(true, () -> states.containsAll(
-                    List.of(ConnectionState.LOST, ConnectionState.RECONNECTED)));
+            Trial.eventually(true, () -> states.stream()
+                    .dropWhile(state -> state != ConnectionState.LOST)
+                    .anyMatch(state -> state == ConnectionState.RECONNECTED));
             Trial.eventually(true, () -> {
                 var stat = it.two.checkExists().forPath(it.at + "/here");
                 return stat != null && stat.getEphemeralOwner() != ended;
@@ -60,17 +62,30 @@ final class Sessions {
         }
     }
 
-    /** Closes the session from another connection: then it is over as if its time had passed. */
+    /**
+     * Closes the client's session from another connection, and returns its id. The client can take
+     * the session back before it is closed, so this repeats until a server reports it as expired.
+     */
     private static long end(CuratorFramework client, String hosts) throws Exception {
         ZooKeeper theirs = client.getZookeeperClient().getZooKeeper();
-        CountDownLatch has = new CountDownLatch(1);
-        ZooKeeper own = new ZooKeeper(hosts, 10_000, event -> {
-            if (event.getState() == KeeperState.SyncConnected) {
-                has.countDown();
+        long session = theirs.getSessionId();
+        byte[] password = theirs.getSessionPasswd();
+        Trial.eventually(KeeperState.Expired, () -> resumeAndClose(hosts, session, password));
+        return session;
+    }
+
+    /** Returns the state in which the session was found. */
+    private static KeeperState resumeAndClose(String hosts, long session, byte[] password)
+            throws Exception {
+        CompletableFuture<KeeperState> found = new CompletableFuture<>();
+        Watcher watcher = event -> {
+            KeeperState state = event.getState();
+            if (state == KeeperState.SyncConnected || state == KeeperState.Expired) {
+                found.complete(state);
             }
-        }, theirs.getSessionId(), theirs.getSessionPasswd());
-        Trial.equal(true, has.await(20, TimeUnit.SECONDS));
-        own.close();
-        return own.getSessionId();
+        };
+        try (ZooKeeper own = new ZooKeeper(hosts, 10_000, watcher, session, password)) {
+            return found.get(20, TimeUnit.SECONDS);
+        }
     }
 }
