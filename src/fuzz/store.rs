@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     node::Write,
-    wal::{Fs, MemoryFs, WalError},
+    wal::{Fs, MemoryFs, NUMBER_END, WalError},
     wire::{HardState, LogEntry},
 };
 
@@ -63,6 +63,8 @@ pub(super) fn manifest(data: &[u8]) {
                     (again.hard_state, again.entries),
                     (restored.hard_state, restored.entries)
                 ),
+                // Every boot needs a higher counter, so none can follow the last one in range.
+                Err(WalError::Corrupt { .. }) if restored.boot.counter == NUMBER_END - 1 => {}
                 Err(error) => panic!("it was opened before: {error}"),
             }
         }

@@ -35,6 +35,8 @@ pub use memory::{Fault, Keep, MemoryFs, Unsynced};
 pub use names::is_store_file;
 pub use options::{WalOptions, WalStatus};
 
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::open::NUMBER_END;
 #[cfg(feature = "tcp")]
 pub(crate) use self::{manifest::MANIFEST, open::LOCK};
 #[cfg(feature = "tcp")]

@@ -162,8 +162,8 @@ fn check_owner(
         });
     }
     let path = dir.join(MANIFEST);
-    // These counters keep increasing. Check the values that this boot will write, or the next boot
-    // could reject them as out of range.
+    // The bound keeps these counters far from overflowing. Opening increments the boot counter, and
+    // must not write a value that is out of range.
     let numbers = [
         manifest.boot.counter.saturating_add(1),
         manifest.first_segment,
@@ -410,4 +410,4 @@ pub(super) fn tools(key: u64) -> (Sectors, Stamps) {
 
 pub(crate) const LOCK: &str = "LOCK";
 /// The exclusive upper bound for numbers in a manifest.
-const NUMBER_END: u64 = 1 << 62;
+pub(crate) const NUMBER_END: u64 = 1 << 62;
