@@ -163,7 +163,7 @@ impl Handshakes {
         }
         // The handshakes of a burst time out together, so closing them has a time limit too.
         for steps in 1.. {
-            let late = self.next_deadline(&local.options).filter(|it| now >= it.1);
+            let late = self.next_deadline(&local.options).filter(|&(_, deadline)| now >= deadline);
             let Some((oldest, _)) = late else { break };
             self.close(oldest, TcpRefusal::Late.into(), local, now);
             if is_over(steps, 2 * TURN_MAX) {

@@ -195,17 +195,16 @@ impl RemoteConnections {
     /// Closes up to [`IDLE_CLOSES_MAX`] connections that are silent or do not read their responses,
     /// and returns their number.
     fn close_idle(&mut self, local: &LocalContext, now: Duration) -> usize {
-        let idle = |it: &RemoteConnection| {
-            let is_silent = now.saturating_sub(it.last_received) >= CLIENT_SILENCE_MAX;
-            let why = if is_silent {
-                "idle timeout"
-            } else {
-                "the client is not reading its \
-                responses"
-            };
-            (is_silent || it.backlog.is_overlong()).then_some(why)
+        let reason = |connection: &RemoteConnection| {
+            let is_silent = now.saturating_sub(connection.last_received) >= CLIENT_SILENCE_MAX;
+            let why =
+                if is_silent { "idle timeout" } else { "the client is not reading its responses" };
+            (is_silent || connection.backlog.is_overlong()).then_some(why)
         };
-        let idle = self.connections.iter().filter_map(|(&number, it)| Some((number, idle(it)?)));
+        let idle = self
+            .connections
+            .iter()
+            .filter_map(|(&number, connection)| Some((number, reason(connection)?)));
         let idle: Vec<_> = idle.take(IDLE_CLOSES_MAX).collect();
         for &(number, why) in &idle {
             self.close(number, why, local);

@@ -261,7 +261,8 @@ mod certificates {
         let own = |n: &str| Certificates::sample(&authority, &["member.tests"], n, 2040);
         // A delay within the bound below must not close the connection and lose a heartbeat.
         let options = |name: &str| TcpOptions { silence_max: WAIT, ..with(own(name)) };
-        let (mut a, b) = (member(1, options("one")), member(2, options("two")));
+        let mut a = member(1, options("one"));
+        let b = member(2, options("two"));
         a.dial(&b);
         until("connected", || a.peer(2).connected);
         // For each of these, the other side must send its certificate and compute a signature.
