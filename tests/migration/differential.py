@@ -68,6 +68,7 @@ class Trial:
             "znode.container.checkIntervalMs": 100,
         }
         config = write_config(self.data, self.port, self.settings | settings)
+        remove_empty_logs(self.data)
         with running(zookeeper_command(config, *self.java), self.port, self.directory / "run.log"):
             if is_first:
                 self.workload.prepare(self.port)
@@ -117,6 +118,7 @@ class Trial:
                 file.write_bytes(file.read_bytes()[: file.stat().st_size // 2])
 
     def differences_from_zookeeper(self, data: Path, found: Tree, next_zxid: int) -> list[str]:
+        remove_empty_logs(data)
         with running(zookeeper_command(data / "zoo.cfg", *self.java), self.port, data / "load.log"):
             expected, zxid = inspect(self.port)
         rewinds = [f"zxid {next_zxid:x} is below {zxid:x}"] if next_zxid < zxid else []
@@ -126,6 +128,13 @@ class Trial:
 def numbered(data: Path, name: str) -> list[tuple[int, Path]]:
     files = (data / "version-2").glob(f"{name}.*")
     return sorted((int(file.name.split(".")[1], 16), file) for file in files)
+
+
+def remove_empty_logs(data: Path) -> None:
+    """A kill can leave a log without its header. The import accepts that, but ZooKeeper cannot."""
+    for _, file in numbered(data, "log"):
+        if file.stat().st_size == 0:
+            file.unlink()
 
 
 def inspect(port: int) -> tuple[Tree, int]:
