@@ -308,6 +308,9 @@ impl ConfigBuilder {
     }
 
     /// Sets the interval at which the node must be ticked, from 1 ms to 60 s. Default: 50 ms.
+    ///
+    /// Requests time out after [`Limits::request_ticks_max`] ticks, so raise that limit with a
+    /// shorter interval.
     pub fn tick_interval(mut self, interval: Duration) -> Self {
         self.config.tick_interval = interval;
         self
