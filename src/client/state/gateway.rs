@@ -27,6 +27,9 @@ pub enum GatewayRequest {
         seen: Zxid,
     },
     /// Attaches a session with the next epoch. Answered by [`GatewayAnswer::Session`].
+    ///
+    /// A client may attach its own session again to replace its identities. That fails with
+    /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile.
     Attach {
         /// The session.
         session: SessionId,

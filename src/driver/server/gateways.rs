@@ -25,8 +25,8 @@ use crate::{
     op::{EventKind, Filter, Identities, OpError},
     path::Path,
     request::{
-        Caller, Detach, Endpoint, Output, Read, Request, RequestError, SubmitError, Ticket, Watch,
-        WatchId,
+        Attachment, Caller, Detach, Endpoint, Output, Read, Request, RequestError, SubmitError,
+        Ticket, Watch, WatchId,
     },
 };
 
@@ -49,7 +49,7 @@ struct OpenGateway {
 
 #[derive(Debug, Default)]
 struct Client {
-    session: Option<SessionId>,
+    attachment: Option<Attachment>,
     /// Whether the client is waiting for its first attachment.
     is_opening: bool,
     /// The attach request in flight, kept for retries.
@@ -68,7 +68,7 @@ struct Attaching {
     session: SessionId,
     secret: Secret,
     identities: Identities,
-    tries: u32,
+    retries_left: u32,
 }
 
 impl Gateways {
@@ -174,7 +174,7 @@ impl Gateways {
             Output::Session { result: Ok(attachment), .. } => {
                 if let Some(client) = self.client(id) {
                     (client.attaching, client.is_opening) = (None, false);
-                    client.session = Some(attachment.session);
+                    client.attachment = Some(attachment);
                 }
                 GatewayAnswer::Session(Ok(attachment))
             }
@@ -208,8 +208,8 @@ impl Gateways {
         let Some(client) = self.client(id) else {
             return;
         };
-        client.session = None;
-        // A client that reattaches has ended its previous attachment itself.
+        client.attachment = None;
+        // The response to its attach request tells the client whether it still has the session.
         if client.attaching.is_none() || cause != Detach::Moved {
             self.deliver(id, GatewayAnswer::Over(cause));
         }
@@ -341,7 +341,7 @@ impl Gateways {
             return;
         };
         if matches!(request, GatewayRequest::KeepAlive) {
-            if let Some(session) = client.session {
+            if let Some(session) = client.session() {
                 routes.sessions.keep_alive(node, session, routes.now);
             }
             return;
@@ -390,6 +390,10 @@ impl OpenGateway {
 }
 
 impl Client {
+    fn session(&self) -> Option<SessionId> {
+        self.attachment.map(|attachment| attachment.session)
+    }
+
     /// Submits a request, or returns its immediate response.
     fn submit(
         &mut self,
@@ -397,12 +401,12 @@ impl Client {
         node: &mut Node,
         sessions: &mut Sessions,
     ) -> Result<(Ticket, Option<SessionWrite>), Box<GatewayAnswer>> {
-        let session = self.session.ok_or_else(|| Box::new(GatewayAnswer::Over(Detach::Moved)));
+        let session = self.session().ok_or_else(|| Box::new(GatewayAnswer::Over(Detach::Moved)));
         let unattached = |error| Box::new(GatewayAnswer::Session(Err(Error::Submit(error))));
         let zxid = node.zxid();
         let others_have_room = node.others_have_room();
         let unwritten = |error| {
-            let error = match (error, self.session) {
+            let error = match (error, self.session()) {
                 // Another member has disk space, so make the client move there.
                 (SubmitError::DiskFull, Some(session)) if others_have_room => {
                     Error::SessionOver { session, cause: Detach::Moved }
@@ -419,8 +423,14 @@ impl Client {
             }
             GatewayRequest::Attach { session, secret, identities, seen } => {
                 check_seen(seen, zxid).map_err(unattached)?;
-                let attaching = Attaching { session, secret, identities, tries: 0 };
-                let epoch = node.session_epoch(session).unwrap_or(0).saturating_add(1);
+                // A client that reattaches its own session must fail if the session has moved.
+                // Otherwise its delayed writes could follow those of the session's next owner.
+                let (previous, retries_left) = match self.attachment {
+                    Some(own) if own.session == session => (own.epoch, 0),
+                    _ => (node.session_epoch(session).unwrap_or(0), RETRIES_MAX),
+                };
+                let attaching = Attaching { session, secret, identities, retries_left };
+                let epoch = previous.saturating_add(1);
                 let ticket =
                     Endpoint::submit(node, attaching.request(epoch)).map_err(unattached)?;
                 self.attaching = Some(attaching);
@@ -457,8 +467,8 @@ impl Client {
         let RequestError::Op(OpError::Moved { epoch, .. }) = refusal else {
             return None;
         };
-        let attaching = self.attaching.as_mut().filter(|it| it.tries < TRIES_MAX)?;
-        attaching.tries += 1;
+        let attaching = self.attaching.as_mut()?;
+        attaching.retries_left = attaching.retries_left.checked_sub(1)?;
         Endpoint::submit(node, attaching.request(epoch.saturating_add(1))).ok()
     }
 
@@ -473,7 +483,7 @@ impl Client {
 
     /// Forgets the client's session, unless another client has attached it. The session stays open.
     fn leave(self, id: ConnectionId, routes: &mut Routes) {
-        if let Some(session) = self.session {
+        if let Some(session) = self.session() {
             routes.sessions.release(session, id);
         }
     }
@@ -494,4 +504,4 @@ fn check_seen(seen: Zxid, applied: Zxid) -> Result<(), SubmitError> {
 }
 
 /// The maximum number of retries when other clients attach the session concurrently.
-const TRIES_MAX: u32 = 8;
+const RETRIES_MAX: u32 = 8;

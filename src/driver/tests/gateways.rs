@@ -63,6 +63,38 @@ fn a_session_moves_between_a_handle_and_a_gateway_and_each_owner_is_notified() {
 }
 
 #[test]
+fn a_client_takes_its_session_back_only_after_it_was_told_of_the_move() {
+    let mut trio = Trio::new();
+    let leader = trio.leader();
+    let follower = leader % 3 + 1;
+    let handle = trio.session(leader);
+    let key = handle.key();
+    let gateway = trio.client(follower).gateway(|| {});
+    let attach_at_follower = |trio: &mut Trio| {
+        gateway.send(vec![(7, attach(key.session, key.secret))]);
+        match next_response(trio, &gateway, 7) {
+            GatewayAnswer::Session(result) => result,
+            other => panic!("{other:?}"),
+        }
+    };
+    let first = attach_at_follower(&mut trio).expect("the secret is right");
+    let second = attach_at_follower(&mut trio).expect("it still has the session");
+    assert_eq!(second.epoch, first.epoch + 1);
+
+    // The follower is stalled while the session moves, and so learns of it too late.
+    let stalled = trio.hosts[follower as usize - 1].take();
+    let epoch = second.epoch + 1;
+    let attached = trio.client(leader).attach(SessionKey::new(key.session, key.secret, epoch));
+    let moved = trio.wait(attached).expect("the secret is right");
+    trio.hosts[follower as usize - 1] = stalled;
+    let refusal = attach_at_follower(&mut trio).expect_err("the session has moved");
+    assert_eq!(refusal.op(), Some(&OpError::Moved { session: key.session, epoch }));
+    trio.wait(moved.set(&Path::root(), "", None)).expect("it keeps the session");
+
+    attach_at_follower(&mut trio).expect("it now knows that it takes the session from another");
+}
+
+#[test]
 fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
     let mut trio = Trio::new();
     let gateway = trio.client(1).gateway(|| {});

@@ -273,6 +273,28 @@ fn a_session_is_had_back_with_its_password_alone() {
     assert_eq!(connected(&mut world, session, &secret).1, 0, "a closed one is gone");
 }
 
+/// Otherwise the write behind it could overwrite a later one from the new connection.
+#[test]
+fn auth_on_the_previous_connection_does_not_take_a_resumed_session_back() {
+    let mut world = World::new();
+    let (old, session) = world.connect();
+    assert_eq!(world.ask(old, &create("/a", 0)), 0);
+    // The member handles nothing until it has the requests of both connections.
+    world.crashed = true;
+    let new = world.dial(session, Some(&[old as u8 + 7; 16]));
+    let auth = AuthPacket { kind: 0, scheme: "digest", auth: Some(b"ann:pw") };
+    world.send(old, &Request::Auth(auth));
+    world.send(old, &delete("/a"));
+    world.crashed = false;
+    world.run(12);
+
+    assert!(world.clients[old].packet().is_none(), "neither request is answered");
+    assert!(world.clients[old].connection.is_over());
+    let packet = world.clients[new].packet().expect("it is answered");
+    assert_eq!(ConnectResponse::decode(&packet.0).expect("valid").session, session);
+    assert_eq!(world.ask(new, &get("/a", false)), 0);
+}
+
 /// It may have seen on another member what this one does not have yet.
 #[test]
 fn a_client_that_has_seen_more_than_the_member_is_not_served() {
