@@ -64,7 +64,11 @@ pub(super) fn manifest(data: &[u8]) {
                     (restored.hard_state, restored.entries)
                 ),
                 // Every boot needs a higher counter, so none can follow the last one in range.
-                Err(WalError::Corrupt { .. }) if restored.boot.counter == NUMBER_END - 1 => {}
+                Err(WalError::Corrupt { reason, .. })
+                    if restored.boot.counter == NUMBER_END - 1 =>
+                {
+                    assert_eq!(reason, "a number is out of range");
+                }
                 Err(error) => panic!("it was opened before: {error}"),
             }
         }
