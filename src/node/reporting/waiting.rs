@@ -41,7 +41,7 @@ pub enum Waiting {
     CutTail,
     /// A disk write has taken longer than an election timeout. The node pauses until it completes,
     /// and the other members may elect a new leader. Check the disk, the volume or the storage
-    /// network.
+    /// network. A write also waits while the process has no free file descriptor.
     Disk,
     /// The leader must add this member as a learner. Add it, and give its address to all other
     /// members.
@@ -132,8 +132,8 @@ impl Waiting {
                  has caught up with the leader",
             ),
             Self::Disk => f.write_str(
-                "a disk write has taken longer than an election timeout: check the disk; this \
-                 member resumes automatically when the write completes",
+                "a disk write has taken longer than an election timeout: check the disk and the \
+                 limit of open files; this member resumes automatically when the write completes",
             ),
             Self::DiskFull => f.write_str(
                 "the disk is full and the log cannot grow: free space; this member pauses until \
