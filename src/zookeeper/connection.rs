@@ -86,6 +86,8 @@ enum Phase {
     /// Waiting for a session. `says_read_only` is set if the handshake had a `read_only` field.
     Opening {
         says_read_only: bool,
+        /// Whether the handshake asked for an existing session.
+        resumes: bool,
     },
     Serving,
     /// Waiting for the session to reattach with the identity that request `xid` authenticated.
@@ -169,7 +171,7 @@ impl Connection {
         self.now = now;
         match (self.phase, answer) {
             (Phase::Closing | Phase::Closed, _) => return,
-            (Phase::Opening { says_read_only }, GatewayAnswer::Session(result)) => {
+            (Phase::Opening { says_read_only, .. }, GatewayAnswer::Session(result)) => {
                 self.opened(result, says_read_only, now);
             }
             (Phase::Identifying { xid }, GatewayAnswer::Session(Ok(attachment))) => {
@@ -224,10 +226,16 @@ impl Connection {
         }
     }
 
-    /// Signals the end of input. The connection closes after processing all complete packets.
+    /// Signals the end of input. The connection closes after processing all complete packets,
+    /// or immediately if it is still resuming a session.
     pub fn hang_up(&mut self) {
         self.hung_up = true;
-        if self.whole == 0 {
+        if self.phase.is_resuming() {
+            // The client may have resumed the session elsewhere. This handshake would take it back,
+            // and the writes behind the handshake would follow the client's later ones.
+            self.asks.clear();
+            self.abort();
+        } else if self.whole == 0 {
             self.abort();
         }
     }
@@ -290,9 +298,11 @@ impl Connection {
 
     /// Returns whether the connection accepts more input. If not, stop reading from the socket.
     ///
-    /// It accepts input while responses are pending, because a ping may follow the requests.
+    /// It accepts input while responses are pending, because a ping may follow the requests, and
+    /// while it resumes a session, because the client may hang up.
     pub fn wants_input(&self) -> bool {
-        let listens = self.phase == Phase::Handshake || self.phase.has_session();
+        let listens =
+            self.phase == Phase::Handshake || self.phase.is_resuming() || self.phase.has_session();
         listens
             && !self.hung_up
             && self.input.len() < self.options.packet_bytes_max.saturating_add(4)
@@ -474,6 +484,10 @@ impl Connection {
 }
 
 impl Phase {
+    fn is_resuming(self) -> bool {
+        matches!(self, Self::Opening { resumes: true, .. })
+    }
+
     /// Returns whether the client has a session and receives events.
     fn has_session(self) -> bool {
         matches!(self, Self::Serving | Self::Identifying { .. } | Self::Reconfiguring)

@@ -29,7 +29,9 @@ pub enum GatewayRequest {
     /// Attaches a session with the next epoch. Answered by [`GatewayAnswer::Session`].
     ///
     /// A client may attach its own session again to replace its identities. That fails with
-    /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile.
+    /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile,
+    /// unless the member has already sent [`GatewayAnswer::Over`]. An adapter must therefore wait
+    /// for the response before it sends the client's next write, and discard that write on `Over`.
     Attach {
         /// The session.
         session: SessionId,

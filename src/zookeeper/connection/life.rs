@@ -23,10 +23,11 @@ impl Connection {
             return self.abort();
         };
         let says_read_only = request.read_only.is_some();
-        self.phase = Phase::Opening { says_read_only };
+        let resumes = request.session != 0;
+        self.phase = Phase::Opening { says_read_only, resumes };
         let seen = Zxid::new(u64::try_from(request.last_zxid_seen).unwrap_or(0));
         let identities = self.identities.clone();
-        if request.session == 0 {
+        if !resumes {
             let asked = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
             let ttl = asked.max(self.options.timeout_min).min(self.options.timeout_max);
             let secret = self.secret;

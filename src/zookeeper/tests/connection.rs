@@ -295,6 +295,47 @@ fn auth_on_the_previous_connection_does_not_take_a_resumed_session_back() {
     assert_eq!(world.ask(new, &get("/a", false)), 0);
 }
 
+/// Java's Netty transport sends requests without waiting for the response to its handshake.
+#[test]
+fn writes_behind_a_handshake_are_applied_unless_the_client_has_abandoned_it() {
+    let mut world = World::new();
+    let (first, session) = world.connect();
+    assert_eq!(world.ask(first, &create("/a", 0)), 0);
+    let secret = [first as u8 + 7; 16];
+    let resume_and_send = |world: &mut World, request: &Request<'_>| {
+        world.crashed = true;
+        let id = world.dial(session, Some(&secret));
+        world.send(id, request);
+        world.crashed = false;
+        id
+    };
+
+    let patient = resume_and_send(&mut world, &set("/a", 0));
+    world.run(12);
+    world.clients[patient].packet().expect("the handshake is answered");
+    assert_eq!(world.clients[patient].answer().0.err, 0);
+
+    let abandoned = resume_and_send(&mut world, &delete("/a"));
+    let connection = &mut world.clients[abandoned].connection;
+    assert!(connection.wants_input(), "the end of the input must be read");
+    connection.hang_up();
+    world.run(12);
+    assert!(world.clients[abandoned].connection.is_over());
+    let (other, _) = world.connect();
+    assert_eq!(world.ask(other, &set("/a", 1)), 0, "it was set once, and not deleted");
+}
+
+#[test]
+fn a_handshake_that_arrives_with_its_end_leaves_the_session_where_it_is() {
+    let mut world = World::new();
+    let (id, session) = world.connect();
+    let abandoned = world.send_handshake(0, session, Some(&[id as u8 + 7; 16]));
+    world.clients[abandoned].connection.hang_up();
+    world.run(12);
+    assert!(!world.clients[id].connection.is_over());
+    assert_eq!(world.ask(id, &create("/a", 0)), 0);
+}
+
 /// It may have seen on another member what this one does not have yet.
 #[test]
 fn a_client_that_has_seen_more_than_the_member_is_not_served() {

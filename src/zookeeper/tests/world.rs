@@ -130,6 +130,18 @@ impl World {
         session: i64,
         password: Option<&[u8]>,
     ) -> usize {
+        let id = self.send_handshake(last_zxid_seen, session, password);
+        self.run(4);
+        id
+    }
+
+    /// Adds a client and passes its first packet to the connection, but not yet to the member.
+    pub(super) fn send_handshake(
+        &mut self,
+        last_zxid_seen: i64,
+        session: i64,
+        password: Option<&[u8]>,
+    ) -> usize {
         let id = self.clients.len();
         let (peer, secret): (IpAddr, _) = ([127, 0, 0, 1].into(), [id as u8 + 7; 16]);
         let options = ConnectionOptions {
@@ -148,7 +160,6 @@ impl World {
         ConnectRequest { protocol_version, last_zxid_seen, timeout, session, password, read_only }
             .encode(&mut packet);
         self.feed(id, &packet);
-        self.run(4);
         id
     }
 
