@@ -37,6 +37,14 @@ impl ClientSocket {
         }
     }
 
+    /// Discards a connection that has ended while it resumes a session. Reading up to the end can
+    /// take several turns, and the member could resume the session meanwhile.
+    pub(super) fn discard_if_abandoned(&mut self) {
+        if self.stream.has_ended() && self.connection.is_resuming() {
+            self.connection.hang_up();
+        }
+    }
+
     /// Applies the client's certificate, which is available once the first data has arrived.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {

@@ -230,7 +230,7 @@ impl Connection {
     /// or immediately if it is still resuming a session.
     pub fn hang_up(&mut self) {
         self.hung_up = true;
-        if self.phase.is_resuming() {
+        if self.is_resuming() {
             // The client may have resumed the session elsewhere. This handshake would take it back,
             // and the writes behind the handshake would follow the client's later ones.
             self.asks.clear();
@@ -238,6 +238,11 @@ impl Connection {
         } else if self.whole == 0 {
             self.abort();
         }
+    }
+
+    /// Returns whether the member has yet to answer a handshake that resumes a session.
+    pub(super) fn is_resuming(&self) -> bool {
+        matches!(self.phase, Phase::Opening { resumes: true, .. })
     }
 
     /// Discards unprocessed input. Requests already submitted are still answered.
@@ -302,7 +307,7 @@ impl Connection {
     /// while it resumes a session, because the client may hang up.
     pub fn wants_input(&self) -> bool {
         let listens =
-            self.phase == Phase::Handshake || self.phase.is_resuming() || self.phase.has_session();
+            self.phase == Phase::Handshake || self.is_resuming() || self.phase.has_session();
         listens
             && !self.hung_up
             && self.input.len() < self.options.packet_bytes_max.saturating_add(4)
@@ -484,10 +489,6 @@ impl Connection {
 }
 
 impl Phase {
-    fn is_resuming(self) -> bool {
-        matches!(self, Self::Opening { resumes: true, .. })
-    }
-
     /// Returns whether the client has a session and receives events.
     fn has_session(self) -> bool {
         matches!(self, Self::Serving | Self::Identifying { .. } | Self::Reconfiguring)

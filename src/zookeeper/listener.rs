@@ -240,6 +240,8 @@ struct Server {
     accepts_later: bool,
     /// The gateway has closed. A later tick replaces it.
     gone: bool,
+    /// The deadline for stopping, on `clock`. The member's clock can stand still, as it does before
+    /// a host's first turn.
     draining: Option<Duration>,
 }
 
@@ -440,14 +442,6 @@ impl Server {
         if self.accepts_later {
             self.accept(now);
         }
-        if self.draining.is_none() && self.stopping.load(Ordering::Acquire) {
-            self.draining = Some(now.saturating_add(self.options.drain_max));
-            // Close the ports so that new clients try another server immediately.
-            self.ports.clear();
-            self.client_sockets
-                .values_mut()
-                .for_each(|client_socket| client_socket.connection.stop_listening());
-        }
         let mut held = self.watches.held_bytes();
         for (&id, client_socket) in &mut self.client_sockets {
             client_socket.connection.tick(now);
@@ -459,6 +453,16 @@ impl Server {
             }
         }
         self.shed_load(held);
+    }
+
+    /// Stops accepting connections and requests.
+    fn start_draining(&mut self) {
+        self.draining = Some(self.clock.now().mono.saturating_add(self.options.drain_max));
+        // Close the ports so that new clients try another server immediately.
+        self.ports.clear();
+        self.client_sockets
+            .values_mut()
+            .for_each(|client_socket| client_socket.connection.stop_listening());
     }
 
     /// Closes the connections that use the most memory until the total is within the limit.
@@ -485,6 +489,7 @@ impl Service for Server {
         match self.client_sockets.get_mut(&id) {
             Some(client_socket) => {
                 client_socket.stream.notice(event);
+                client_socket.discard_if_abandoned();
                 client_socket.touch(id, &mut self.touched);
             }
             None => self.accepts |= number == LISTENER,
@@ -499,11 +504,15 @@ impl Service for Server {
         self.take_events(now);
         self.answer_words(now);
         self.answer_reconfigs(now);
+        if self.draining.is_none() && self.stopping.load(Ordering::Acquire) {
+            self.start_draining();
+        }
         if now >= self.next_tick {
             self.tick(now);
         }
         self.serve(now);
-        if self.draining.is_some_and(|until| now >= until || self.client_sockets.is_empty()) {
+        let is_drained = |until| self.client_sockets.is_empty() || self.clock.now().mono >= until;
+        if self.draining.is_some_and(is_drained) {
             self.close_all();
             return NextTurn::Over;
         }

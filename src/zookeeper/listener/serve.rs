@@ -75,6 +75,7 @@ impl Server {
                 Err(_) => client_socket.connection.abort(),
             }
         }
+        client_socket.discard_if_abandoned();
         client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
         self.serve_connection(id);
         if let Some(letters) = word {

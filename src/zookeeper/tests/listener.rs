@@ -16,23 +16,61 @@ use crate::{
     zookeeper::{record::*, *},
 };
 
-pub(super) fn driver() -> Driver {
+fn only_member() -> Config {
     let id = NodeId::new(1).expect("not 0");
-    let config = Config::founding(ClusterId::named("zk"), id, [id])
-        .found_at_once(true)
-        .build()
-        .expect("valid");
-    member(&MemoryNetwork::new(), config)
+    Config::founding(ClusterId::named("zk"), id, [id]).found_at_once(true).build().expect("valid")
+}
+
+pub(super) fn driver() -> Driver {
+    member(&MemoryNetwork::new(), only_member())
 }
 
 /// A member that others on the switchboard reach.
 pub(super) fn member(switchboard: &MemoryNetwork, config: Config) -> Driver {
+    Driver::spawn(host(switchboard, config)).expect("there are threads")
+}
+
+fn host(switchboard: &MemoryNetwork, config: Config) -> Host {
     let (id, inbox) = (config.id(), Inbox::new());
     let line = switchboard.connect(id, inbox.clone());
     let (boot, store) = (Boot { counter: 1, nonce: 1 }, [id.as_u64() as u8; 16]);
     let restored = Restored::new(StoreId::from_bytes(store), boot);
-    let host = Host::new(config, Log::Memory, restored, line, inbox).expect("it opens");
-    Driver::spawn(host).expect("there are threads")
+    Host::new(config, Log::Memory, restored, line, inbox).expect("it opens")
+}
+
+/// Returns a listener whose member never responds, and whose handshakes outlast the test.
+pub(super) fn stalled(mut options: ListenerOptions) -> (Host, Listener) {
+    options.connection.handshake_max = Duration::from_secs(3_600);
+    let host = host(&MemoryNetwork::new(), only_member());
+    let address = "127.0.0.1:0".parse().expect("an address");
+    let listener = Listener::spawn(&host.client(), address, options).expect("a free port");
+    (host, listener)
+}
+
+/// Returns a handshake that resumes a session, followed by `pings` pings.
+pub(super) fn resume_and_ping(pings: usize) -> Vec<u8> {
+    let mut packet = Vec::new();
+    ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: 0,
+        timeout: 30_000,
+        session: 1,
+        password: Some(&[0; 16]),
+        read_only: None,
+    }
+    .encode(&mut packet);
+    let mut bytes = Vec::new();
+    send(&mut bytes, &packet);
+    packet.clear();
+    Request::Ping.encode(-2, &mut packet);
+    (0..pings).for_each(|_| send(&mut bytes, &packet));
+    bytes
+}
+
+/// Returns whether the other side closes the connection before the read timeout.
+pub(super) fn ends_in_time(socket: &mut TcpStream) -> bool {
+    let last = socket.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    !matches!(last, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut))
 }
 
 pub(super) fn listener(driver: &Driver, options: ListenerOptions) -> Listener {
@@ -203,10 +241,37 @@ fn an_end_that_comes_with_the_last_request_is_seen() {
         Request::Ping.encode(-2, &mut packet);
         send(&mut socket, &packet);
         socket.shutdown(Shutdown::Write).expect("it is open");
-        let last = socket.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-        let late = matches!(last, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut));
-        assert!(!late, "nobody has noticed in round {round}");
+        assert!(ends_in_time(&mut socket), "nobody has noticed in round {round}");
     }
+}
+
+#[test]
+fn a_listener_stops_although_its_host_never_had_a_turn() {
+    let drain_max = Duration::from_millis(100);
+    let (_host, listener) = stalled(ListenerOptions { drain_max, ..ListenerOptions::default() });
+    let mut socket = dial(listener.local_addr());
+    socket.write_all(&resume_and_ping(0)).expect("it is open");
+    socket.set_read_timeout(Some(Duration::from_millis(200))).expect("it can");
+    assert!(!ends_in_time(&mut socket), "it waits for the member");
+
+    let stopping = std::thread::spawn(|| listener.stop());
+    testkit::wait::until("it has stopped", || stopping.is_finished());
+    assert!(ends_in_time(&mut socket));
+}
+
+#[test]
+fn an_abandoned_resume_is_discarded_although_its_input_is_not_read_to_the_end() {
+    let mut options = ListenerOptions::default();
+    options.connection.packet_bytes_max = 1 << 10;
+    let (_host, listener) = stalled(options);
+    let mut socket = dial(listener.local_addr());
+    socket.write_all(&resume_and_ping(200)).expect("it is open");
+    socket.set_read_timeout(Some(Duration::from_millis(200))).expect("it can");
+    assert!(!ends_in_time(&mut socket), "it waits for the member");
+
+    socket.set_read_timeout(Some(Duration::from_secs(20))).expect("it can");
+    socket.shutdown(Shutdown::Write).expect("it is open");
+    assert!(ends_in_time(&mut socket));
 }
 
 #[test]

@@ -9,7 +9,10 @@ use std::{
 use rustls::{ClientConnection, StreamOwned};
 use testkit::certificates::Authority;
 
-use super::listener::{ask, connect, dial, driver, is_closed, listener, receive, send, settle};
+use super::listener::{
+    ask, connect, dial, driver, ends_in_time, is_closed, listener, receive, resume_and_ping, send,
+    settle, stalled,
+};
 use crate::{tls::Certificates, zookeeper::*};
 
 fn dial_secure(
@@ -59,6 +62,22 @@ fn a_clients_certificate_is_who_it_is() {
     assert_eq!(header.err, -102, "no rights");
     listener.stop();
     assert!(is_closed(&mut ann));
+}
+
+#[test]
+fn a_resume_is_discarded_if_close_notify_arrives_with_it() {
+    let authority = Authority::new();
+    let server = Certificates::sample(&authority, &["localhost"], "server", 2040);
+    let (_host, listener) = stalled(options(server.clone()));
+    let StreamOwned { mut conn, mut sock } = dial_secure(listener.secure_addrs()[0], &server);
+    conn.complete_io(&mut sock).expect("the certificates are trusted");
+    conn.writer().write_all(&resume_and_ping(1)).expect("it is buffered");
+    conn.send_close_notify();
+    let mut sealed = Vec::new();
+    conn.write_tls(&mut sealed).expect("it fits");
+    assert!(!conn.wants_write());
+    sock.write_all(&sealed).expect("it is open");
+    assert!(ends_in_time(&mut sock));
 }
 
 #[test]
