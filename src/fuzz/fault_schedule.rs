@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use testkit::length;
+
 use super::input::Input;
 use crate::sim::{FaultEvent, FaultId, FaultKind, Faults, Plan, swarm::Swarm};
 
@@ -31,7 +33,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     // Each kind alone, and all of them one after the other.
     let one = |kind: u8| vec![kind, 0, kind, 20, 100, kind, 0, kind, 90, 60, kind, 1];
     let kinds = u8::try_from(kinds().len()).expect("few");
-    let stride = if cfg!(debug_assertions) { usize::from(kinds) } else { 1 };
+    let stride = length::pick(usize::from(kinds), 1);
     let mut seeds: Vec<Vec<u8>> = (0..kinds).step_by(stride).map(one).collect();
     let all = (0..kinds).flat_map(|kind| [kind, kind * 10, 80, kind, 3]);
     seeds.push([7, 0].into_iter().chain(all).collect());

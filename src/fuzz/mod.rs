@@ -47,7 +47,7 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Returns valid inputs, as a member produces them.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// The number of inputs that the test generates; a debug build uses a quarter of them.
+    /// The number of inputs that the test generates; a short run uses a quarter of them.
     pub inputs: u32,
     /// The maximum length of a random input.
     pub random_max: usize,
@@ -159,7 +159,7 @@ mod tests {
             draw ^= draw << 17;
             (draw % n as u64) as usize
         };
-        let inputs = if cfg!(debug_assertions) { inputs / 4 } else { *inputs };
+        let inputs = testkit::length::pick(inputs / 4, *inputs);
         for number in 0..inputs {
             // Every other input is random, up to the length that the target needs.
             if number % 2 == 1 {

@@ -5,7 +5,7 @@ mod model;
 use std::time::Duration;
 
 use bytes::Bytes;
-use testkit::random::XorShift;
+use testkit::{length, random::XorShift};
 
 use self::model::{Client, Model, random_id};
 use super::{Action, Election, Input, Layout, Leadership, Lock, Observer, State};
@@ -178,7 +178,7 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
 
 #[test]
 fn one_holder_per_token_tokens_increase_and_every_contender_finishes() {
-    let seeds = if cfg!(debug_assertions) { 30 } else { 300 };
+    let seeds = length::pick(30, 300);
     let mut held = 0;
     for seed in 1..=seeds {
         held += run_locks(seed, true);
@@ -284,7 +284,7 @@ fn after_a_loss_the_old_znode_is_deleted_before_contending_again() {
 
 #[test]
 fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
-    let seeds = if cfg!(debug_assertions) { 30 } else { 200 };
+    let seeds = length::pick(30, 200);
     for seed in 1..=seeds {
         let mut rng = XorShift(seed * 77 + 1);
         let mut model = Model::new();

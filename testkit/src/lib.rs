@@ -9,6 +9,7 @@ pub mod bench;
 pub mod certificates;
 pub mod cluster;
 pub mod example;
+pub mod length;
 pub mod ports;
 pub mod random;
 pub mod restarts;

@@ -2,6 +2,8 @@
 //! truncated log tails and snapshot transfers. Members must never disagree, and the cluster must
 //! make progress once the faults end.
 
+use testkit::length;
+
 use super::*;
 
 struct Churn {
@@ -44,7 +46,7 @@ fn members_with_slow_disks_change_under_faults_and_all_agree() {
 
 fn run_all(slow: bool) -> Seen {
     let mut all = Seen::default();
-    for seed in 1..=SEEDS as u64 {
+    for seed in 1..=seed_count() as u64 {
         let mut churn = Churn::new(seed);
         churn.cluster.slow = slow.then_some(Random(XorShift(seed | 1 << 32)));
         let seen = churn.run();
@@ -67,11 +69,12 @@ fn run_all(slow: bool) -> Seen {
 
 /// Scales a count that all 24 seeds must exceed, with a margin for a smaller sample.
 fn of_all(count: usize) -> usize {
-    if cfg!(debug_assertions) { count * SEEDS / 24 / 3 } else { count }
+    length::pick(count * seed_count() / 24 / 3, count)
 }
 
-/// Optimized builds run all seeds; see CONTRIBUTING.md.
-const SEEDS: usize = if cfg!(debug_assertions) { 2 } else { 24 };
+fn seed_count() -> usize {
+    length::pick(2, 24)
+}
 
 impl Churn {
     fn new(seed: u64) -> Self {

@@ -2,6 +2,8 @@
 
 use std::{cell::Cell, sync::Once};
 
+use testkit::length;
+
 use super::*;
 use crate::{
     id::{Boot, ClusterId, Incarnation, StoreId},
@@ -89,7 +91,7 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     let real = real_messages();
     let mut node = make();
     let (mut stepped, mut accepted) = (0, 0u64);
-    while stepped < MESSAGES {
+    while stepped < message_count() {
         if node.ended().is_some() || (!in_role(&node) && draw.below(4) == 0) {
             node = make();
         }
@@ -106,11 +108,12 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
         assert!(!panicked, "{:?}", node.ended());
     }
     assert_eq!(PANICS.with(Cell::get), 0, "a panic was caught");
-    assert!(accepted > MESSAGES / 100, "only {accepted} reached raft");
+    assert!(accepted > message_count() / 100, "only {accepted} reached raft");
 }
 
-/// Optimized builds use more messages; see CONTRIBUTING.md.
-const MESSAGES: u64 = if cfg!(debug_assertions) { 10_000 } else { 100_000 };
+fn message_count() -> u64 {
+    length::pick(10_000, 100_000)
+}
 
 /// Performs a random action of the node's run loop between messages.
 fn own_input(draw: &mut Random, node: &mut Consensus) {

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use testkit::length;
+
 use super::*;
 use crate::{
     namespace::digest::Digest,
@@ -111,7 +113,7 @@ fn rule_2_a_corrupt_state_is_detected() {
 /// After any run, the incremental digest equals one computed from scratch.
 #[test]
 fn rule_2_the_digest_is_that_of_the_snapshot_after_random_runs() {
-    let seeds = if cfg!(debug_assertions) { 2 } else { 20 };
+    let seeds = length::pick(2, 20);
     for seed in 0..seeds {
         let mut model = Model::new(tight());
         let mut ns = Namespace::new(tight());

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use testkit::length;
+
 use super::{
     model::compare::{apply_to_both, compare, compare_past},
     *,
@@ -30,8 +32,9 @@ fn random_commands_match_the_model_4() {
     check_against_model(4);
 }
 
-/// Optimized builds run a quarter of a million.
-const STEPS: u64 = if cfg!(debug_assertions) { 5_000 } else { 250_000 };
+fn step_count() -> u64 {
+    length::pick(5_000, 250_000)
+}
 
 /// Runs under the rules of either the first release or this one.
 fn check_against_model(seed: u64) {
@@ -44,7 +47,7 @@ fn check_against_model(seed: u64) {
         let raise = Command::RaiseRelease { origin: None, release: Release::NEWEST_RULES };
         apply_to_both(&mut ns, &mut model, raise);
     }
-    for step in 0..STEPS {
+    for step in 0..step_count() {
         if random.below(4) == 0 {
             let (advance_us, wall_ms) = (random.below(4) * 40, random.below(1000) + step / 100);
             model.begin_entry(advance_us, wall_ms);
@@ -67,20 +70,20 @@ fn check_against_model(seed: u64) {
         }
     }
     // Only a run of full length is sure to reach every case.
-    if cfg!(debug_assertions) {
+    if !length::is_full() {
         return;
     }
     assert_eq!(reached.len(), 8, "{reached:?}");
     assert_eq!(puts.len(), 6, "each case must be both applied and refused: {puts:?}");
-    assert!(model.zxid > STEPS / 8, "{}", model.zxid);
-    assert!(model.next_session > STEPS / 250, "{}", model.next_session);
-    assert!(model.floor.as_u64() > STEPS / 9, "{:?}", model.floor);
+    assert!(model.zxid > step_count() / 8, "{}", model.zxid);
+    assert!(model.next_session > step_count() / 250, "{}", model.next_session);
+    assert!(model.floor.as_u64() > step_count() / 9, "{:?}", model.floor);
 }
 
 /// A replica that starts from another's snapshot halfway ends with the same bytes.
 #[test]
 fn replicas_end_with_the_same_bytes() {
-    let seeds = if cfg!(debug_assertions) { 1 } else { 10 };
+    let seeds = length::pick(1, 10);
     for seed in 100..100 + seeds {
         let parameters = tight();
         let mut model = Model::new(parameters);
@@ -111,7 +114,7 @@ fn replicas_end_with_the_same_bytes() {
 /// "Writing").
 #[test]
 fn a_snapshot_is_written_while_the_tree_changes() {
-    let snapshots = if cfg!(debug_assertions) { 3 } else { 20 };
+    let snapshots = length::pick(3, 20);
     let parameters = tight();
     let mut model = Model::new(parameters);
     let mut ns = Namespace::new(parameters);

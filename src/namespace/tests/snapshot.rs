@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use testkit::length;
 
 use super::*;
 use crate::{
@@ -121,13 +122,15 @@ fn rule_12_the_first_entry_begins_the_lineage() {
 }
 
 /// The distance between the lengths that are tried, and between the bits that are flipped.
-const STRIDE: usize = if cfg!(debug_assertions) { 61 } else { 1 };
+fn stride() -> usize {
+    length::pick(61, 1)
+}
 
 /// Every truncated snapshot is refused. A flipped bit is refused, or decodes canonically.
 #[test]
 fn a_torn_or_changed_snapshot_is_refused() {
     let bytes = snapshot(&busy(5, 200));
-    for end in (0..bytes.len()).step_by(STRIDE) {
+    for end in (0..bytes.len()).step_by(stride()) {
         let error = decode(&bytes[..end]).unwrap_err();
         assert!(matches!(error, SnapshotError::Truncated { .. }), "{error}");
     }
@@ -135,7 +138,7 @@ fn a_torn_or_changed_snapshot_is_refused() {
     longer.push(0);
     assert!(decode(&longer).is_err());
     let (mut same, mut refused) = (0, 0);
-    for bit in (0..bytes.len() * 8).step_by(STRIDE) {
+    for bit in (0..bytes.len() * 8).step_by(stride()) {
         let mut bad = bytes.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         match decode(&bad) {
@@ -152,7 +155,7 @@ fn a_torn_or_changed_snapshot_is_refused() {
 
 #[test]
 fn random_bytes_never_panic() {
-    let inputs = if cfg!(debug_assertions) { 400 } else { 6_000 };
+    let inputs = length::pick(400, 6_000);
     let bytes = snapshot(&busy(4, 600));
     let mut random = Random::new(9);
     for _ in 0..inputs {

@@ -1,7 +1,7 @@
 //! Tests of additional leases (docs/design/sessions.md, "Leases"), and of the number of entries
 //! needed to renew and expire many of them.
 
-use testkit::random::XorShift;
+use testkit::{length, random::XorShift};
 
 use super::*;
 use crate::{
@@ -97,7 +97,7 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
 /// keep-alives stop.
 #[test]
 fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
-    let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 24 };
+    let seeds: u64 = length::pick(6, 24);
     for seed in 1..=seeds {
         let mut random = XorShift(seed);
         let mut draw = move |n: u64| random.below(n);

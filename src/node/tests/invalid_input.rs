@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use testkit::random::XorShift;
+use testkit::{length, random::XorShift};
 
 use super::*;
 use crate::wire::{
@@ -219,7 +219,9 @@ fn subjects() -> Cluster {
 
 /// The message type in raft-rs.
 const PRE_VOTE_RESPONSE: u32 = 18;
-const FRAMES: usize = if cfg!(debug_assertions) { 2_000 } else { 100_000 };
+fn frame_count() -> usize {
+    length::pick(2_000, 100_000)
+}
 
 #[test]
 fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
@@ -238,7 +240,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     let (mut fed, mut taken, mut renewed) = (0, 0, 0);
     let mut roles = std::collections::BTreeMap::new();
     let mut cluster = subjects();
-    while fed < FRAMES {
+    while fed < frame_count() {
         let members: Vec<NodeId> = cluster.nodes.keys().copied().collect();
         let to = members[draw.next(members.len() as u64) as usize];
         let from = id(1 + draw.next(5));
@@ -284,8 +286,8 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     }
     let _ = panic::take_hook();
     assert_eq!(PANICS.load(Ordering::SeqCst), before, "caught ones included");
-    assert!(taken > FRAMES / 10, "many are valid: {taken}");
-    assert!(renewed > FRAMES / 10_000 && roles.len() == 5, "{renewed} {roles:?}");
+    assert!(taken > frame_count() / 10, "many are valid: {taken}");
+    assert!(renewed > frame_count() / 10_000 && roles.len() == 5, "{renewed} {roles:?}");
 }
 
 /// The leader's frames have more overhead per command than the frame that forwarded it.

@@ -1,7 +1,7 @@
 //! Tests of keep-alive acknowledgements and of replicated time (docs/design/sessions.md,
 //! "Keep-alives").
 
-use testkit::random::XorShift;
+use testkit::{length, random::XorShift};
 
 use super::*;
 use crate::{LeaseId, wire::Body};
@@ -54,7 +54,7 @@ fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
 /// keep-alives stop.
 #[test]
 fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
-    let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 39 };
+    let seeds: u64 = length::pick(6, 39);
     for seed in 1..=seeds {
         let mut random = XorShift(seed);
         let mut draw = move |n: u64| random.below(n);

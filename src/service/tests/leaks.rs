@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::future::try_join;
+use testkit::length;
 
 use super::{WakeCounter, path, remote::RemoteClient};
 use crate::{
@@ -51,7 +52,7 @@ impl Harness {
         for parent in ["/values", "/workers"] {
             world.wait(service.put(parent, "")).unwrap();
         }
-        Self { world, service, wakes: Arc::default(), cancelled_steps: 12, rounds: ROUNDS }
+        Self { world, service, wakes: Arc::default(), cancelled_steps: 12, rounds: round_count() }
     }
 
     fn counts(&mut self) -> Counts {
@@ -182,7 +183,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
 
 fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
     let mut harness =
-        Harness { cancelled_steps: 48, rounds: ROUNDS.min(8) / 2, ..Harness::new(client) };
+        Harness { cancelled_steps: 48, rounds: round_count().min(8) / 2, ..Harness::new(client) };
     let start = harness.counts();
     harness.check("update, create, counters and ids", async |service| {
         service.ready().await.unwrap();
@@ -257,5 +258,8 @@ fn calls_on_a_remote_client_leave_nothing_behind() {
     check_all_calls(|world| world.client.clone());
 }
 
-const ROUNDS: usize = if cfg!(debug_assertions) { 2 } else { 40 };
+fn round_count() -> usize {
+    length::pick(2, 40)
+}
+
 const SHORT: Duration = Duration::from_millis(40);

@@ -67,7 +67,7 @@ fn check(
     learners: usize,
     scenario: fn(&mut Run) -> Result<(), String>,
 ) {
-    for seed in 0..if cfg!(debug_assertions) { 1 } else { 8 } {
+    for seed in 0..testkit::length::pick(1, 8) {
         let conditions =
             if seed == 0 { super::Conditions::FARTHEST } else { super::Conditions::draw(seed) };
         let result = Run::new(founders, founders + learners, conditions, seed).execute(|run| {

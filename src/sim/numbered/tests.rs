@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use testkit::length;
+
 use super::{Conditions, World, run_numbered, voters};
 use crate::{
     client::{Completion, Error},
@@ -44,7 +46,7 @@ fn follower(world: &World) -> usize {
 
 #[test]
 fn servers_heal_after_random_faults_and_a_seed_repeats() {
-    let seeds = if cfg!(debug_assertions) { 4 } else { 100 };
+    let seeds = length::pick(4, 100);
     let run = |seed| run_numbered(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let messages: Vec<u64> = (0..seeds).map(run).collect();
     assert_eq!(run(0), messages[0]);

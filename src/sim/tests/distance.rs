@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::length;
 
 use super::manual_faults::path;
 use crate::{
@@ -19,7 +20,9 @@ const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(50);
 const LONG: Duration = Duration::from_secs(60);
-const SEEDS: u64 = if cfg!(debug_assertions) { 8 } else { 200 };
+fn seed_count() -> u64 {
+    length::pick(8, 200)
+}
 
 fn apart(round_trip: Duration) -> Builder {
     Cluster::builder().hashed_ids(true).disk_thread(true).round_trips(move |_, _| round_trip)
@@ -93,7 +96,7 @@ fn a_write_under_load_takes_one_round_trip_on_the_leader_and_two_on_a_follower()
 
 #[test]
 fn a_killed_leader_costs_one_term_and_seven_round_trips() {
-    for seed in 0..SEEDS {
+    for seed in 0..seed_count() {
         let round_trip = [100, 250, 300][seed as usize % 3] * MILLISECOND;
         let builder = apart(round_trip).seed(seed).nodes(3 + seed % 2 * 2);
         let (mut cluster, leader, follower) = ready(builder);
@@ -107,7 +110,7 @@ fn a_killed_leader_costs_one_term_and_seven_round_trips() {
 
 #[test]
 fn a_silent_leader_costs_one_term_even_with_slow_disks() {
-    for seed in 0..SEEDS {
+    for seed in 0..seed_count() {
         let commit = [0, 300][seed as usize % 2] * MILLISECOND;
         let builder = apart(300 * MILLISECOND).seed(seed).commit_latency(commit);
         let (mut cluster, leader, follower) = ready(builder);
@@ -120,7 +123,7 @@ fn a_silent_leader_costs_one_term_even_with_slow_disks() {
 
 #[test]
 fn a_voter_that_cannot_receive_does_not_keep_the_others_from_campaigning() {
-    for seed in 0..SEEDS.div_ceil(4) {
+    for seed in 0..seed_count().div_ceil(4) {
         let (mut cluster, leader, _) = ready(apart(100 * MILLISECOND).seed(seed).nodes(5));
         let mut others = cluster.nodes();
         others.retain(|node| *node != leader);
@@ -185,8 +188,7 @@ fn lagging(builder: Builder, bytes: usize) -> (Cluster, NodeId, NodeId) {
 
 #[test]
 fn a_snapshot_uses_half_of_a_long_link_and_its_receiver_is_not_ready() {
-    let (megabytes, bits_per_second) =
-        if cfg!(debug_assertions) { (12, 20_000_000) } else { (60, 100_000_000) };
+    let (megabytes, bits_per_second) = length::pick((12, 20_000_000), (60, 100_000_000));
     let builder = apart(250 * MILLISECOND).bandwidth(bits_per_second);
     let (mut cluster, leader, follower) = lagging(builder, megabytes * 1_000_000);
     let began = cluster.now();
@@ -413,7 +415,7 @@ fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
 
 #[test]
 fn a_founder_that_loses_its_disk_during_a_slow_bootstrap_may_be_replaced() {
-    for seed in 0..SEEDS {
+    for seed in 0..seed_count() {
         let builder = apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND).seed(seed);
         let faults = Faults::none().every(FaultKind::Wipe, 200 * MILLISECOND);
         let mut cluster = builder.faults(faults).grace(2 * SECOND).build().expect("valid");

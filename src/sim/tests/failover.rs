@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use testkit::length;
+
 use super::manual_faults::path;
 use crate::{
     client::{Completion, LeaseState},
@@ -92,11 +94,13 @@ fn assert_sessions_held(seed: u64, ttl: Duration, fault: impl Fn(&mut Cluster, N
     checked.expect("nothing breaks");
 }
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 5 } else { 50 };
+fn seed_count() -> u64 {
+    length::pick(5, 50)
+}
 
 #[test]
 fn sessions_of_two_seconds_are_held_while_a_dead_leader_is_replaced() {
-    for seed in 0..SEEDS {
+    for seed in 0..seed_count() {
         assert_sessions_held(seed, 2 * SECOND, Cluster::kill);
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path as FilePath;
 
 use bytes::Bytes;
+use testkit::length;
 
 use super::{
     manual_faults::{LONG, Writer, answer, path},
@@ -38,7 +39,7 @@ fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
 /// Each kind of fault can occur alone, and is counted when it does.
 #[test]
 fn each_kind_occurs_when_it_is_requested() {
-    let stride = if cfg!(debug_assertions) { 7 } else { 1 };
+    let stride = length::pick(7, 1);
     for kind in FaultKind::ALL.into_iter().step_by(stride) {
         // A ring of three is complete.
         let nodes = if kind == FaultKind::MajorityRing { 5 } else { 3 };

@@ -1,10 +1,12 @@
 //! Whole runs of the simulation of instances. Each scenario also has a test of its own.
 
+use testkit::length;
+
 use crate::sim::run_instances;
 
 #[test]
 fn instances_stay_one_cluster_and_recover_from_faults() {
-    let seeds = if cfg!(debug_assertions) { 1 } else { 24 };
+    let seeds = length::pick(1, 24);
     for seed in 0..seeds {
         let report = run_instances(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         assert!(report.faults >= 4 && report.timed_calls > 0, "seed {seed}: {report:?}");

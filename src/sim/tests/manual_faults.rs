@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use testkit::length;
+
 use super::*;
 use crate::{
     client::{Completion, Error},
@@ -29,7 +31,7 @@ pub(super) fn answer<T>(cluster: &mut Cluster, mut of: Completion<T>) -> Result<
 /// The power of all members fails at once, at an arbitrary time. No acknowledged write may be lost.
 #[test]
 fn acknowledged_writes_survive_a_power_cut_of_all_members() {
-    let seeds = if cfg!(debug_assertions) { 6 } else { 20 };
+    let seeds = length::pick(6, 20);
     for seed in 0..seeds {
         let mut cluster = Cluster::builder().seed(seed).build().expect("possible");
         let mut made = Vec::new();
@@ -132,7 +134,7 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
 
 #[test]
 fn all_members_including_the_last_founder_are_replaced_under_load() {
-    let sizes = if cfg!(debug_assertions) { 2 } else { 3 };
+    let sizes = length::pick(2, 3);
     for (seed, nodes) in [(0, 1), (1, 3), (2, 5)].into_iter().take(sizes) {
         let faults = Faults::none().every(FaultKind::Churn, Duration::from_secs(1));
         let mut cluster = Cluster::builder()
@@ -181,7 +183,7 @@ impl Application for Writer {
 /// store, or to a rollback that the peers detect.
 #[test]
 fn a_disk_that_lies_is_detected() {
-    let seeds = if cfg!(debug_assertions) { 2 } else { 10 };
+    let seeds = length::pick(2, 10);
     let mut found_out = 0;
     for seed in 0..seeds {
         let faults = Faults::none().every(FaultKind::LyingSync, Duration::from_secs(3));

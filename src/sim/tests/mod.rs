@@ -16,13 +16,15 @@ mod world;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use testkit::length;
+
 use super::{
     swarm::{Report, Swarm},
     *,
 };
 
 fn swarm() -> Swarm {
-    let seconds = if cfg!(debug_assertions) { 8 } else { 20 };
+    let seconds = length::pick(8, 20);
     Swarm {
         faulty: Duration::from_secs(seconds),
         harsh_world: true,
@@ -32,7 +34,9 @@ fn swarm() -> Swarm {
 }
 
 /// The number of seeds for the swarm.
-const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { 100 };
+fn seed_count() -> u64 {
+    length::pick(2, 100)
+}
 
 #[test]
 fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
@@ -53,13 +57,13 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
         others.iter_mut().zip(counts).for_each(|(sum, it)| *sum += it);
         Ok(())
     };
-    if let Err(violation) = search(0..SEEDS, run) {
+    if let Err(violation) = search(0..seed_count(), run) {
         panic!("{violation}");
     }
-    let [answered, told, acquired] = [answered, told, acquired].map(|sum| sum / SEEDS);
+    let [answered, told, acquired] = [answered, told, acquired].map(|sum| sum / seed_count());
     assert!(answered > 0, "the workload did nothing");
     // A few seeds do not cover every case, and their averages vary too much.
-    if SEEDS == 100 {
+    if seed_count() == 100 {
         assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
         assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
@@ -73,7 +77,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
 fn a_small_message_limit_breaks_nothing() {
     let swarm = Swarm { small_messages: Some(true), nodes: Some(3), ..swarm() };
     let run = |plan: &Plan| swarm.run(plan).map(|report| assert!(report.answered > 0));
-    if let Err(violation) = search(0..SEEDS.div_ceil(5), run) {
+    if let Err(violation) = search(0..seed_count().div_ceil(5), run) {
         panic!("{violation}");
     }
 }
@@ -82,7 +86,7 @@ fn a_small_message_limit_breaks_nothing() {
 fn one_seed_is_one_run() {
     let run = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks");
     let mut last_hash = run(0).trace_hash;
-    for seed in 1..=SEEDS.div_ceil(5) {
+    for seed in 1..=seed_count().div_ceil(5) {
         let report = run(seed);
         assert_eq!(report, run(seed), "seed {seed}");
         assert_ne!(report.trace_hash, last_hash, "seed {seed} has no effect");
@@ -99,7 +103,7 @@ fn one_seed_is_one_run_in_every_process() {
         return println!("trace={};", trace(seed.parse().expect("a seed")));
     }
     let program = std::env::current_exe().expect("a test binary");
-    let seeds: &[u64] = if cfg!(debug_assertions) { &[3] } else { &[0, 3] };
+    let seeds: &[u64] = length::pick(&[3], &[0, 3]);
     for &seed in seeds {
         let fresh = std::process::Command::new(&program)
             .args(["--exact", "--nocapture"])
@@ -121,7 +125,7 @@ fn a_rollback_within_one_boot_is_detected() {
         .every(FaultKind::Loss, Duration::from_secs(10))
         .every(FaultKind::Delay, Duration::from_secs(10));
     let swarm = Swarm { nodes: Some(3), faults, ..swarm() };
-    search(0..SEEDS.div_ceil(5), |plan| swarm.run(plan).map(drop))
+    search(0..seed_count().div_ceil(5), |plan| swarm.run(plan).map(drop))
         .unwrap_or_else(|why| panic!("{why}"));
 }
 
@@ -140,7 +144,7 @@ fn corrupt_memory_is_repaired_and_a_forged_frame_is_refused() {
 /// "Frames of commands").
 #[test]
 fn a_network_that_repeats_frames_repeats_no_write() {
-    let seeds = if cfg!(debug_assertions) { 1 } else { 5 };
+    let seeds = length::pick(1, 5);
     let faults = Faults::none().every(FaultKind::Duplication, Duration::from_secs(1));
     let swarm = Swarm { nodes: Some(3), faults, ..swarm() };
     let run = |plan: &Plan| swarm.run(plan).map(drop);

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use testkit::length;
+
 use crate::{
     config::{ConfigBuilder, Limits},
     id::NodeId,
@@ -92,7 +94,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
         assert!(summary.recipes > 300, "{summary:?}");
         Ok(())
     };
-    search(0..SEEDS, run).unwrap_or_else(|violation| panic!("{violation}"));
+    search(0..seed_count(), run).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
 /// Makes containers expire quickly, and a member that was away need a snapshot.
@@ -118,7 +120,10 @@ const OPTIONS: Options = Options {
     has_old_rules: false,
     recipes: Recipes::ALL,
 };
-const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 50 };
+fn seed_count() -> u64 {
+    length::pick(1, 50)
+}
+
 const DURATION: Duration = Duration::from_secs(16);
 const CONTAINER_GRACE: Duration = Duration::from_millis(500);
 /// Well below the shortest session TTL, so that no lock is lost.

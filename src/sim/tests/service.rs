@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::length;
 
 use super::{manual_faults::path, *};
 use crate::{
@@ -179,9 +180,9 @@ fn services_have_one_leader_and_fresh_reads_and_all_recover() {
         .every(FaultKind::ClockJump, Duration::from_secs(15));
     let mut terms = 0;
     let run = |plan: &Plan| run(plan, faults.clone()).map(|seen| terms += seen);
-    let seeds = SEEDS.div_ceil(3);
+    let seeds = seed_count().div_ceil(3);
     search(0..seeds, run).unwrap_or_else(|violation| panic!("{violation}"));
-    // The single seed of a debug build may have no change of leader.
-    let terms_min = if cfg!(debug_assertions) { 0 } else { 2 * seeds };
+    // The single seed of a short run may have no change of leader.
+    let terms_min = length::pick(0, 2 * seeds);
     assert!(terms as u64 > terms_min, "{terms} terms");
 }

@@ -1,5 +1,7 @@
 //! Tests that acknowledged writes survive a power failure at every disk operation.
 
+use testkit::length;
+
 use super::{
     dir,
     model::{Model, draw, script},
@@ -11,7 +13,9 @@ use crate::{
 };
 
 /// The distance between the disk operations at which a fault is injected.
-const STRIDE: usize = if cfg!(debug_assertions) { 37 } else { 1 };
+fn stride() -> usize {
+    length::pick(37, 1)
+}
 
 /// Runs the script until the fault occurs, with chores after every third write. Returns the
 /// possible states, or `None` if the script finished first.
@@ -68,7 +72,7 @@ fn keeps(cut: u64) -> [Keep; 4] {
 fn power_cut_at_every_operation_loses_nothing() {
     for seed in 0..2 {
         let writes = script(seed, 200);
-        for cut in (1..).step_by(STRIDE) {
+        for cut in (1..).step_by(stride()) {
             let fs = MemoryFs::new();
             let Some(states) = run_until(&fs, &writes, Fault::PowerCut(cut)) else {
                 assert!(cut > 1000, "the script ended after {cut} operations");
@@ -90,7 +94,7 @@ fn s1_an_error_at_every_operation_loses_nothing() {
     for seed in 0..2 {
         let writes = script(seed, 120);
         let mut survived = 0;
-        for nth in (1..).step_by(STRIDE) {
+        for nth in (1..).step_by(stride()) {
             let fs = MemoryFs::new();
             let Some(states) = run_until(&fs, &writes, Fault::Fail(nth)) else {
                 if fs.operations() < nth {
@@ -148,7 +152,7 @@ fn any_prefix_of_unsynced_data_can_be_kept() {
 
 #[test]
 fn power_cut_during_recovery_loses_nothing() {
-    let rounds = if cfg!(debug_assertions) { 6 } else { 60 };
+    let rounds = length::pick(6, 60);
     let mut random = 5;
     for round in 0..rounds {
         let writes = script(round, 60);

@@ -1,6 +1,8 @@
 //! Tests that flipped bits, truncated files and arbitrary bytes give a typed error or a safe prefix
 //! of the log.
 
+use testkit::length;
+
 use super::{
     model::{Model, draw},
     *,
@@ -78,7 +80,7 @@ fn files(fs: &MemoryFs) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn s3_every_flipped_bit_is_an_error_or_a_known_cut() {
-    let stride = if cfg!(debug_assertions) { 23 } else { 1 };
+    let stride = length::pick(23, 1);
     let (fs, states) = small_store();
     let mut cuts = 0;
     for path in files(&fs) {

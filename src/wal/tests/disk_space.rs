@@ -1,5 +1,7 @@
 //! Tests that a temporary lack of space or file descriptors neither stops the log nor loses data.
 
+use testkit::length;
+
 use super::{
     crash::check,
     dir, entries, hard, installed,
@@ -36,7 +38,7 @@ fn persist_with_retry(
 
 #[test]
 fn exhaustion_at_every_open_and_write_stops_no_log_and_loses_nothing() {
-    let stride = if cfg!(debug_assertions) { 17 } else { 1 };
+    let stride = length::pick(17, 1);
     let faults: [fn(u64) -> Fault; 2] = [Fault::NoDescriptors, Fault::NoSpace];
     for fault in faults {
         let writes = script(3, 120);

@@ -242,7 +242,7 @@ mod tests {
     use crate::sim::instances::Conditions;
 
     fn check(scenario: Scenario) {
-        for seed in 0..if cfg!(debug_assertions) { 1 } else { 8 } {
+        for seed in 0..testkit::length::pick(1, 8) {
             let conditions = match seed {
                 0 => Conditions::IDEAL,
                 1 => Conditions::FARTHEST,

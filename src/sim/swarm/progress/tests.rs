@@ -1,5 +1,7 @@
 //! Tests that the progress check reports slow clusters, and excuses only the clients that it must.
 
+use testkit::length;
+
 use super::*;
 use crate::sim::{Builder, world::World};
 
@@ -68,7 +70,7 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
     let mut bounds = Bounds::new(&World::apart(Duration::from_millis(300)), false);
     // A lost keep-alive waits longer: for up to a renewal interval and an election timeout.
     bounds.keep_alive_retry = Duration::from_millis(1_500);
-    for seed in 0..if cfg!(debug_assertions) { 1 } else { 20 } {
+    for seed in 0..length::pick(1, 20) {
         let builder = world.configure(Cluster::builder()).seed(seed);
         let (mut cluster, progress) =
             probed_with(bounds, builder.config(|config| config.frame_bytes_max(1_200)));
