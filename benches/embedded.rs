@@ -18,15 +18,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fixtures::bench::{disk, measure::percentile};
 use quorate::{
     Client, ClusterId, Config, CreateMode, NodeId, Session,
     driver::{Driver, Host, Inbox, MemoryNetwork, Turn},
     node::Role,
 };
-use testkit::{
-    bench::{disk, measure::percentile},
-    wait,
-};
+use testkit::wait;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 type Inboxes = BTreeMap<NodeId, Inbox>;

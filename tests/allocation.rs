@@ -7,11 +7,11 @@
 //! pending response.
 //!
 //! This is a separate binary with one test, because the allocator counts for the whole process.
-#![cfg(all(feature = "sim", feature = "wal"))]
+#![cfg(feature = "sim")]
 
 use peak_alloc::PeakAlloc;
 use quorate::fuzz::{READERS, Reader, Reading};
-use testkit::random::XorShift;
+use testkit::{length, random::XorShift};
 
 #[global_allocator]
 static ALLOCATED: PeakAlloc = PeakAlloc;
@@ -22,7 +22,7 @@ fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
         let seeds = (reader.seeds)();
         let mut draw = XorShift(0x9e37_79b9_7f4a_7c15_u64 ^ reader.name.len() as u64);
         let mut below = |n: usize| draw.index(n);
-        for _ in 0..INPUTS {
+        for _ in 0..input_count() {
             let mut input = seeds[below(seeds.len())].clone();
             for _ in 0..=below(4) {
                 let at = below(input.len() + 1);
@@ -36,7 +36,7 @@ fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
             check(reader, (reader.read)(&input));
         }
         // These inputs are large enough that the constant 1 MiB does not dominate.
-        for &bytes in DENSE_BYTES {
+        for &bytes in dense_sizes() {
             (reader.dense)(bytes).into_iter().for_each(|it| check(reader, it));
         }
     }
@@ -54,9 +54,10 @@ fn check(reader: &Reader, reading: Reading) {
     assert!(peak <= max, "{name}: {peak} bytes for {bytes}, at most {max}");
 }
 
-const INPUTS: usize = if cfg!(debug_assertions) { 200 } else { 2_000 };
-const DENSE_BYTES: &[usize] = if cfg!(debug_assertions) {
-    &[1 << 10, 100 << 10, 512 << 10]
-} else {
-    &[1 << 10, 100 << 10, 1 << 20, 3 << 20]
-};
+fn input_count() -> usize {
+    length::pick(200, 2_000)
+}
+
+fn dense_sizes() -> &'static [usize] {
+    length::pick(&[1 << 10, 100 << 10, 512 << 10], &[1 << 10, 100 << 10, 1 << 20, 3 << 20])
+}

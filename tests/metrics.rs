@@ -10,13 +10,14 @@ use std::{
     time::Duration,
 };
 
+use fixtures::cluster::drivers;
 use futures_util::FutureExt;
 use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
 use quorate::{CreateMode, Member, Service, client::Error, node::SubmitError};
-use testkit::{cluster::drivers, ports, wait};
+use testkit::{ports, wait};
 
 /// An exporter that keeps the last value of each series, and the sample count of each histogram.
 #[derive(Clone, Default)]
@@ -308,7 +309,8 @@ fn the_manual_lists_every_metric() {
     };
     let described = || exporter.0.lock().unwrap().described.len();
     exporter.until("each has a series", |_| published().len() >= described());
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/observing.md"));
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/observing.md"));
     let page = page.unwrap().replace('`', "");
     let (of_members, _) = page.split_once("### Recipes").unwrap();
     let rows = of_members.lines().filter(|line| line.starts_with("| quorate_"));

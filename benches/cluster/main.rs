@@ -20,16 +20,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fixtures::bench::{
+    baseline, cpu, disk, measure,
+    table::{self, Row},
+};
 use quorate::{
     Boot, ClusterId, Config, CreateMode, NodeId, StoreId,
     client::Client,
     driver::{Driver, Host, Inbox, Log, MemoryNetwork},
     node::{Restored, Role},
     wal::OsFs,
-};
-use testkit::bench::{
-    baseline, cpu, disk, measure,
-    table::{self, Row},
 };
 
 const BENCH: &str = "cluster";

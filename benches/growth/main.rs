@@ -16,11 +16,11 @@ use std::{
     time::Duration,
 };
 
+use fixtures::bench::{cpu, members, resident};
 use quorate::{
     CreateMode, Path,
     client::{Client, Completion},
 };
-use testkit::bench::{cpu, members, resident};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 

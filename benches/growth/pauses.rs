@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fixtures::{bench::measure::percentile, cluster::Founders};
 use quorate::client::{Completion, Session};
-use testkit::{bench::measure::percentile, cluster::Founders};
 
 use crate::{Outcome, TTL, any_paths, create, is_writing_snapshot, members::leader, pipeline};
 

@@ -18,13 +18,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{
-    Acl, CreateMode, Grant, List, Op, Path, Principal, Replica, Rights, SessionId, Subject, Txn,
-};
-use testkit::bench::{
+use fixtures::bench::{
     baseline, cpu, measure,
     resident::resident_bytes,
     table::{self, Row},
+};
+use quorate::{
+    Acl, CreateMode, Grant, List, Op, Path, Principal, Replica, Rights, SessionId, Subject, Txn,
 };
 use testkit::random::SplitMix;
 

@@ -21,17 +21,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{
-    CreateMode,
-    client::{Client, Session},
-    node::Consistency,
-};
-use testkit::{
+use fixtures::{
     bench::{
         disk, measure,
         members::{leader, members},
     },
     restarts::{self, Fleet},
+};
+use quorate::{
+    CreateMode,
+    client::{Client, Session},
+    node::Consistency,
 };
 
 const VALUE_BYTES: usize = 256;

@@ -17,8 +17,8 @@ mod watch_events;
 
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
+use fixtures::bench::{disk, members};
 use quorate::client::Client;
-use testkit::bench::{disk, members};
 use tokio::{runtime, task::LocalSet};
 
 use crate::{

@@ -22,7 +22,7 @@ mod table;
 
 use std::{error::Error, fs, path::Path, path::PathBuf, process::ExitCode, time::Duration};
 
-use testkit::bench::{baseline, disk, measure};
+use fixtures::bench::{baseline, disk, measure};
 
 use crate::{
     load::Load,

@@ -1,6 +1,6 @@
 //! Fuzzes the handshake between members, and the parsing of names in certificates.
 
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::readers::{Reader, Reading};
 

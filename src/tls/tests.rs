@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::pem::PemObject as _;
+use rustls_pki_types::pem::PemObject as _;
 use testkit::certificates::Authority;
 
 use super::*;

@@ -1,17 +1,14 @@
-//! Fixtures that the tests and benchmarks of this workspace share.
+//! Fixtures that all tests and benchmarks of this workspace share.
 //!
-//! The unit tests of `quorate` are a separate build of that crate, with distinct types. They can
-//! use only [`certificates`], [`ports`], [`random`] and [`wait`], which mention none of its types.
+//! This crate must not depend on `quorate`. The library's unit tests use it, so they would compile
+//! the library twice. Fixtures that need the library are in `tests/fixtures`.
 //!
 //! Fixtures panic if their setup fails.
 
-pub mod bench;
+#[cfg(feature = "certificates")]
 pub mod certificates;
-pub mod cluster;
 pub mod example;
 pub mod length;
 pub mod ports;
 pub mod random;
-pub mod restarts;
-pub mod storage;
 pub mod wait;

@@ -7,7 +7,7 @@ use std::{
     sync::OnceLock,
 };
 
-use testkit::bench::baseline::{self, Baseline};
+use fixtures::bench::baseline::{self, Baseline};
 
 /// Each program logs its runs in `runs`. `$n` is the number of its current run, and `$rows` is the
 /// output file.

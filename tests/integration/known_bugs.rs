@@ -495,7 +495,7 @@ fn frame(kind: u16, body: &[u8]) -> Bytes {
 /// Each row of the index must give the file and name of existing tests.
 #[test]
 fn the_index_names_tests_that_exist() {
-    let root = FsPath::new(env!("CARGO_MANIFEST_DIR"));
+    let root = FsPath::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let read = |name: &str| fs::read_to_string(root.join(name));
     let index = read("docs/design/testing.md").expect("the index is there");
     let rows: Vec<Vec<&str>> = index

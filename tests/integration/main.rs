@@ -6,7 +6,6 @@
 // It needs a shell.
 #[cfg(unix)]
 mod benchmarks;
-#[cfg(feature = "tcp")]
 mod embedding;
 mod hidden_paths;
 mod known_bugs;

@@ -18,7 +18,7 @@ use quorate::{
     node::{Node, Output, Request, Seq, Ticket, Token, Write},
     wal::{Fault, Fs, Keep, MemoryFs, Wal, WalOptions},
 };
-use testkit::random::XorShift;
+use testkit::{length, random::XorShift};
 
 /// The number of ticks after startup from which a member spreads a snapshot over time.
 const OPENING_TICKS: u64 = 100;
@@ -349,7 +349,7 @@ fn check(
 
 #[test]
 fn nothing_acknowledged_is_lost_when_the_power_fails() {
-    let seeds = if cfg!(debug_assertions) { 2 } else { 30 };
+    let seeds = length::pick(2, 30);
     for disks in [Disks::Prompt, Disks::Behind] {
         let (mut acknowledged, mut staged_behind) = (0, 0);
         for seed in 1..=seeds {
@@ -362,10 +362,10 @@ fn nothing_acknowledged_is_lost_when_the_power_fails() {
             }
         }
         // Only a run of full length is sure to stage snapshots behind pending writes.
-        if !cfg!(debug_assertions) {
+        if length::is_full() {
             assert_eq!(staged_behind > 10, disks == Disks::Behind, "{staged_behind}");
         }
-        let expected = if cfg!(debug_assertions) { 20 } else { 2_000 };
+        let expected = length::pick(20, 2_000);
         assert!(acknowledged > expected, "the power fails in the middle of work: {acknowledged}");
     }
 }

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fixtures::{cluster::Founders, restarts::Fleet};
 use quorate::{
     Acl, CreateMode, DigestId, Identity, List, Member, OpError,
     client::{Client, Error, LeaseState},
@@ -18,7 +19,7 @@ use quorate::{
     service::Service,
     tcp::{ClusterSecret, TcpOptions},
 };
-use testkit::{cluster::Founders, ports, restarts::Fleet, wait};
+use testkit::{length, ports, wait};
 
 /// Three instances, each on its own port.
 struct Cluster {
@@ -105,7 +106,7 @@ fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
 #[test]
 fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_others() {
     let mut cluster = Cluster::start(TcpOptions::default());
-    let clients: Vec<Client> = (0..CLIENTS)
+    let clients: Vec<Client> = (0..client_count())
         .map(|_| Client::connect([&cluster.founders.addresses()[0]]).start().unwrap())
         .collect();
     let ttl = Duration::from_secs(15);
@@ -115,7 +116,7 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
         |it: &Option<Member>| it.as_ref().map_or(0, |it| it.transport().status().inbound.clients);
     // Some clients moved to another member before a leader was elected.
     let most = (0..3).max_by_key(|at| count(&cluster.members[*at])).unwrap();
-    assert!(count(&cluster.members[most]) > CLIENTS / 3);
+    assert!(count(&cluster.members[most]) > client_count() / 3);
     cluster.members[most].take().unwrap().stop().unwrap();
     let asked = Instant::now();
     let reads = sessions.iter().map(|it| it.exists(&path("/"), Consistency::Linearizable));
@@ -128,10 +129,12 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     let counts: Vec<_> = cluster.members.iter().filter(|it| it.is_some()).map(count).collect();
     // If handshakes are slow, a client dials both members and stays with the quicker one. The tests
     // of the dialer check that the first choice is even.
-    assert!(counts.iter().all(|count| *count > CLIENTS / 10), "{counts:?}");
+    assert!(counts.iter().all(|count| *count > client_count() / 10), "{counts:?}");
 }
 
-const CLIENTS: usize = if cfg!(debug_assertions) { 100 } else { 400 };
+fn client_count() -> usize {
+    length::pick(100, 400)
+}
 
 #[test]
 fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {

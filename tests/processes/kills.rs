@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use testkit::{example::executable, ports, random::XorShift};
+use testkit::{example::executable, length, ports, random::XorShift};
 
 use crate::member::{Output, PATIENCE, Process, Requests, Start, answer, seed};
 
@@ -17,7 +17,8 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     let started = Instant::now();
     let mut world = World::start(seed());
     let mut leaders = 0;
-    for round in 0..KILLS {
+    let kills = kill_count();
+    for round in 0..kills {
         let writes = WRITES + world.draw(200);
         world.load(writes);
         // In some rounds, wait until the contenders of killed members expire and the lock moves on.
@@ -41,10 +42,10 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     world.finish();
     let (acked, unknown) = world.check();
     let (locks, took) = (world.tokens.len(), started.elapsed());
-    println!("{KILLS} kills, {leaders} of leaders; {acked} writes acknowledged, {unknown} unknown");
+    println!("{kills} kills, {leaders} of leaders; {acked} writes acknowledged, {unknown} unknown");
     println!("{locks} holders; {took:.1?}");
-    assert!(leaders > KILLS / 4, "many kills hit the leader: {leaders} of {KILLS}");
-    assert!(locks > KILLS, "the lock moved on: {locks} holders");
+    assert!(leaders > kills / 4, "many kills hit the leader: {leaders} of {kills}");
+    assert!(locks > kills, "the lock moved on: {locks} holders");
 }
 
 struct World {
@@ -351,6 +352,9 @@ impl Requests for World {
     }
 }
 
-const KILLS: usize = if cfg!(debug_assertions) { 6 } else { 20 };
+fn kill_count() -> usize {
+    length::pick(6, 20)
+}
+
 const WRITES: usize = 1_000;
 const WINDOW: usize = 32;

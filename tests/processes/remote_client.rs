@@ -21,7 +21,7 @@ use quorate::{
 use quorate::{Detail, Filter, node::Watch};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use testkit::{example::executable, ports, random::XorShift};
+use testkit::{example::executable, length, ports, random::XorShift};
 
 use crate::{
     member::{Output, Process, Start, seed},
@@ -89,7 +89,7 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
         let (session, over) = (session.clone(), Arc::clone(&over));
         thread::spawn(move || write(&session, &over))
     };
-    for round in 0..ROUNDS {
+    for round in 0..round_count() {
         let victim = random.index(3);
         let away = Duration::from_millis(500 + random.index(2_500) as u64);
         match round % 3 {
@@ -116,7 +116,7 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
     over.store(true, Ordering::Release);
     let (count, slowest) = writer.join().unwrap();
     println!("{count} writes, the slowest after {slowest:.1?}");
-    assert!(count > COUNT_MIN && slowest < Duration::from_secs(10));
+    assert!(count > count_min() && slowest < Duration::from_secs(10));
     let listed = client.list(List::of(path("/q")), Consistency::Linearizable).wait().unwrap();
     assert_eq!(listed.stat.children, count);
     assert!(matches!(lock.state(), State::Held { .. }));
@@ -147,7 +147,7 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     let watcher = reader.watch_with(watch).wait().unwrap();
     stalled.set(Wire::Held);
     let mut slowest = Duration::ZERO;
-    for number in 0..WRITES {
+    for number in 0..write_count() {
         let asked = Instant::now();
         session.set(&path("/big"), vec![number as u8; BIG], None).wait().unwrap();
         slowest = slowest.max(asked.elapsed());
@@ -177,10 +177,19 @@ fn write(session: &Session, over: &AtomicBool) -> (u64, Duration) {
 }
 
 /// Three rounds cover every kind of fault.
-const ROUNDS: usize = if cfg!(debug_assertions) { 3 } else { 9 };
-const COUNT_MIN: u64 = if cfg!(debug_assertions) { 50 } else { 1_000 };
+fn round_count() -> usize {
+    length::pick(3, 9)
+}
+
+fn count_min() -> u64 {
+    length::pick(50, 1_000)
+}
+
 /// At full length, more data in total than a member may buffer for one client.
 #[cfg(target_os = "linux")]
-const WRITES: usize = if cfg!(debug_assertions) { 40 } else { 300 };
+fn write_count() -> usize {
+    length::pick(40, 300)
+}
+
 #[cfg(target_os = "linux")]
 const BIG: usize = 500_000;

@@ -31,9 +31,14 @@ fn report(findings: Vec<Finding>) {
     assert!(findings.is_empty(), "{} findings\n{text}", findings.len());
 }
 
+/// Returns the root of the workspace.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is in the workspace")
+}
+
 /// Returns every file below `folder` whose name ends with one of `endings`.
 fn files(folder: &str, endings: &[&str]) -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut found = Vec::new();
     let mut folders = vec![root.join(folder)];
     while let Some(folder) = folders.pop() {
@@ -74,17 +79,17 @@ fn all_code() -> &'static [Source] {
 }
 
 fn documents() -> Vec<Source> {
-    let root = fs::read_dir(env!("CARGO_MANIFEST_DIR")).expect("the root can be read");
+    let entries = fs::read_dir(root()).expect("the root can be read");
     let mut found = files("src", &[".md"]);
     found.extend(files("docs", &[".md"]));
     found.extend(files("benches", &[".md"]));
     found.extend(files(".ci", &[""]));
     found.extend(files("cli", &[".md", ".toml"]));
-    for entry in root {
+    for entry in entries {
         let name = entry.expect("the root can be read").file_name();
         let name = name.to_str().expect("names are ASCII");
         if name.ends_with(".md") || name.ends_with(".toml") {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+            let path = root().join(name);
             found.push(Source::new(name, &fs::read_to_string(path).expect("it is text")));
         }
     }
@@ -107,7 +112,7 @@ fn the_table_of_modules_is_true() {
 
 #[test]
 fn references_lead_somewhere() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let pages = documents().into_iter().filter(|it| it.path.ends_with(".md"));
     let mut found: Vec<Finding> = pages.flat_map(|it| references::links(&it, read)).collect();

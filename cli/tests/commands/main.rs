@@ -26,8 +26,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fixtures::cluster::Founders;
 use tempfile::TempDir;
-use testkit::{cluster::Founders, ports, wait};
+use testkit::{ports, wait};
 
 mod serve;
 

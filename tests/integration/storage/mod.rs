@@ -11,11 +11,12 @@ mod scanner;
 
 use std::sync::atomic::AtomicU64;
 
-use testkit::storage::{
+use fixtures::storage::{
     damage::{self, Store},
     points::{self, Report, Stride},
     script::{self, Plan, Script, Step},
 };
+use testkit::length;
 
 const ALONE: Plan =
     Plan { members: 1, operations: 2_000, payload_bytes_max: 60, snapshot_log_bytes: 6 << 10 };
@@ -23,16 +24,18 @@ const FOLLOWS: Plan = Plan { members: 3, operations: 600, payload_bytes_max: 600
 const LARGE: Plan =
     Plan { members: 1, operations: 500, payload_bytes_max: 4_000, snapshot_log_bytes: 128 << 10 };
 
-/// The factor by which a debug build lengthens every stride.
-const STRIDE_FACTOR: u64 = if cfg!(debug_assertions) { 23 } else { 1 };
+/// The factor by which a short run lengthens every stride.
+fn stride_factor() -> u64 {
+    length::pick(23, 1)
+}
 
 /// Scales a count that a run of full length must exceed, with a margin for the smaller sample.
 fn expected(count: u64) -> u64 {
-    if cfg!(debug_assertions) { count / (2 * STRIDE_FACTOR) } else { count }
+    length::pick(count / (2 * stride_factor()), count)
 }
 
 fn crash(script: &Script, run: u64, share: (u64, u64)) -> Report {
-    let stride = Stride { run: run * STRIDE_FACTOR, recovery: 5, share };
+    let stride = Stride { run: run * stride_factor(), recovery: 5, share };
     points::crash(script, 4096, stride, &AtomicU64::new(0))
 }
 
@@ -41,7 +44,7 @@ fn crash(script: &Script, run: u64, share: (u64, u64)) -> Report {
 fn g5_a_crash_at_any_boundary_loses_nothing_acknowledged() {
     let script = script::record(ALONE);
     let mut report = Report::default();
-    let shares = if cfg!(debug_assertions) { 1 } else { 2 };
+    let shares = length::pick(1, 2);
     for share in 0..shares {
         report.add(&crash(&script, 13, (share, shares)));
     }
@@ -78,7 +81,7 @@ fn g6_damage_is_refused_or_reported() {
     let store = |segment_bytes| Store::of(&script, segment_bytes, 64 << 10);
     let (one, many) = (store(68 << 10), store(4096));
     for (store, stride) in [(store(68 << 10).sealed(), 307), (one, 97), (many, 197)] {
-        let stride = stride * STRIDE_FACTOR;
+        let stride = stride * stride_factor();
         let (log, snapshot) = store.sizes();
         assert!(log >= 60 << 10 && snapshot >= 64 << 10, "{log} and {snapshot} bytes");
         assert!(store.cases() > 1_000_000, "{}", store.cases());

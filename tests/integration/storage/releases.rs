@@ -265,7 +265,7 @@ impl Cluster {
 
 /// Returns the directory with the stores of a release.
 pub(crate) fn stores(release: Release) -> PathBuf {
-    Dir::new(env!("CARGO_MANIFEST_DIR")).join("tests/stores").join(release.to_string())
+    Dir::new(env!("CARGO_MANIFEST_DIR")).join("stores").join(release.to_string())
 }
 
 /// Copies a store, and decompresses the files that end in `.gz`.

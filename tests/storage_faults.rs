@@ -1,6 +1,6 @@
 //! Tests a member's storage at every crash point and with every byte corrupted.
 //!
-//! `cargo run --release --example storage_faults -- --every-point`
+//! `cargo run --profile checked --example storage_faults -- --every-point`
 //!
 //! A run of 2,000 operations is recorded. It is replayed with a power failure at each I/O boundary,
 //! keeping each prefix of the unsynced data, and with a second failure at each boundary of the
@@ -24,10 +24,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use testkit::storage::damage::Store;
-use testkit::storage::points::Stride;
-use testkit::storage::script::Plan;
-use testkit::storage::{damage, points, script};
+use fixtures::storage::damage::Store;
+use fixtures::storage::points::Stride;
+use fixtures::storage::script::Plan;
+use fixtures::storage::{damage, points, script};
 
 const ALONE: Plan =
     Plan { members: 1, operations: 2_000, payload_bytes_max: 60, snapshot_log_bytes: 6 << 10 };
