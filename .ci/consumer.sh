@@ -2,18 +2,28 @@
 # .ci/consumer.sh
 #
 # Builds the README's program outside the checkout, from the packaged crate and from a Git URL, and
-# runs it as a sole founder until it leads. The Git URL has only committed changes.
+# runs it as a sole founder until it leads.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. .ci/steps.sh
+. .ci/cargo.sh
 
 tree=$PWD
-export CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+CARGO_TARGET_DIR=$(realpath -m "$output")
+export CARGO_TARGET_DIR
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-cargo package --allow-dirty --no-verify
+cargo package --package quorate --allow-dirty --no-verify
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 tar -xzf "$CARGO_TARGET_DIR/package/quorate-$version.crate" -C "$work"
+
+# A repository of its own, so that it has the uncommitted changes.
+copy_tree "$work/repository"
+git -C "$work/repository" init --quiet
+git -C "$work/repository" add --all --force
+git -C "$work/repository" -c user.name=ci -c user.email=ci@example.com -c commit.gpgsign=false \
+    commit --quiet --message "The working tree"
 
 # check NAME SOURCE: builds and runs the program with `quorate = { SOURCE }`.
 check() {
@@ -38,13 +48,10 @@ MANIFEST
     cargo build
     "$CARGO_TARGET_DIR/debug/readme" >output &
     process=$!
-    for _ in $(seq 300); do
-        grep -q "fencing token" output && break
-        sleep 0.1
-    done
+    eventually grep -q "fencing token" output || true
     kill "$process"
     grep -m 1 "fencing token" output
 }
 
 check packaged "path = \"$work/quorate-$version\""
-check git "git = \"file://$tree\""
+check git "git = \"file://$work/repository\""

@@ -4,8 +4,11 @@
 # Installs the command line from its package, outside the checkout, and serves three members with it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. .ci/steps.sh
+. .ci/cargo.sh
 
-export CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+CARGO_TARGET_DIR=$(realpath -m "$output")
+export CARGO_TARGET_DIR
 work=$(mktemp -d)
 servers=()
 trap '[ ${#servers[@]} = 0 ] || kill "${servers[@]}"; wait; rm -rf "$work"' EXIT
@@ -28,9 +31,6 @@ for id in 1 2 3; do
         --peer "127.0.0.1:$((port + id))" --peers "$peers" &
     servers+=($!)
 done
-for _ in $(seq 10); do
-    bin/quorate --connect "127.0.0.1:$((port + 1))" set /packaged yes && break
-    sleep 1
-done
+eventually bin/quorate --connect "127.0.0.1:$((port + 1))" set /packaged yes
 [ "$(bin/quorate --connect "127.0.0.1:$((port + 3))" get /packaged)" = yes ]
 bin/quorate --connect "127.0.0.1:$((port + 2))" status | grep "3, of which 3 vote"

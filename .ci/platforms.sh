@@ -6,17 +6,22 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/steps.sh
+. .ci/cargo.sh
 . .ci/toolchain.sh
+use_pinned_rust
 
 target=${1:?usage: .ci/platforms.sh TARGET [FILTER...]}
 filters=("${@:2}")
-output=${CARGO_TARGET_DIR:-target}
 # One selection for all commands, so that the dependencies are compiled once.
-packages=(--target "$target" --package quorate --package quorate-cli --all-features)
+packages=(--target "$target" --package quorate --package quorate-cli --package quorate-tests
+    --all-features)
+# Emulation is slow, so it runs only the tests of what differs between platforms: system calls,
+# sockets, files and formats.
+emulated=(platform:: net:: tcp:: wal::fs:: command:: wire:: storage::releases::)
 
 # run_tests CARGO_OPTION...
 run_tests() {
-    cargo test "${packages[@]}" --no-fail-fast "$@" -- "${filters[@]}"
+    filtered_tests "${packages[@]}" "$@" -- "${filters[@]}"
 }
 
 quickstart() {
@@ -26,7 +31,7 @@ quickstart() {
 
 # Compares trace hashes, exchanges stores, and runs a cluster together with the native build.
 exchange() {
-    cargo build --workspace --all-features --example platform_probe
+    cargo build "${everything[@]}" --example platform_probe
     cargo build "${packages[@]}" --example platform_probe
     python3 -B tests/platforms/exchange.py "$output/debug/examples/platform_probe" \
         "$output/$target/debug/examples/platform_probe$suffix" "${runner[@]}"
@@ -42,7 +47,7 @@ interrupt() {
         --data "$dir/data" >"$dir/log" 2>&1 &
     server=$!
     set +m
-    timeout 60 sh -c 'until grep -q "$1" "$0"; do sleep 0.2; done' "$dir/log" "serving" || true
+    eventually grep -q serving "$dir/log" || { kill -KILL "$server" && cat "$dir/log" >&2; return 1; }
     kill -INT "$server"
     timeout 60 tail --pid "$server" -f /dev/null || kill -KILL "$server"
     wait "$server" || { cat "$dir/log" >&2 && return 1; }
@@ -62,6 +67,7 @@ case $target in
 *-windows-*)
     # Wine has one server process for all system calls, so concurrent tests starve each other.
     export RUST_TEST_THREADS=1
+    [ ${#filters[@]} -gt 0 ] || filters=("${emulated[@]}" storage::scanner:: serve::)
     run_tests --lib --bins --test integration --test commands
     quickstart
     interrupt
@@ -75,13 +81,12 @@ x86_64-*-linux-* | i686-*-linux-*)
     exchange
     ;;
 *-linux-*)
-    # Emulation is too slow for the tests that run in real time.
-    [ ${#filters[@]} -gt 0 ] || filters=(platform:: wal::fs:: command:: storage::releases::)
+    [ ${#filters[@]} -gt 0 ] || filters=("${emulated[@]}")
     run_tests --lib --test integration
     exchange
     ;;
 wasm32-*)
-    cargo rustc --target "$target" --lib --no-default-features -- -D warnings
+    cargo rustc --package quorate --target "$target" --lib --no-default-features -- -D warnings
     ;;
 *-apple-*)
     command -v "${PROTOC:-protoc}" >/dev/null || missing "protoc" "apt-get install protobuf-compiler"
@@ -89,6 +94,6 @@ wasm32-*)
     type_check --target "$target" --workspace --all-features --lib --bins --tests --examples
     ;;
 *)
-    type_check "${packages[@]}"
+    type_check --target "$target" --package quorate --package quorate-cli --all-features
     ;;
 esac

@@ -1,45 +1,78 @@
-# Sourced by .ci/run and .ci/full, which declare their steps with `step` and then call `run_steps`.
+# Declares and runs the steps of .ci/run and .ci/full. .ci/test-steps.sh tests it.
 
-# Incremental compilation slows down a build from a clean checkout.
-export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+# Without this, a command that fails inside `$(...)` does not fail its step.
+shopt -s inherit_errexit
+
+state_directory=${CARGO_TARGET_DIR:-target}/ci/${0##*/}
 
 step_names=()
-step_commands=()
-step_results=()
-current_step=""
-step_started=0
+declare -A step_job step_inputs step_command job_is_on_request
+current_job=""
 
-# step NAME COMMAND...: declares a step.
-step() {
-    step_names+=("$1")
-    shift
-    step_commands+=("$(printf '%q ' "$@")")
+# job NAME [--on-request]: starts a group of steps. With the option, they run only if they are named.
+job() {
+    current_job=$1
+    job_is_on_request[$1]=${2:+yes}
 }
 
-# run_steps [NAME...]: runs the named steps, or all of them, in the order of their declaration.
-# Stops at the first failure. Prints the time of each step at the end.
+# step NAME [--reads INPUTS] COMMAND...: declares a step.
+#
+# The function INPUTS prints everything on which the result depends. A step that has passed is
+# skipped until that output changes. A step without it always runs.
+step() {
+    local name=$1
+    shift
+    step_names+=("$name")
+    step_job[$name]=$current_job
+    step_inputs[$name]=""
+    if [ "$1" = --reads ]; then
+        step_inputs[$name]=$2
+        shift 2
+    fi
+    step_command[$name]=$(printf '%q ' "$@")
+}
+
+# run_steps [--again] [--list] [JOB|STEP...]: runs the selected steps in the order of their
+# declaration, and prints a table of the results. Fails if any of them has failed.
 run_steps() {
-    local name index
-    for name in "$@"; do
-        if ! is_among "$name" "${step_names[@]}"; then
-            echo "unknown step \"$name\"; the steps are: ${step_names[*]}" >&2
-            exit 2
+    local again=no list=no selectors=() argument
+    for argument in "$@"; do
+        case $argument in
+        --again) again=yes ;;
+        --list) list=yes ;;
+        *)
+            require_selector "$argument"
+            selectors+=("$argument")
+            ;;
+        esac
+    done
+
+    mkdir -p "$state_directory"
+    selected=()
+    declare -gA results=() seconds=() commits=()
+    local name
+    for name in "${step_names[@]}"; do
+        if is_selected "$name" "${selectors[@]}"; then
+            selected+=("$name")
+            results[$name]="not run"
         fi
     done
 
-    trap 'print_summary $?' EXIT
-    # Otherwise the summary would report an interrupted run as a success.
+    trap 'stop_step; print_results' EXIT
+    trap 'exit 129' HUP
     trap 'exit 130' INT
     trap 'exit 143' TERM
-    for index in "${!step_names[@]}"; do
-        [ $# -eq 0 ] || is_among "${step_names[index]}" "$@" || continue
-        current_step=${step_names[index]}
-        step_started=$SECONDS
-        echo "== $current_step: ${step_commands[index]}"
-        # Not part of a condition or a list: that would turn off `set -e` inside the step.
-        eval "${step_commands[index]}"
-        record_step ok
+    local record
+    for name in "${selected[@]}"; do
+        record=$(record_path "$name")
+        if [ "$again" = no ] && [ -s "$record" ]; then
+            read -r "commits[$name]" "seconds[$name]" <"$record"
+            results[$name]="passed earlier"
+        elif [ "$list" = no ]; then
+            run_step "$name" "$record"
+        fi
     done
+    [ "$list" = yes ] || has_passed || exit 1
 }
 
 # missing TOOL REMEDY: fails because a tool is not installed.
@@ -49,29 +82,144 @@ missing() {
     exit 1
 }
 
-is_among() {
-    local wanted=$1 candidate
+# eventually COMMAND...: repeats it until it succeeds. Only a failing check reaches the deadline.
+eventually() {
+    local deadline=$((SECONDS + 60))
+    until "$@"; do
+        [ "$SECONDS" -lt "$deadline" ] || { echo "timed out waiting for: $*" >&2 && return 1; }
+        sleep 0.1
+    done
+}
+
+# files PATHSPEC...: prints the mode, hash and name of these files, with uncommitted changes.
+files() {
+    local index=$state_directory/index.$BASHPID
+    index=$(realpath -m "$index")
+    GIT_INDEX_FILE=$index git read-tree HEAD
+    GIT_INDEX_FILE=$index git add --all
+    GIT_INDEX_FILE=$index git ls-files --stage -- "$@" | grep .
+    rm "$index"
+}
+
+require_selector() {
+    local name
+    for name in "${step_names[@]}"; do
+        if [ -n "$1" ] && { [ "$1" = "$name" ] || [ "$1" = "${step_job[$name]}" ]; }; then
+            return
+        fi
+    done
+    echo "unknown job or step \"$1\"; \`$0 --list\` shows them" >&2
+    exit 2
+}
+
+# is_selected STEP [SELECTOR...]
+is_selected() {
+    local name=$1 selector
+    local job=${step_job[$name]}
     shift
-    for candidate in "$@"; do
-        [ "$candidate" != "$wanted" ] || return 0
+    if [ $# -eq 0 ]; then
+        [ -z "$job" ] || [ -z "${job_is_on_request[$job]}" ]
+        return
+    fi
+    for selector in "$@"; do
+        if [ "$selector" = "$name" ] || [ "$selector" = "$job" ]; then
+            return 0
+        fi
     done
     return 1
 }
 
-record_step() {
-    local seconds=$((SECONDS - step_started))
-    echo "== $current_step: $1, $seconds s"
-    step_results+=("$(printf '%-20s %5d s  %s' "$current_step" "$seconds" "$1")")
+# record_path STEP: prints the file that records a pass with the current inputs, if it has inputs.
+record_path() {
+    local name=$1 hash
+    [ -n "${step_inputs[$name]}" ] || return 0
+    hash=$({
+        echo "${step_command[$name]}"
+        "${step_inputs[$name]}" "${step_job[$name]}"
+    } | git hash-object --stdin)
+    echo "$state_directory/$name.$hash.passed"
 }
 
-print_summary() {
-    local script=ci/${0##*/}
-    [ "$1" -eq 0 ] || record_step FAILED
-    echo
-    printf '%s\n' "${step_results[@]}"
-    if [ "$1" -eq 0 ]; then
-        echo "$script: ok, ${#step_results[@]} steps in $SECONDS s"
+# run_step STEP RECORD
+run_step() {
+    local name=$1 record=$2 started=$SECONDS status=0
+    local limit=${STEP_SECONDS_MAX:-3600}
+    rm -f "$record"
+    results[$name]=interrupted
+    commits[$name]=$(git describe --always --dirty=+ --exclude '*' 2>/dev/null || echo -)
+    echo "== $name: ${step_command[$name]}"
+
+    # With job control each gets a process group, which can be stopped as a whole. The step must not
+    # be part of a condition or a list, because that turns off `set -e` inside it.
+    set -m
+    (
+        set +m
+        (eval "${step_command[$name]}") 2>&1 | tee "$state_directory/$name.log"
+    ) </dev/null &
+    step_group=$!
+    (sleep "$limit" && stop_group "$step_group") </dev/null >/dev/null 2>&1 &
+    timer_group=$!
+    set +m
+    wait "$step_group" 2>/dev/null || status=$?
+    stop_step
+
+    seconds[$name]=$((SECONDS - started))
+    if [ "$status" -eq 0 ]; then
+        results[$name]=passed
+        # A file that was edited meanwhile may not have been checked.
+        local record_now
+        record_now=$(record_path "$name")
+        if [ -n "$record" ] && [ "$record" = "$record_now" ]; then
+            echo "${commits[$name]} ${seconds[$name]}" >"$record"
+        fi
+    elif [ "${seconds[$name]}" -ge "$limit" ]; then
+        results[$name]="FAILED, timed out"
     else
-        echo "$script: FAILED in step \"$current_step\" after $SECONDS s"
+        results[$name]=FAILED
+    fi
+    echo "== $name: ${results[$name]}, ${seconds[$name]} s"
+}
+
+# Stops the current step, its timer, and the processes that it has left behind.
+stop_step() {
+    [ -n "${step_group:-}" ] || return 0
+    kill -- "-$timer_group" 2>/dev/null || true
+    wait "$timer_group" 2>/dev/null || true
+    stop_group "$step_group"
+    step_group=""
+}
+
+# stop_group ID: asks the processes of a group to end, and kills those that remain after 5 s.
+stop_group() {
+    kill -- "-$1" 2>/dev/null || return 0
+    for _ in {1..50}; do
+        kill -0 -- "-$1" 2>/dev/null || return 0
+        sleep 0.1
+    done
+    kill -KILL -- "-$1" 2>/dev/null || true
+}
+
+has_passed() {
+    local name
+    for name in "${selected[@]}"; do
+        [[ ${results[$name]} == passed* ]] || return 1
+    done
+}
+
+print_results() {
+    local format='%-15s %-24s %-18s %7s  %s\n' name
+    echo
+    # shellcheck disable=SC2059 # the format is a constant
+    {
+        printf "$format" job step result seconds commit
+        for name in "${selected[@]}"; do
+            printf "$format" "${step_job[$name]:--}" "$name" "${results[$name]}" \
+                "${seconds[$name]:--}" "${commits[$name]:--}"
+        done
+    }
+    if has_passed; then
+        echo "$0: all ${#selected[@]} steps have passed; this run took $SECONDS s"
+    else
+        echo "$0: NOT all steps have passed; this run took $SECONDS s; logs are in $state_directory"
     fi
 }

@@ -3,7 +3,7 @@
 //! Three members run an election in virtual time. Its winner fails, and another takes over.
 //! `Host::manual` does the work of `Member` below for you; see docs/embedding.md.
 //!
-//! `cargo run --example embed --no-default-features --features wal`
+//! `cargo run -p quorate --example embed --no-default-features --features wal`
 
 use std::{
     collections::BTreeMap, error::Error, hash::BuildHasher, process::ExitCode, sync::Arc,

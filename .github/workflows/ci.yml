@@ -14,7 +14,6 @@ concurrency:
 
 env:
   CARGO_INCREMENTAL: 0
-  RUSTUP_TOOLCHAIN: stable
 
 defaults:
   run:
@@ -26,12 +25,14 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile default --no-self-update
+      # It installs the toolchain in .ci/rust-version, so a new release of clippy cannot fail it.
       - run: .ci/run
 
   macos:
     runs-on: macos-latest
     timeout-minutes: 60
+    env:
+      RUSTUP_TOOLCHAIN: stable
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install stable --profile minimal --no-self-update
@@ -43,11 +44,13 @@ jobs:
   windows:
     runs-on: windows-latest
     timeout-minutes: 60
+    env:
+      RUSTUP_TOOLCHAIN: stable
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install stable --profile minimal --no-self-update
       # The example services, the benchmarks and some programs of the manual use Unix signals.
       - run: >-
-          cargo test --package quorate --package quorate-cli --all-features --no-fail-fast
-          --lib --bins --test integration --test commands
+          cargo test --package quorate --package quorate-cli --package quorate-tests
+          --all-features --no-fail-fast --lib --bins --test integration --test commands
       - run: cargo run --all-features --example quickstart

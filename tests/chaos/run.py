@@ -15,7 +15,7 @@ no process outlives its run. A run that fails keeps its logs and data directorie
 Needs root, Linux, iproute2, nftables, util-linux, curl, a C compiler, vde-switch and vde-wirefilter
 for latency, and the programs that this command builds:
 
-    cargo build --release --workspace --all-features \\
+    cargo build --profile checked --workspace --all-features \\
         --example chaos_worker --example zookeeper_server --bin service
 """
 
@@ -98,8 +98,8 @@ def parse_arguments():
     target = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).parents[2] / "target"))
     for name, file in PROGRAMS.items():
         group.add_argument(f"--{name}", type=os.path.abspath, metavar="PATH",
-                           default=os.environ.get(name.upper(), str(target / "release" / file)),
-                           help=f"default: ${name.upper()}, or target/release/{file}")
+                           default=os.environ.get(name.upper(), str(target / "checked" / file)),
+                           help=f"default: ${name.upper()}, or target/checked/{file}")
     # The name and the directory of a run, for the child process.
     parser.add_argument("--child", nargs=2, help=argparse.SUPPRESS)
 

@@ -47,12 +47,11 @@ begin() {
     fi
     "$INTEROP_SERVER" serve "${arguments[@]}" >>"$INTEROP_DIR/log-$id" 2>&1 </dev/null &
     echo $! >"$INTEROP_DIR/pid-$id"
-    # It is ready within 2 s.
-    for _ in $(seq 40); do
+    for _ in $(seq 1200); do
         (exec 3<>"/dev/tcp/127.0.0.1/$((port + id))") 2>/dev/null && return
         sleep 0.05
     done
-    echo "member $id does not listen after 2 s: see $INTEROP_DIR/log-$id" >&2
+    echo "member $id does not listen after 60 s: see $INTEROP_DIR/log-$id" >&2
     return 1
 }
 
@@ -64,10 +63,14 @@ finish() {
     [ -f "$file" ] || return 0
     pid=$(cat "$file")
     kill "-$2" "$pid" 2>/dev/null || true
-    for _ in $(seq 100); do
+    for _ in $(seq 1200); do
         runs "$pid" || break
         sleep 0.05
     done
+    if runs "$pid"; then
+        echo "member $1 still runs 60 s after SIG$2" >&2
+        return 1
+    fi
     rm "$file"
 }
 

@@ -5,15 +5,11 @@
 #   tests/interop/run.sh
 # Env: INTEROP_PYTHON   a Python that has kazoo (python3)
 #      INTEROP_PORT     the first port (25300)
-#      INTEROP_PROFILE  release, or dev for servers that are built sooner
+#      INTEROP_PROFILE  checked, or dev for servers that are built sooner
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-
-missing() {
-    echo "missing: $1" >&2
-    echo "install: $2" >&2
-    exit 1
-}
+. .ci/steps.sh
+. .ci/cargo.sh
 
 export INTEROP_PYTHON=${INTEROP_PYTHON:-python3}
 "$INTEROP_PYTHON" -c "import kazoo" 2>/dev/null ||
@@ -34,10 +30,10 @@ for jar in /usr/share/java/{zookeeper,netty-handler}.jar; do
     [ -f "$jar" ] || missing "$jar" "apt install libzookeeper-java libnetty-java"
 done
 
-profile=${INTEROP_PROFILE:-release}
-cargo build --profile "$profile" --all-features --example import
-cargo build --profile "$profile" --package quorate-cli
-built=$(realpath "${CARGO_TARGET_DIR:-target}")/${profile/#dev/debug}
+profile=${INTEROP_PROFILE:-checked}
+options=("${everything[@]}" --profile "$profile")
+cargo build "${options[@]}" --example import --bin quorate
+built=$(realpath "$output")/${profile/#dev/debug}
 export INTEROP_SERVER=$built/quorate INTEROP_IMPORT=$built/examples/import
 INTEROP_DIR=$(mktemp -d)
 export INTEROP_DIR
@@ -48,14 +44,17 @@ cc -O1 -Wall -Werror -DTHREADED tests/interop/client.c -lzookeeper_mt -o "$INTER
 classes=$INTEROP_DIR/classes$(printf ':%s' "${jars[@]}")
 javac -cp "$classes" -d "$INTEROP_DIR/classes" tests/interop/curator/*.java
 
-# Its lines, behind the number of members.
+# noted MEMBERS COMMAND...: records each line that it prints, after the number of members. A command
+# that fails, or that reports no check at all, counts as a failed check.
 noted() {
-    local members=$1 line
+    local members=$1 lines=$INTEROP_DIR/lines
     shift
-    "$@" | while read -r line; do
-        echo "$line"
-        echo "$members $line" >>"$results"
-    done || echo "$members FAILED ${*##*/} does not end well" >>"$results"
+    if ! "$@" | tee "$lines"; then
+        echo "FAILED ${*##*/} exits with an error" >>"$lines"
+    elif ! grep -qE '^(ok|FAILED) ' "$lines"; then
+        echo "FAILED ${*##*/} reports no check" >>"$lines"
+    fi
+    sed "s/^/$members /" "$lines" >>"$results"
 }
 
 # Locks, elections and semaphores that those clients share with handles of this crate.
@@ -63,7 +62,7 @@ mixed() {
     local client said
     export QUORATE_KAZOO=$INTEROP_PYTHON QUORATE_CURATOR=$classes
     for client in kazoo Curator; do
-        said=$(cargo test --workspace --all-features --test interop "${client,,}" 2>&1) ||
+        said=$(filtered_tests "${options[@]}" --test interop -- "${client,,}" 2>&1) ||
             { echo "$said" >&2 && return 1; }
         echo "ok $client contends with handles of this crate"
     done

@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# .ci/install.sh JOB...
+#
+# Installs the tools that these jobs of .ci/full need and that are missing. Needs root and rustup, on
+# Debian 12 for x86-64.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. .ci/steps.sh
+. .ci/cargo.sh
+use_pinned_rust
+
+packages() {
+    ! dpkg -s "$@" >/dev/null 2>&1 || return 0
+    apt-get update
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "$@"
+}
+
+cargo_tool() {
+    command -v "$1" >/dev/null || cargo install --locked "$1"
+}
+
+toolchain() {
+    rustup run "$1" rustc --version || rustup toolchain install "$1" --profile minimal --no-self-update
+}
+
+install_actionlint() {
+    ! command -v actionlint >/dev/null || return 0
+    local version=1.7.7 releases=https://github.com/rhysd/actionlint/releases/download
+    curl --fail --location "$releases/v$version/actionlint_${version}_linux_amd64.tar.gz" |
+        tar --extract --gzip --directory /usr/local/bin actionlint
+}
+
+usage="usage: $0 run|simulation|compatibility|before-release|packaging|platforms|systems ..."
+[ $# -gt 0 ] || { echo "$usage" >&2 && exit 2; }
+packages python3 python3-pip curl
+for job in "$@"; do
+    case $job in
+    run | before-release) ;;
+    simulation)
+        packages g++
+        toolchain nightly
+        cargo_tool cargo-fuzz
+        ;;
+    compatibility) cargo_tool cargo-semver-checks ;;
+    packaging)
+        packages protobuf-compiler systemd
+        rustup component add clippy rustfmt
+        for manifest in Cargo.toml examples/embedding/Cargo.toml; do
+            version=$(rust_version_of "$manifest")
+            toolchain "$version"
+        done
+        cargo_tool cargo-deny
+        install_actionlint
+        ;;
+    platforms)
+        packages protobuf-compiler gcc-mingw-w64-x86-64-win32 wine wine64 musl-tools qemu-user \
+            gcc-{aarch64,s390x,i686}-linux-gnu libc6-dev-{arm64,s390x,i386}-cross libc6-i386 lib32gcc-s1
+        rustup component add clippy
+        sed -n 's/^step .* \.ci\/platforms\.sh //p' .ci/jobs/platforms.sh | xargs rustup target add
+        ;;
+    systems)
+        packages iproute2 nftables util-linux vde-switch vde-wirefilter openssl etcd-server \
+            zookeeper libzookeeper-mt-dev default-jdk-headless libcurator-recipes-java \
+            libcurator-discovery-java libslf4j-java libnetty-java libsnappy-java
+        python3 -c "import kazoo" 2>/dev/null || python3 -m pip install --break-system-packages kazoo
+        ;;
+    *) echo "$usage" >&2 && exit 2 ;;
+    esac
+done

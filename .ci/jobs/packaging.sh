@@ -1,0 +1,161 @@
+# The crates build as their manifests and the manual say, outside this checkout too.
+
+# Checks that src/proto.rs matches the schema. The generator writes into a copy of the tree.
+generated() {
+    local copy=$output/generated
+    copy_tree "$copy"
+    rm "$copy/src/proto.rs"
+    (cd "$copy" && cargo run --quiet --manifest-path tools/protogen/Cargo.toml --target-dir ../protogen)
+    rustfmt --edition 2024 "$copy/src/proto.rs"
+    if ! diff -u src/proto.rs "$copy/src/proto.rs"; then
+        echo "src/proto.rs differs from proto/quorate.proto: run tools/protogen and commit" >&2
+        return 1
+    fi
+}
+
+# Checks that the library has no warnings with no features, and with each useful set of them.
+features() {
+    local alone=(--package quorate --no-default-features) set
+    for set in "" wal driver tcp zookeeper sim serde driver,metrics tcp,metrics tracing \
+        tcp,metrics,tracing tls tls-no-provider tls-no-provider,zookeeper; do
+        echo "features: ${set:-none}"
+        cargo rustc --lib --profile check "${alone[@]}" --features "$set" -- -D warnings
+    done
+    # Most users build the default features, and .ci/run lints only all features together.
+    cargo clippy --package quorate --lib -- -D warnings
+    cargo check "${alone[@]}" --features wal --example embed
+    cargo check --all-targets
+    local without=("${alone[@]}" --features tls-no-provider) tree
+    tree=$(cargo tree "${without[@]}" --edges normal --prefix none)
+    if grep -E '^(ring|aws-lc-rs) ' <<<"$tree"; then
+        echo "tls-no-provider must not depend on a crypto provider" >&2
+        return 1
+    fi
+    filtered_tests "${without[@]}" --doc -- NoProvider
+}
+
+# Checks the part of the library that only fuzz targets call. The targets themselves need nightly.
+fuzzed_code() {
+    RUSTFLAGS="--cfg fuzzing -D warnings" \
+        cargo check --package quorate --features zookeeper,tls --target-dir "$output/fuzzing"
+}
+
+# Checks that the command line's package has the unit. systemd only warns of most mistakes.
+systemd_unit() {
+    command -v systemd-analyze >/dev/null || missing "systemd-analyze" "apt-get install systemd"
+    cargo package --allow-dirty --list --package quorate-cli | grep -x systemd/quorate.service
+    local messages
+    if ! messages=$(systemd-analyze verify cli/systemd/quorate.service 2>&1) ||
+        grep -q quorate.service <<<"$messages"; then
+        echo "$messages" >&2
+        return 1
+    fi
+}
+
+# The raft-rs codec that Apple Silicon and `--cfg quorate_prost` select (docs/building.md).
+other_codec() {
+    require_protoc
+    export RUSTFLAGS="--cfg quorate_prost" CARGO_TARGET_DIR=$output/prost
+    cargo clippy --package quorate --all-features -- -D warnings
+    filtered_tests --package quorate --all-features --lib -- consensus::
+}
+
+# Checks the published crates and the quickstart with the minimum Rust version, with both codecs.
+# Uses rustup, or the cargo that OLDEST_CARGO names (conda-forge has it in `rust`).
+oldest_rust() {
+    require_protoc
+    local version
+    version=$(rust_version_of Cargo.toml)
+    if [ -n "${OLDEST_CARGO:-}" ]; then
+        PATH=$(dirname "$OLDEST_CARGO"):$PATH
+    else
+        export RUSTUP_TOOLCHAIN=$version
+    fi
+    require_rust "$version"
+    cargo check --package quorate --package quorate-cli --package quickstart --all-features \
+        --target-dir "$output/oldest"
+    RUSTFLAGS="--cfg quorate_prost" cargo check --package quorate --target-dir "$output/oldest-prost"
+}
+
+# Checks the tests with the Rust version that the README states for them.
+oldest_rust_for_tests() {
+    RUSTUP_TOOLCHAIN=$(rust_version_of examples/embedding/Cargo.toml)
+    export RUSTUP_TOOLCHAIN
+    require_rust "$RUSTUP_TOOLCHAIN"
+    cargo check "${everything[@]}" --all-targets --target-dir "$output/oldest-tests"
+}
+
+# Checks each published crate with the lowest versions that its manifest accepts for its direct
+# dependencies. Each is resolved alone and without development dependencies, as it is for a user.
+minimal_versions() {
+    local copy=$output/minimal/source manifest
+    copy_tree "$copy"
+    rm "$copy/Cargo.lock"
+    for manifest in Cargo.toml cli/Cargo.toml; do
+        awk '/^\[/ { skip = /dev-dependencies\]|^\[(workspace|lints|profile)/ } !skip
+            END { print "[workspace]\nexclude = [\"cli\"]" }' "$manifest" >"$copy/$manifest"
+    done
+    for manifest in Cargo.toml cli/Cargo.toml; do
+        # Only the resolver's option is unstable.
+        RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions \
+            --manifest-path "$copy/$manifest"
+        cargo check --locked --all-features --manifest-path "$copy/$manifest" \
+            --target-dir "$output/minimal/target"
+    done
+}
+
+workflows() {
+    command -v actionlint >/dev/null || missing "actionlint" "https://github.com/rhysd/actionlint"
+    actionlint
+    # A job that the matrix omits would never run.
+    local jobs=(.ci/jobs/*.sh) job
+    for job in "${jobs[@]##*/}"; do
+        grep -E "^ +job: \[.*\b${job%.sh}\b" .github/workflows/nightly.yml
+    done
+}
+
+supply_chain() {
+    command -v cargo-deny >/dev/null || missing "cargo-deny" "cargo install --locked cargo-deny"
+    cargo deny --workspace --all-features check bans licenses sources
+    # Without the database the advisories cannot be checked, which must not count as a pass.
+    cargo deny fetch db ||
+        missing "the advisory database" "cargo deny fetch db, where github.com can be reached"
+    cargo deny --workspace --all-features check advisories
+}
+
+require_protoc() {
+    command -v "${PROTOC:-protoc}" >/dev/null ||
+        missing "protoc" "apt-get install protobuf-compiler, or name one in PROTOC"
+}
+
+# require_rust VERSION: fails unless `rustc` is that version.
+require_rust() {
+    rustc --version | grep "^rustc $1\." ||
+        missing "Rust $1" "rustup toolchain install $1 --profile minimal"
+}
+
+workflow_files() {
+    files .github .ci
+}
+
+# The advisories change without a commit.
+code_and_date() {
+    code "$@"
+    date --utc +%F
+}
+
+job packaging
+step generated --reads library generated
+step features --reads code_and_manual features
+step fuzzed-code --reads library fuzzed_code
+# Uncommitted changes are allowed, because the checks also run before a commit.
+step package --reads all_files cargo package --package quorate --allow-dirty
+step consumer --reads all_files .ci/consumer.sh
+step packaged-cli --reads all_files .ci/packaged-cli.sh
+step systemd-unit --reads code systemd_unit
+step other-codec --reads library other_codec
+step oldest-rust --reads library oldest_rust
+step oldest-rust-tests --reads code_and_manual oldest_rust_for_tests
+step minimal-versions --reads library minimal_versions
+step workflow --reads workflow_files workflows
+step supply-chain --reads code_and_date supply_chain

@@ -1,0 +1,71 @@
+# The long runs in virtual time: optimized, at full length, and with the library's assertions.
+
+# The tests that .ci/run leaves out.
+scenarios() {
+    local long_scenarios
+    mapfile -t long_scenarios <.ci/long-scenarios.txt
+    export QUORATE_TEST_LENGTH=full
+    filtered_tests "${everything[@]}" --profile checked --lib -- "${long_scenarios[@]}"
+}
+
+# The other unit tests, and the integration tests that have two lengths. The step `processes` has
+# those that start processes.
+long_tests() {
+    local long_scenarios
+    mapfile -t long_scenarios <.ci/long-scenarios.txt
+    export QUORATE_TEST_LENGTH=full
+    cargo test "${everything[@]}" --profile checked --no-fail-fast --lib --test allocation -- \
+        "${long_scenarios[@]/#/--skip=}"
+    filtered_tests "${everything[@]}" --profile checked --test integration -- \
+        power_cut:: storage:: remote::
+}
+
+swarm() {
+    build_checked --example swarm --example simulated_app
+    "$output/checked/examples/simulated_app"
+    local program=$output/checked/examples/swarm mix
+    "$program" --seeds 200
+    for mix in 1 2; do
+        "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
+    done
+}
+
+storage_faults() {
+    build_checked --example storage_faults
+    "$output/checked/examples/storage_faults" --stride 4
+}
+
+# Checks that the simulator detects every mutant.
+mutants() {
+    RUSTFLAGS="--cfg quorate_mutants" CARGO_TARGET_DIR=$output/mutants \
+        cargo run --profile checked --package quorate --features sim --example swarm -- --mutants
+}
+
+# Fuzzes each target briefly, starting from its committed corpus.
+fuzz_smoke() {
+    command -v cargo-fuzz >/dev/null || missing "cargo-fuzz" "cargo install --locked cargo-fuzz"
+    rustup run nightly rustc --version || missing "Rust nightly" "rustup toolchain install nightly"
+    local listed expected target found
+    listed=$(cargo +nightly fuzz list | sort)
+    # The rows of `TARGETS`, without those that only tests compile.
+    expected=$(sed -nE '/#\[cfg\(all\(test,/{n;d}; s/^ +target\("(\w+)".*/\1/p' src/fuzz/mod.rs | sort)
+    if [ -z "$listed" ] || [ "$listed" != "$expected" ]; then
+        echo "fuzz/Cargo.toml has the targets: ${listed//$'\n'/ }" >&2
+        echo "src/fuzz/mod.rs has the targets: ${expected//$'\n'/ }" >&2
+        return 1
+    fi
+    for target in $listed; do
+        found=$(mktemp -d)
+        cargo +nightly fuzz run --codegen-units 16 "$target" "$found" "fuzz/corpus/$target" -- \
+            -max_total_time="${FUZZ_SECONDS:-20}"
+        rm -r "$found"
+    done
+}
+
+job simulation
+step scenarios --reads library scenarios
+step long-tests --reads code long_tests
+step swarm --reads library swarm
+step storage-faults --reads code storage_faults
+step mutants --reads library mutants
+step fuzz --reads library fuzz_smoke

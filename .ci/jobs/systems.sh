@@ -1,0 +1,42 @@
+# Real processes and networks, and the clients and servers of other systems.
+
+processes() {
+    QUORATE_TEST_LENGTH=full cargo test "${everything[@]}" --profile checked --test processes
+}
+
+# Runs tests/chaos/run.py with these arguments.
+chaos() {
+    command -v python3 >/dev/null || missing "Python 3.10" "apt-get install python3"
+    python3 -B tests/chaos/test_history.py
+    build_checked --example chaos_worker --example zookeeper_server --bin service
+    tests/chaos/run.py "$@"
+}
+
+# Compares imported trees with those that Apache ZooKeeper loads from the same files.
+import_differential() {
+    local python=${INTEROP_PYTHON:-python3}
+    "$python" -c "import kazoo" 2>/dev/null ||
+        missing "kazoo for $python" "pip install kazoo, or name another Python in INTEROP_PYTHON"
+    [ -n "${ZOOKEEPER_CLASSPATH:-}" ] || [ -f /usr/share/java/zookeeper.jar ] ||
+        missing "Apache ZooKeeper" "apt-get install zookeeper"
+    build_checked --bin quorate
+    "$python" -B tests/migration/differential.py "$output/checked/quorate"
+}
+
+# Compares the example etcd_adapter with an etcd that the test starts on loopback.
+etcd_differential() {
+    command -v etcd >/dev/null || missing "etcd" "apt-get install etcd-server"
+    build_checked --example etcd_differential
+    "$output/checked/examples/etcd_differential"
+}
+
+job systems
+step processes --reads code processes
+step deploying --reads code chaos --scenarios deploying --jobs 4
+step regressions --reads code chaos --scenarios regressions --jobs 4
+# Every kind of fault once per seed.
+step chaos --reads code chaos --seed 1 2 --longest 15
+step chaos-latency --reads code chaos --seed 3 4 --longest 15 --round-trip-ms 250
+step interop --reads code tests/interop/run.sh
+step import --reads code import_differential
+step etcd --reads code etcd_differential

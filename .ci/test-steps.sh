@@ -1,0 +1,132 @@
+#!/usr/bin/env bash
+# Tests .ci/steps.sh with sample steps, in a temporary repository.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. .ci/steps.sh
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cp .ci/steps.sh "$work"
+cd "$work"
+# The variables of a Git hook would direct these commands at the real repository.
+unset CARGO_TARGET_DIR STEP_SECONDS_MAX "${!GIT_@}"
+
+cat >sample <<'END'
+#!/usr/bin/env bash
+set -euo pipefail
+. ./steps.sh
+
+source_files() { files source; }
+notes() { files NOTES; }
+no_files() { files absent; }
+
+ran() { echo "$1" >>target/ran; }
+build() { ran build; [ ! -e target/broken ]; }
+early_failure() { false; ran early; }
+failed_substitution() { local list; list=$(false; echo more); ran "$list"; }
+edit() { ran edit; [ ! -e target/editing ] || echo more >>NOTES; }
+hang() { sleep 1000 & echo $! >target/child; wait; }
+
+job first
+step build --reads source_files build
+step notes --reads notes ran notes
+job second
+step always ran always
+job faults --on-request
+step early early_failure
+step substitution failed_substitution
+step tool missing "a tool" "a remedy"
+step last ran last
+job special --on-request
+step edit --reads notes edit
+step hang hang
+step misdeclared --reads no_files ran misdeclared
+run_steps "$@"
+END
+chmod +x sample
+mkdir source target
+echo /target >.gitignore
+echo one >source/one
+echo notes >NOTES
+git init --quiet
+git add --all
+git -c user.name=ci -c user.email=ci@example.com -c commit.gpgsign=false commit --quiet -m Sample
+commit=$(git rev-parse --short HEAD)
+
+fail() {
+    cat target/output
+    echo "$0, line ${BASH_LINENO[-2]}: $1" >&2
+    exit 1
+}
+
+# expect STATUS STEPS ARGUMENT...: with these arguments, exactly these steps run.
+expect() {
+    local status=0 ran
+    : >target/ran
+    ./sample "${@:3}" >target/output 2>&1 || status=$?
+    ran=$(xargs <target/ran)
+    [ "$status: $ran" = "$1: $2" ] || fail "expected \"$1: $2\", found \"$status: $ran\""
+}
+
+# prints PATTERN: the last run has printed such a line.
+prints() {
+    grep -qE "$1" target/output || fail "no line matches \"$1\""
+}
+
+has_ended() {
+    ! ps -o stat= -p "$1" | grep -qv Z
+}
+
+# A step is skipped after it has passed, until one of its own inputs changes.
+expect 0 "" --list
+prints "^first +build +not run"
+expect 0 "build notes always"
+prints "^first +build +passed +[0-9]+ +$commit$"
+expect 0 "always"
+prints "^first +build +passed earlier +[0-9]+ +$commit$"
+echo more >>NOTES
+expect 0 "notes always"
+prints "^first +notes +passed +[0-9]+ +$commit\+$"
+echo two >source/untracked
+expect 0 "build" first
+chmod +x source/one
+expect 0 "build" first
+rm source/one
+expect 0 "build" build
+
+# A failure is not recorded, and cancels an earlier pass.
+touch target/broken
+expect 1 "build notes" --again first
+rm target/broken
+expect 0 "build" first
+
+# Any failed command fails its step, and the run continues.
+expect 1 "last" faults
+prints "^faults +early +FAILED"
+prints "^faults +substitution +FAILED"
+prints "^faults +tool +FAILED"
+prints "^faults +last +passed"
+
+# A pass does not count for inputs that changed while the step ran.
+cp NOTES target/notes
+touch target/editing
+expect 0 "edit" edit
+rm target/editing
+expect 0 "edit" edit
+cp target/notes NOTES
+expect 0 "edit" edit
+
+# Mistakes run nothing.
+expect 2 "" first typo
+expect 1 "" misdeclared
+
+# A step that hangs or is interrupted fails, and leaves no process behind.
+STEP_SECONDS_MAX=1 expect 1 "" hang
+prints "^special +hang +FAILED, timed out"
+rm -f target/child
+./sample hang >target/output 2>&1 &
+eventually test -s target/child
+kill $!
+! wait $! || fail "an interrupted run has succeeded"
+prints "^special +hang +interrupted"
+eventually has_ended "$(<target/child)"
