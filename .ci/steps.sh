@@ -48,13 +48,13 @@ run_steps() {
     done
 
     mkdir -p "$state_directory"
-    selected=()
-    declare -gA results=() seconds=() commits=()
+    selected_steps=()
+    declare -gA step_result=() step_seconds=() step_commit=()
     local name
     for name in "${step_names[@]}"; do
         if is_selected "$name" "${selectors[@]}"; then
-            selected+=("$name")
-            results[$name]="not run"
+            selected_steps+=("$name")
+            step_result[$name]="not run"
         fi
     done
 
@@ -63,11 +63,11 @@ run_steps() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
     local record
-    for name in "${selected[@]}"; do
+    for name in "${selected_steps[@]}"; do
         record=$(record_path "$name")
         if [ "$again" = no ] && [ -s "$record" ]; then
-            read -r "commits[$name]" "seconds[$name]" <"$record"
-            results[$name]="passed earlier"
+            read -r "step_commit[$name]" "step_seconds[$name]" <"$record"
+            step_result[$name]="passed earlier"
         elif [ "$list" = no ]; then
             run_step "$name" "$record"
         fi
@@ -93,9 +93,11 @@ eventually() {
 
 # files PATHSPEC...: prints the mode, hash and name of these files, with uncommitted changes.
 files() {
-    local index=$state_directory/index.$BASHPID
-    index=$(realpath -m "$index")
-    GIT_INDEX_FILE=$index git read-tree HEAD
+    local index original
+    index=$(mktemp)
+    original=$(git rev-parse --git-path index)
+    # With a copy of the real index, Git reads only the files that have changed.
+    cp -p "$original" "$index"
     GIT_INDEX_FILE=$index git add --all
     GIT_INDEX_FILE=$index git ls-files --stage -- "$@" | grep .
     rm "$index"
@@ -145,8 +147,8 @@ run_step() {
     local name=$1 record=$2 started=$SECONDS status=0
     local limit=${STEP_SECONDS_MAX:-3600}
     rm -f "$record"
-    results[$name]=interrupted
-    commits[$name]=$(git describe --always --dirty=+ --exclude '*' 2>/dev/null || echo -)
+    step_result[$name]=interrupted
+    step_commit[$name]=$(git describe --always --dirty=+ --exclude '*' 2>/dev/null || echo -)
     echo "== $name: ${step_command[$name]}"
 
     # With job control each gets a process group, which can be stopped as a whole. The step must not
@@ -163,21 +165,21 @@ run_step() {
     wait "$step_group" 2>/dev/null || status=$?
     stop_step
 
-    seconds[$name]=$((SECONDS - started))
+    step_seconds[$name]=$((SECONDS - started))
     if [ "$status" -eq 0 ]; then
-        results[$name]=passed
+        step_result[$name]=passed
         # A file that was edited meanwhile may not have been checked.
         local record_now
         record_now=$(record_path "$name")
         if [ -n "$record" ] && [ "$record" = "$record_now" ]; then
-            echo "${commits[$name]} ${seconds[$name]}" >"$record"
+            echo "${step_commit[$name]} ${step_seconds[$name]}" >"$record"
         fi
-    elif [ "${seconds[$name]}" -ge "$limit" ]; then
-        results[$name]="FAILED, timed out"
+    elif [ "${step_seconds[$name]}" -ge "$limit" ]; then
+        step_result[$name]="FAILED, timed out"
     else
-        results[$name]=FAILED
+        step_result[$name]=FAILED
     fi
-    echo "== $name: ${results[$name]}, ${seconds[$name]} s"
+    echo "== $name: ${step_result[$name]}, ${step_seconds[$name]} s"
 }
 
 # Stops the current step, its timer, and the processes that it has left behind.
@@ -201,8 +203,8 @@ stop_group() {
 
 has_passed() {
     local name
-    for name in "${selected[@]}"; do
-        [[ ${results[$name]} == passed* ]] || return 1
+    for name in "${selected_steps[@]}"; do
+        [[ ${step_result[$name]} == passed* ]] || return 1
     done
 }
 
@@ -212,13 +214,13 @@ print_results() {
     # shellcheck disable=SC2059 # the format is a constant
     {
         printf "$format" job step result seconds commit
-        for name in "${selected[@]}"; do
-            printf "$format" "${step_job[$name]:--}" "$name" "${results[$name]}" \
-                "${seconds[$name]:--}" "${commits[$name]:--}"
+        for name in "${selected_steps[@]}"; do
+            printf "$format" "${step_job[$name]:--}" "$name" "${step_result[$name]}" \
+                "${step_seconds[$name]:--}" "${step_commit[$name]:--}"
         done
     }
     if has_passed; then
-        echo "$0: all ${#selected[@]} steps have passed; this run took $SECONDS s"
+        echo "$0: all ${#selected_steps[@]} steps have passed; this run took $SECONDS s"
     else
         echo "$0: NOT all steps have passed; this run took $SECONDS s; logs are in $state_directory"
     fi

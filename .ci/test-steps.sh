@@ -74,7 +74,7 @@ prints() {
 }
 
 has_ended() {
-    ! ps -o stat= -p "$1" | grep -qv Z
+    ! kill -0 "$1" 2>/dev/null || grep -q '^State:.Z' "/proc/$1/status"
 }
 
 # A step is skipped after it has passed, until one of its own inputs changes.
