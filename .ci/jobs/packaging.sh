@@ -93,7 +93,8 @@ minimal_versions() {
     rm "$copy/Cargo.lock"
     for manifest in Cargo.toml cli/Cargo.toml; do
         awk '/^\[/ { skip = /dev-dependencies\]|^\[(workspace|lints|profile)/ } !skip
-            END { print "[workspace]\nexclude = [\"cli\"]" }' "$manifest" >"$copy/$manifest"
+            END { print "[workspace]\nexclude = [\"cli\"]\n[lints.rust]\nunexpected_cfgs = \"allow\"" }' \
+            "$manifest" >"$copy/$manifest"
     done
     for manifest in Cargo.toml cli/Cargo.toml; do
         # Only the resolver's option is unstable.
