@@ -2,14 +2,14 @@
 
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 
-use std::{collections::BTreeSet, fs, path::Path as Dir, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path as Dir};
 
 use quorate::{Member, Release};
 use testkit::{ports, wait};
 
 use super::{
     recipes,
-    releases::{V0_2, V0_3, copy, listing, path, stores},
+    releases::{V0_2, V0_3, V0_4, copy, listing, path, stores},
 };
 
 /// The first three members vote, and the fourth is a learner.
@@ -23,14 +23,21 @@ fn members_of_0_2_keep_their_identity_and_data() {
 
 #[test]
 fn members_of_0_3_keep_their_identity_data_and_recipes() {
-    check_members(V0_3, |member| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let check = async {
-            let check = recipes::check_persistent_state(member);
-            tokio::time::timeout(Duration::from_secs(60), check).await
-        };
-        runtime.expect("a runtime").block_on(check).expect("in time").expect("the recipes work");
-    });
+    check_members(V0_3, check_recipes);
+}
+
+#[test]
+fn members_of_0_4_keep_their_identity_data_and_recipes() {
+    check_members(V0_4, check_recipes);
+}
+
+fn check_recipes(member: &Member) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let check = async {
+        let check = recipes::check_persistent_state(member);
+        tokio::time::timeout(wait::DEADLINE, check).await
+    };
+    runtime.expect("a runtime").block_on(check).expect("in time").expect("the recipes work");
 }
 
 /// Checks the members of a release, and then passes one of them to `check_more`.
@@ -41,7 +48,8 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
     wait::until_ok("ready members", || members.iter().try_for_each(|member| member.health().ready));
 
     let known = fs::read_to_string(stored.join("1/MEMBERS")).expect("the list of members");
-    let stored_ids: BTreeSet<&str> = known.lines().filter_map(|it| it.split(' ').next()).collect();
+    let stored_ids: BTreeSet<&str> =
+        known.lines().filter_map(|line| line.split(' ').next()).collect();
     let expected = fs::read_to_string(stored.join("expected")).expect("the listing");
     for (index, member) in members.iter().enumerate() {
         // A member that had discarded its store would have joined under a new id.
@@ -49,7 +57,7 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
         assert!(stored_ids.contains(&*status.id.to_string()), "{} is a new id", status.id);
         assert_eq!(status.members.len(), MEMBERS);
         assert_eq!(status.members[&status.id].voter, index < VOTERS);
-        assert_eq!(status.release, release, "the upgrade delay has not passed");
+        assert_eq!(status.release, release, "the stored rules are still in force");
 
         let report = member.get("/app/report").wait().expect("a read");
         assert_eq!(report, Some("7".into()));

@@ -1,8 +1,9 @@
 //! Crashes and corruption during a recorded run of a member. These tests sample the cases at a
-//! stride; `examples/storage_faults.rs` runs all of them.
+//! stride; `tests/storage_faults.rs` runs all of them.
 
 mod compaction;
 mod member_directories;
+mod ranges;
 mod recipes;
 mod releases;
 // Only Windows lets a reader block changes to a file.

@@ -1,4 +1,4 @@
-//! Recipes continue from the znodes that `tests/stores/write_0_3.rs` left behind.
+//! Recipes continue from the znodes that `tests/stores/common/mod.rs` left behind.
 
 use std::{
     future::pending,

@@ -26,11 +26,13 @@ use quorate::{
     store::{Batch, BoxError, Change, Store},
 };
 
-use super::recipes;
+use super::{ranges, recipes};
 
 const V0_1: Release = Release { major: 0, minor: 1 };
 pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
 pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
+pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
+const NEWEST_RULES: Release = V0_4;
 
 #[test]
 fn stores_of_0_1_open_whole_and_are_upgraded() {
@@ -48,26 +50,28 @@ fn stores_of_0_3_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn stores_of_0_4_open_whole_and_their_recipes_continue() {
+    check_directories(V0_4);
+}
+
+#[test]
 fn records_of_0_3_open_whole_and_their_recipes_continue() {
-    let records = stores(V0_3).join("records");
-    let cluster = Cluster::open(founders(), |id| Records::read(&records.join(id)).into());
-    check_founders(cluster, V0_3, &records);
+    check_records(V0_3);
+}
+
+#[test]
+fn records_of_0_4_open_whole_and_their_recipes_continue() {
+    check_records(V0_4);
 }
 
 #[test]
 fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
-    let stored = stores(V0_3).join("restored");
-    let data = tempfile::tempdir().expect("a directory");
-    copy(&stored.join("1"), data.path());
-    let id = NodeId::new(1).expect("not 0");
-    let config = Config::founding(ClusterId::named("restored"), id, [id]).build();
-    let mut cluster = Cluster::open([config.expect("in range")], |_| data.path().into());
-    cluster.check_recovered(V0_3, &stored);
-    assert_eq!(cluster.hosts[0].node().status().predecessors.len(), 1);
+    check_restored(V0_3);
+}
 
-    let service = Service::new(cluster.hosts[0].client());
-    assert_eq!(cluster.wait(service.get("/restored")), Ok(Some("written later".into())));
-    cluster.check_recipes();
+#[test]
+fn a_cluster_that_0_4_restored_keeps_its_ancestry() {
+    check_restored(V0_4);
 }
 
 #[test]
@@ -78,6 +82,26 @@ fn a_backup_of_0_2_is_restored_whole() {
 #[test]
 fn a_backup_of_0_3_is_restored_whole_and_its_recipes_continue() {
     check_backup(V0_3);
+}
+
+#[test]
+fn a_backup_of_0_4_is_restored_whole_and_its_recipes_continue() {
+    check_backup(V0_4);
+}
+
+fn check_restored(release: Release) {
+    let stored = stores(release).join("restored");
+    let data = tempfile::tempdir().expect("a directory");
+    copy(&stored.join("1"), data.path());
+    let id = NodeId::new(1).expect("not 0");
+    let config = Config::founding(ClusterId::named("restored"), id, [id]).build();
+    let mut cluster = Cluster::open([config.expect("in range")], |_| data.path().into());
+    cluster.check_recovered(release, &stored);
+    assert_eq!(cluster.hosts[0].node().status().predecessors.len(), 1);
+
+    let service = Service::new(cluster.hosts[0].client());
+    assert_eq!(cluster.wait(service.get("/restored")), Ok(Some("written later".into())));
+    cluster.check_recipes();
 }
 
 fn check_backup(release: Release) {
@@ -116,6 +140,12 @@ fn check_directories(release: Release) {
     check_founders(cluster, release, &stores);
 }
 
+fn check_records(release: Release) {
+    let records = stores(release).join("records");
+    let cluster = Cluster::open(founders(), |id| Records::read(&records.join(id)).into());
+    check_founders(cluster, release, &records);
+}
+
 fn founders() -> [Config; 3] {
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not 0"));
     ids.map(|id| {
@@ -136,18 +166,21 @@ fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
     let read = client.get(&path("/last"), Consistency::Linearizable);
     let (data, _) = cluster.wait(read).expect("the log tail was applied");
     assert_eq!(data, "not in the snapshot");
+    if release >= V0_4 {
+        ranges::check(&cluster.wait(client.view()).expect("a view"));
+    }
 
     // After the upgrade delay, the newest rules are in force.
     (0..240).for_each(|_| cluster.step());
     for host in &cluster.hosts {
-        assert_eq!(host.node().status().release, Release { major: 0, minor: 4 });
+        assert_eq!(host.node().status().release, NEWEST_RULES);
     }
     if release >= V0_3 {
         cluster.check_recipes();
     }
 }
 
-/// A store that starts with the records in a file of `tests/stores/0.3/records`.
+/// A store that starts with the records in a file of `tests/stores/*/records`.
 struct Records(BTreeMap<u64, Bytes>);
 
 impl Records {

@@ -1,0 +1,26 @@
+//! The znodes that `tests/stores/write_0_4.rs` left behind with the operations of release 0.4.
+
+use quorate::{List, View};
+
+use super::releases::path;
+
+/// Checks each round of the writer. The last one is only in the log, and was applied by this build.
+pub(crate) fn check(view: &View) {
+    for round in 1..=4 {
+        let root = format!("/ranges/{round}");
+        let page = view.list(&List::of(path(&root)).recursive()).expect("a readable znode");
+        let names: Vec<&str> = page.children.iter().map(|child| child.name.as_str()).collect();
+        let kept = ["a", "d", "d/child", "e2", "moved", "parent", "parent/created", "released"];
+        assert_eq!(names, kept, "{root}");
+
+        let owner = |name: &str| {
+            let (data, stat) = view.read(&path(&format!("{root}/{name}"))).expect("a leased put");
+            assert_eq!(data, "leased", "{root}/{name}");
+            stat.owner
+        };
+        assert_eq!(owner("released"), None, "{root}");
+        let session = owner("parent/created").expect("the lease of the session");
+        let additional = owner("moved").expect("an additional lease");
+        assert_ne!(session, additional, "{root}");
+    }
+}
