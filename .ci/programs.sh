@@ -1,89 +1,255 @@
 #!/usr/bin/env bash
-# .ci/programs.sh 0.1|0.2|0.3
+# .ci/programs.sh 0.1|0.2|0.3|0.4 [--real-time]
 #
 # Compiles the examples, integration tests, benchmarks and packages of that release against this
-# tree, and runs the tests and examples. The benchmarks are only compiled.
+# tree, and runs its deterministic tests and its examples. The benchmarks are only compiled.
+#
+# With --real-time, runs all other tests instead. They can fail on a busy machine and cannot be
+# repaired, so they run only before a release.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/release.sh
 
-# The workspace has the library of this tree at its root, as symbolic links, and the packages of the
-# release as its members. Cargo identifies a package by its path within the workspace, so it reuses
-# the optimized library of .ci/full. The programs themselves are not optimized.
-workspace=$target/release-$release/workspace
-rm -rf "$workspace"
-mkdir -p "$workspace/.cargo"
-ln -s "$tree"/{README.md,benches,docs,examples,src,testkit,tests} "$workspace"
-cp Cargo.lock "$workspace"
-cp .ci/optimized.toml "$workspace/.cargo/config.toml"
-members=$(toml_list programs "${packages[@]/#/programs/}")
-awk -v members="$members" '
-    /^\[/ { skip = /^\[workspace\]/; if (skip) print "[workspace]\nmembers = " members }
-    !skip' Cargo.toml >"$workspace/Cargo.toml"
-export_release "$workspace/programs"
-cd "$workspace/programs"
+mode=${2:-}
+if [ $# -gt 2 ] || { [ -n "$mode" ] && [ "$mode" != --real-time ]; }; then
+    echo "usage: $0 RELEASE [--real-time]" >&2
+    exit 2
+fi
+
+main() {
+    create_workspace
+    adapt_manifests
+    patch_programs
+    # Cargo compares modification times, so the programs are compiled again only if their patches
+    # or the library may have changed.
+    find . -type f -exec touch -r "$tree/.ci/programs.sh" {} +
+    cargo build "${build[@]}" --all-targets
+
+    select_deterministic_tests
+    if [ "$mode" = --real-time ]; then
+        run_other_tests
+    else
+        run_deterministic_tests
+        run_examples
+    fi
+    if [ ${#failed[@]} -gt 0 ]; then
+        printf 'failed: %s\n' "${failed[@]}" >&2
+        exit 1
+    fi
+}
+
+# Creates a workspace with the library of this tree at its root, as symbolic links, and enters the
+# export of the release in it.
+#
+# Cargo identifies a package by its path within the workspace. It therefore reuses the library that
+# this tree's tests and examples have in the profile `checked`, and the packages of each release
+# need paths of their own.
+create_workspace() {
+    local workspace=$target/release-$release/workspace
+    local programs=programs-$release
+    local members
+    members=$(toml_list "$programs" "$programs/shared-features" "${packages[@]/#/$programs/}")
+    rm -rf "$workspace"
+    mkdir -p "$workspace"
+    ln -s "$tree"/{README.md,docs,examples,src,testkit} "$workspace"
+    cp Cargo.lock "$workspace"
+    awk -v members="$members" '
+        /^\[/ { skip = /^\[workspace\]/; if (skip) print "[workspace]\nmembers = " members }
+        !skip' Cargo.toml >"$workspace/Cargo.toml"
+    export_release "$workspace/$programs"
+    cd "$workspace/$programs"
+}
 
 # The root package of the release loses its library and depends on the new one instead. Its other
 # sources stay, because some tests include or read them.
-rm src/lib.rs
-features=$(toml_list metrics serde sim tls tracing zookeeper)
-sed -i -e 's/^name = "quorate"$/name = "programs"/' \
-    -e "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml
-for package in "${packages[@]}"; do
-    sed -i -e '/^quorate = /s|path = "|path = "../|' -e '/^quorate = /s|version = "[^"]*", ||' \
-        "$package/Cargo.toml"
-done
-# It checks the style of that release's own files.
-rm -r tests/tidy
+adapt_manifests() {
+    local manifests=("${packages[@]/%//Cargo.toml}")
+    local features
+    features=$(toml_list metrics serde sim tls tracing zookeeper)
+    rm src/lib.rs
+    edit 's/^name = "quorate"$/name = "programs"/' Cargo.toml
+    edit "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml
+    edit '/^quorate = /{s|path = "|path = "../|;s|version = "[^"]*", ||}' "${manifests[@]}"
 
-# The helper that builds examples for the tests must select the same packages as this script.
-select_packages='s/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/'
-if [ "$release" = 0.3 ]; then
-    sed -i "$select_packages" testkit/src/example.rs
-    # The test takes its own package's version for that of the library.
-    minor=$(sed -n 's/^version = "0\.\([0-9]*\)\..*/\1/p' "$tree/Cargo.toml")
-    sed -i "s/env!(\"CARGO_PKG_VERSION_MINOR\")/$minor/" tests/integration/storage/releases.rs
+    case $release in 0.1 | 0.2) return ;; esac
     # A workspace has one root, and one package of each name.
-    sed -i '/^\[workspace\./,/^$/d' Cargo.toml
-    sed -i -e 's/^name = "testkit"$/name = "released-testkit"/' -e '/^\[lib\]$/a name = "testkit"' \
-        testkit/Cargo.toml
-    sed -i 's/^testkit = { /&package = "released-testkit", /' Cargo.toml "${packages[@]/%//Cargo.toml}"
-else
-    sed -e "$select_packages" -e 's/^pub fn/pub(crate) fn/' "$tree/testkit/src/example.rs" \
-        >tests/processes/example.rs
-    # A repeated boot nonce made a node acknowledge writes that never happened, and is now refused.
-    sed -i 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
-    # The test must set its watch before it closes the session, or the znode may be gone already.
-    sed -i '53{h;d};54G' tests/zookeeper/sessions.rs
-fi
+    edit '/^\[workspace\./,/^$/d' Cargo.toml
+    edit 's/^name = "testkit"$/name = "released-testkit"/' testkit/Cargo.toml
+    edit '/^\[lib\]$/a name = "testkit"' testkit/Cargo.toml
+    edit 's/^testkit = { /&package = "released-testkit", /' \
+        {.,cli,examples/embedding,examples/service,tests/zookeeper}/Cargo.toml
+}
 
-skipped=()
-if [ "$release" = 0.1 ]; then
-    # These use `quorate::fuzz` and `Replica`, which are hidden.
-    rm -r tests/allocation.rs benches/namespace
-    sed -i '/^\[\[bench\]\]$/{N;/"namespace"/{N;N;d}}' Cargo.toml
-    # The number of steps in which a snapshot is written was never a guarantee.
-    sed -i '/staged_behind > 20/d' tests/power_cut.rs
-    # A container has no owner, as in ZooKeeper.
-    sed -i '/as ZooKeeper marks containers/d' tests/zookeeper/tree.rs
-    # A single server now listens for an existing cluster before its first start.
-    sed -i '/^const READY_MAX/s/from_secs(2)/from_secs(8)/' tests/zookeeper_server.rs
-    # The first checks that release's own files. The example of the second can crash in glibc,
-    # when threads exit while they are being detached.
-    skipped=(--skip the_index_names_tests_that_exist --skip kills::)
-elif [ "$release" = 0.2 ]; then
-    # The command is killed within the TTL of 4 s, and `lock` then waits 1 s to close its session.
-    # The original bound holds only if the session was requested before the server had a leader.
-    sed -i '/lost.elapsed() </s/from_secs(4)/from_secs(5)/' cli/tests/commands.rs
-fi
+patch_programs() {
+    # It checks the style of that release's own files.
+    rm -r tests/tidy
+    case $release in
+        0.1 | 0.2)
+            use_built_examples 'pub(crate)' tests/processes/example.rs
+            # A repeated boot nonce made a node acknowledge writes that never happened, and is now
+            # refused.
+            edit 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
+            # The test must set its watch before it closes the session, or the znode may be gone.
+            edit '53{h;d};54G' tests/zookeeper/sessions.rs
+            ;;
+        *) use_built_examples pub testkit/src/example.rs ;;
+    esac
+    case $release in
+        0.1)
+            # These use `quorate::fuzz` and `Replica`, which are hidden.
+            rm -r tests/allocation.rs benches/namespace
+            edit '/^\[\[bench\]\]$/{N;/"namespace"/{N;N;d}}' Cargo.toml
+            # The number of steps in which a snapshot is written was never a guarantee.
+            edit '/staged_behind > 20/d' tests/power_cut.rs
+            # A container has no owner, as in ZooKeeper.
+            edit '/as ZooKeeper marks containers/d' tests/zookeeper/tree.rs
+            # A single server now listens for an existing cluster before its first start.
+            edit '/^const READY_MAX/s/from_secs(2)/from_secs(8)/' tests/zookeeper_server.rs
+            # The example of this test can crash in glibc, when threads exit while they are being
+            # detached.
+            edit 's/^#\[test\]$/& #[ignore]/' tests/processes/kills.rs
+            ;;
+        0.2)
+            # The command is killed within the TTL of 4 s, and `lock` then waits 1 s to close its
+            # session. The original bound holds only if the session was requested before the server
+            # had a leader.
+            edit '/lost.elapsed() </s/from_secs(4)/from_secs(5)/' cli/tests/commands.rs
+            ;;
+        0.3)
+            # The test expects an upgrade to end with the rules of its own package's version.
+            edit "s/let own = format!(.*/let own = \"$newest_rules\";/" \
+                tests/integration/storage/releases.rs
+            ;;
+        0.4)
+            # The test expects an upgrade to end with the rules of 0.4.
+            edit "s/release, Release { major: 0, minor: 4 }/release.to_string(), \"$newest_rules\"/" \
+                tests/integration/storage/releases.rs
+            ;;
+    esac
+}
 
-build=(--workspace --exclude quorate --exclude testkit --all-features)
-cargo build "${build[@]}" --all-targets
-cargo test "${build[@]}" --no-fail-fast -- "${skipped[@]}"
-# The swarm fails if over 5 % of its runs need an operator. About 3 % do, so it needs a large sample.
-for example in quickstart embed config_watch simulated_app "swarm --seeds 200" \
-    "storage_faults --stride 500"; do
-    echo "example $example"
-    # shellcheck disable=SC2086 # the words are the program and its arguments
-    "$target/debug/examples/"$example
-done
+# use_built_examples VISIBILITY FILE: replaces the module that builds examples for the tests. Its
+# selection of packages would compile the library again.
+use_built_examples() {
+    rm "$2"
+    cat >"$2" <<EOF
+//! Finds the examples that were built with the tests.
+
+/// Returns the path of an example's executable.
+$1 fn executable(example: &str) -> std::path::PathBuf {
+    let test = std::env::current_exe().expect("a running test has a path");
+    test.ancestors().nth(2).expect("PROFILE/deps/TEST").join("examples").join(example)
+}
+EOF
+}
+
+select_deterministic_tests() {
+    # This test checks that release's own files.
+    local index=the_index_names_tests_that_exist
+    case $release in
+        0.1 | 0.2)
+            never_run=("$index")
+            select_tests --test=known_bugs '*' "-$index"
+            select_tests --test=power_cut '*'
+            select_tests --test=storage '*'
+            ;;
+        *)
+            never_run=("known_bugs::$index")
+            select_tests --test=integration 'known_bugs::*' "-known_bugs::$index" 'power_cut::*' \
+                'storage::*' '-storage::member_directories::*' 'service::writes::*' \
+                'service::followers::*' \
+                '-*::the_first_value_on_a_new_instance_waits_for_the_tree' \
+                '-*::the_last_value_stays_while_a_member_rejoins' \
+                '-*::a_view_after_an_event_has_it' \
+                'service::recipes::*' '-service::recipes::*::a_blocking_*' \
+                '-*::a_late_panic_of_a_blocking_job_reaches_the_caller'
+            select_tests --bin=quorate 'import::*'
+            ;;
+    esac
+    if [ "$release" != 0.1 ]; then
+        select_tests --test=allocation '*'
+        select_tests --bin=quorate 'print::*' 'properties::*' 'serve::*'
+    fi
+    if [ "$release" = 0.4 ]; then
+        select_tests --test=integration 'embedding::datagrams::*' 'hidden_paths::*' \
+            'service::distance::*' 'service::scans::*' \
+            '-*::a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller' \
+            '-*::a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down'
+        select_tests --test=simulation '*'
+    fi
+}
+
+# select_tests TARGET [PATTERN | -PATTERN]...: adds the tests of a target that match a glob pattern
+# to `selected`, or with a minus removes them. Fails if a pattern has no effect.
+select_tests() {
+    local test_target=$1
+    local all pattern name names
+    all=$(list_tests "$test_target" --)
+    for pattern in "${@:2}"; do
+        names=${selected[$test_target]:-}
+        for name in $all; do
+            # shellcheck disable=SC2053 # the right-hand sides are patterns
+            if [[ $name == $pattern ]]; then
+                names+=" $name "
+            elif [[ "-$name" == $pattern ]]; then
+                names=${names//" $name "/}
+            fi
+        done
+        if [ "$names" = "${selected[$test_target]:-}" ] || [ -z "$names" ]; then
+            echo "the pattern $pattern has no effect on $test_target, or leaves no test" >&2
+            exit 1
+        fi
+        selected[$test_target]=$names
+    done
+}
+
+# list_tests TARGET -- [OPTION...]: prints the name of each test.
+list_tests() {
+    cargo test --quiet "${build[@]}" "$@" --list --format terse | sed -n 's/: test$//p'
+}
+
+run_deterministic_tests() {
+    local test_target names
+    for test_target in "${!selected[@]}"; do
+        read -ra names <<<"${selected[$test_target]}"
+        cargo test "${build[@]}" "$test_target" -- --exact "${names[@]}" || failed+=("$test_target")
+    done
+}
+
+run_other_tests() {
+    local names others
+    read -ra names <<<"${selected[*]} ${never_run[*]}"
+    local filter=(--exact "${names[@]/#/--skip=}")
+    others=$(list_tests --tests -- "${filter[@]}")
+    if [ -z "$others" ]; then
+        echo "release $release has no tests in real time" >&2
+        exit 1
+    fi
+    cargo test "${build[@]}" --no-fail-fast -- "${filter[@]}" || failed+=("tests in real time")
+}
+
+run_examples() {
+    # The swarm fails if over 5 % of its runs need an operator. About 3 % do, so it needs a large
+    # sample.
+    local examples=(quickstart embed config_watch simulated_app "swarm --seeds 200"
+        "storage_faults --stride 500")
+    local example words
+    if [ "$release" = 0.4 ]; then
+        examples+=(driver_cluster etcd_adapter)
+    fi
+    for example in "${examples[@]}"; do
+        echo "example $example"
+        read -ra words <<<"$example"
+        "$target/checked/examples/${words[0]}" "${words[@]:1}" || failed+=("example $example")
+    done
+}
+
+# The profile optimizes the library, but not the programs. They use deprecated items, and Cargo
+# repeats those warnings in every call.
+build=(--workspace --exclude quorate --exclude testkit --all-features --profile checked
+    --message-format short)
+# For each Cargo option that selects a test target, the names of its deterministic tests.
+declare -A selected=()
+never_run=()
+failed=()
+main

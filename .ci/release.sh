@@ -1,6 +1,6 @@
 # Sourced at the root of the repository by the checks against an earlier release. `$1` is that
-# release. Sets `$release`, its `$commit`, `$tree` (this checkout) and `$target` (Cargo's target
-# directory).
+# release. Sets `$release`, its `$commit`, `$tree` (this checkout), `$newest_rules` (those of this
+# tree, such as 0.4) and `$target` (Cargo's target directory).
 #
 # The checks build in the usual target directory, with the lock file and the profiles of this tree,
 # so they reuse the builds of the other steps.
@@ -20,8 +20,13 @@ case $release in
         commit=da81dbd0f1c53f0c2f23b4caae65532c7fe9ccf6
         packages=(cli examples/embedding examples/service testkit tests/zookeeper)
         ;;
+    0.4)
+        commit=a23e1e93b00930937315f46b052c89348cc3a259
+        # tools/quickstart only compiles one of the examples again.
+        packages=(cli examples/embedding examples/service testkit tests/zookeeper)
+        ;;
     *)
-        echo "usage: $0 0.1|0.2|0.3" >&2
+        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3 or 0.4" >&2
         exit 2
         ;;
 esac
@@ -32,12 +37,18 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
 fi
 
 tree=$PWD
+newest_rules=$(sed -n 's/.* NEWEST_RULES: Self = Self::V\([0-9]*\)_\([0-9]*\);$/\1.\2/p' src/release.rs)
+if [ -z "$newest_rules" ]; then
+    echo "cannot find the value of NEWEST_RULES in src/release.rs" >&2
+    exit 1
+fi
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR=$target
 # As in .ci/run, so that its build of this tree is reused.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 # export_release DIR: replaces DIR by the tree of the release, without its workspace and profiles.
+# Adds the package `shared-features`, which the caller must make a member of the workspace.
 export_release() {
     local dir=$1
     rm -rf "$dir"
@@ -46,11 +57,33 @@ export_release() {
     rm "$dir/Cargo.lock"
     git show "$commit:Cargo.toml" |
         awk '/^\[/ { skip = /^\[(profile\.|workspace\])/ } !skip' >"$dir/Cargo.toml"
-    if [ "$release" = 0.1 ]; then
-        # The features that these dependencies have in this tree; others would rebuild them.
-        sed -i -e 's/^protobuf = "2.28"/protobuf = { version = "2.28", features = ["with-bytes"] }/' \
-            -e '/^tokio = /s/"time"/"time", "macros", "signal"/' "$dir/Cargo.toml"
+    # The checks do not need these features, which could compile raft and the library again.
+    if [ "$release" != 0.1 ]; then
+        edit '/^protobuf = /s/"with-bytes"//' "$dir/Cargo.toml"
     fi
+    if [ "$release" = 0.2 ]; then
+        edit 's|, "slog/release_max_level_debug"||' "$dir/Cargo.toml"
+    fi
+
+    mkdir "$dir/shared-features"
+    touch -r "$dir/README.md" "$dir/shared-features/lib.rs"
+    cargo metadata --format-version 1 --no-deps |
+        python3 .ci/shared_features.py >"$dir/shared-features/Cargo.toml"
+}
+
+# edit SCRIPT FILE...: applies a sed script to each file, and fails if it leaves one unchanged.
+edit() {
+    local script=$1
+    local file before after
+    for file in "${@:2}"; do
+        before=$(<"$file")
+        sed -i -e "$script" "$file"
+        after=$(<"$file")
+        if [ "$after" = "$before" ]; then
+            echo "the patch $script does not match $file of release $release" >&2
+            exit 1
+        fi
+    done
 }
 
 # toml_list ITEM...: prints an array of strings.

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# .ci/upgrade.sh 0.1|0.2|0.3
+# .ci/upgrade.sh 0.1|0.2|0.3|0.4
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
 # then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
 # clients of both releases against them.
+#
+# It uses the debug build of this tree, and compiles the library of the release without optimization.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/release.sh
@@ -12,10 +14,10 @@ work=$target/release-$release
 export_release "$work/source"
 cp Cargo.lock "$work/source"
 # Cargo must not take an earlier build of this tree, with the same version, for the release.
-sed -i 's/^version = "\(.*\)"$/version = "\1+released"/' "$work/source/Cargo.toml"
+edit 's/^version = "\(.*\)"$/version = "\1+released"/' "$work/source/Cargo.toml"
 {
-    printf '\n[workspace]\nmembers = %s\n\n' "$(toml_list "${packages[@]}")"
-    awk '/^\[/ { keep = /^\[profile\./ } keep' Cargo.toml
+    printf '\n[workspace]\nmembers = %s\n\n' "$(toml_list shared-features "${packages[@]}")"
+    awk '/^\[/ { keep = /^\[profile\.dev/ } keep' Cargo.toml
 } >>"$work/source/Cargo.toml"
 
 targets=(--example member)
@@ -30,7 +32,7 @@ fi
 # build WORKSPACE OUTPUT: both builds write to the same paths, so the programs are copied.
 build() {
     local program
-    (cd "$1" && cargo build --workspace --all-features "${targets[@]}")
+    cargo build --manifest-path "$1/Cargo.toml" --workspace --all-features "${targets[@]}"
     rm -rf "$2"
     mkdir -p "$2/examples"
     for program in "${programs[@]}"; do
@@ -43,5 +45,5 @@ build "$tree" "$work/new"
 
 python3 tests/upgrade/roll_members.py "$work/old/examples/member" "$work/new/examples/member"
 if [ "$release" != 0.1 ]; then
-    python3 tests/upgrade/roll_services.py "$release" "$work/old" "$work/new"
+    python3 tests/upgrade/roll_services.py "$release" "$newest_rules" "$work/old" "$work/new"
 fi

@@ -1,6 +1,4 @@
 //! Builds examples for tests that run them as processes.
-//!
-//! `.ci/programs.sh` copies this file into earlier releases, so it must use only `std`.
 
 use std::{
     collections::BTreeMap,

@@ -10,7 +10,7 @@
 use std::{error::Error, io, process::ExitCode, time::Duration};
 
 use quorate::{
-    CreateMode, EventKind, Filter, Op, Path, Txn,
+    CreateMode, EventKind, Filter, Op, OpError, Path, Txn,
     client::{Client, Watcher},
     node::Consistency,
     service::{Followed, Service},
@@ -117,7 +117,8 @@ fn check_locks(client: &Client, root: &str) -> Result<()> {
     let next = waiting.wait()?;
     assert!(next.token() > token);
     let set = Txn::new(Op::Set { path: root.parse()?, data: "fenced".into(), version: None });
-    assert!(first.txn(set.clone().guard(fence)).wait().is_err(), "a stale fence was accepted");
+    let stale = first.txn(set.clone().guard(fence)).wait().expect_err("the fence is stale");
+    assert!(matches!(stale.op(), Some(OpError::GuardFailed { .. })), "{stale}");
     next.txn(set).wait()?;
     first.close().wait()?;
     Ok(second.close().wait()?)

@@ -10,6 +10,7 @@ import sys
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 PATIENCE = 60
 
@@ -97,8 +98,8 @@ def check(member, done):
         raise SystemExit("two held one lock, or a token went back")
 
 
-def main(old, new):
-    folder, places = tempfile.mkdtemp(), addresses()
+def main(old: str, new: str, folder: str) -> None:
+    places = addresses()
     members = {n: Member(old, n, places, folder) for n in (1, 2, 3)}
     done = []
     try:
@@ -106,18 +107,12 @@ def main(old, new):
         for binary, name in ((new, "later"), (old, "earlier")):
             for number in (1, 2, 3):
                 others = [members[n] for n in members if n != number]
-                results = []
-                workers = [
-                    threading.Thread(target=lambda it=it, n=n: results.extend(work(it, f"{name}{number}{n}", 15)))
-                    for n, it in enumerate(others)
-                ]
-                [it.start() for it in workers]
-                members[number].stop()
-                members[number] = Member(binary, number, places, folder)
-                [it.join() for it in workers]
-                done += results
-                if len(results) != 30:
-                    raise SystemExit("a client has given up")
+                with ThreadPoolExecutor(len(others)) as pool:
+                    workers = [pool.submit(work, other, f"{name}{number}{n}", 15) for n, other in enumerate(others)]
+                    members[number].stop()
+                    members[number] = Member(binary, number, places, folder)
+                    for worker in workers:
+                        done += worker.result()
                 done += work(members[number], f"{name}{number}own", 3)
                 check(members[number], done)
                 print(f"member {number} runs the {name} release; {len(done)} writes", flush=True)
@@ -127,8 +122,11 @@ def main(old, new):
                 raise SystemExit("the members' states differ")
             time.sleep(0.1)
     finally:
-        [it.process.kill() for it in members.values()]
+        for member in members.values():
+            member.process.kill()
+            member.process.wait()
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:3])
+    with tempfile.TemporaryDirectory() as data:
+        main(*sys.argv[1:], folder=data)

@@ -1,9 +1,9 @@
 """Upgrades a running cluster of `Member`s one by one, rolls it back, and uses remote clients of both releases.
 
-roll_services.py OLD_RULES OLD_DIR NEW_DIR
+roll_services.py OLD_RULES NEW_RULES OLD_DIR NEW_DIR
 
-Each directory is the output of a Cargo build, with `service` and `examples/upgrade_client`. OLD_RULES is
-the earlier release, such as 0.2. Exits with 0 if:
+Each directory is the output of a Cargo build, with `service` and `examples/upgrade_client`. OLD_RULES and
+NEW_RULES are the newest rules of each build, such as 0.2. Exits with 0 if:
 
 - the leader's job keeps counting, and no count is acknowledged twice;
 - both clients pass their checks on old members, on every mix, and on a new cluster with the new rules;
@@ -13,6 +13,7 @@ the earlier release, such as 0.2. Exits with 0 if:
 """
 import itertools
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -22,8 +23,6 @@ import time
 import urllib.request
 
 TIMEOUT = 60
-# As `Release::NEWEST_RULES`.
-NEWEST_RULES = "0.4"
 MEMBERS = range(3)
 ROOTS = (f"/checks/{number}" for number in itertools.count())
 
@@ -45,7 +44,7 @@ def free_addresses(count):
 
 
 class Cluster:
-    """Three processes of examples/service. Kills its processes and clients when the `with` block ends."""
+    """Three processes of examples/service. The `with` block ends by checking their health and killing them."""
 
     def __init__(self, build):
         self.first_build = build
@@ -62,11 +61,16 @@ class Cluster:
             self.start(index, self.first_build)
         return self
 
-    def __exit__(self, *_):
-        for process in self.processes:
-            process.kill()
-            process.wait()
-        self.data.cleanup()
+    def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        try:
+            if failure is None:
+                # A remote client fails over, so its checks can pass although a member has crashed.
+                self.wait_healthy()
+        finally:
+            for process in self.processes:
+                process.kill()
+                process.wait()
+            self.data.cleanup()
 
     def spawn(self, command, **options):
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options)
@@ -133,7 +137,8 @@ class Cluster:
     def hold(self, build):
         command = [f"{build}/examples/upgrade_client", self.addresses[0], "hold", next(ROOTS)]
         holder = self.spawn(command, stdin=subprocess.PIPE)
-        if holder.stdout.readline() != "holding\n":
+        has_output = select.select([holder.stdout], [], [], 2 * TIMEOUT)[0]
+        if not has_output or holder.stdout.readline() != "holding\n":
             raise SystemExit(f"the client in {build} did not get its lock")
         return holder
 
@@ -145,7 +150,7 @@ def release(holders):
             raise SystemExit(f"{holder.args[0]} lost its lock, its watch or its follower")
 
 
-def main(old_rules, old, new):
+def main(old_rules: str, new_rules: str, old: str, new: str) -> None:
     with Cluster(old) as cluster:
         cluster.wait_healthy()
         wait_until(f"the rules of {old_rules}", lambda: cluster.rules() == old_rules)
@@ -172,11 +177,10 @@ def main(old_rules, old, new):
                 cluster.wait_healthy()
                 cluster.fail_over(index, builds[index])
             print(f"a cluster with {upgraded + 1} new members fails over", flush=True)
-        cluster.wait_healthy()
 
     with Cluster(new) as cluster:
         cluster.wait_healthy()
-        wait_until(f"the rules of {NEWEST_RULES}", lambda: cluster.rules() == NEWEST_RULES)
+        wait_until(f"the rules of {new_rules}", lambda: cluster.rules() == new_rules)
         cluster.check_clients([old, new])
         holders = [cluster.hold(old), cluster.hold(new)]
         cluster.replace(0, new)
@@ -184,7 +188,7 @@ def main(old_rules, old, new):
         release(holders)
         print(f"both clients work with new members under the rules of {cluster.rules()}", flush=True)
 
-        if old_rules == NEWEST_RULES:
+        if old_rules == new_rules:
             for index in MEMBERS:
                 cluster.replace(index, old)
                 cluster.wait_healthy()
