@@ -354,7 +354,7 @@ mod tests {
         let (mut completion, promise) = Completion::<u64>::pair();
         assert_eq!(completion.wait_timeout(Duration::from_millis(1)), None);
         promise.fill(Ok(1));
-        let answer = completion.wait_timeout(Duration::from_secs(10));
+        let answer = completion.wait_timeout(testkit::wait::DEADLINE);
         assert_eq!(answer, Some(Ok(1)));
     }
 

@@ -97,7 +97,7 @@ impl Member {
 /// The state that the probes of an instance share.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    releases: Arc<Releases>,
+    pub(super) releases: Arc<Releases>,
     health: Background<Health>,
     may_stop: Background<Result<(), String>>,
 }

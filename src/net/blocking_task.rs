@@ -115,7 +115,7 @@ mod tests {
             Ok(Box::new(Polls { blocking_task, registration, results }))
         })
         .unwrap();
-        let next_turn = || turns.recv_timeout(Duration::from_secs(10));
+        let next_turn = || turns.recv_timeout(testkit::wait::DEADLINE);
         assert_eq!(next_turn(), Ok(None));
         finish.send(7).unwrap();
         assert_eq!(next_turn(), Ok(Some(7)));

@@ -363,6 +363,8 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
+    use testkit::wait::{DEADLINE, NEVER};
+
     use super::*;
 
     struct Counts {
@@ -393,6 +395,8 @@ mod tests {
             NextTurn::Again
         });
         own.handle().register(|_| Ok(service)).expect("there is room");
+        own.serve_until(DEADLINE, || wrong.load(Ordering::SeqCst) == 2);
+        // Gives further turns time to show.
         own.serve_until(Duration::from_millis(30), || false);
         assert_eq!((healthy.load(Ordering::SeqCst), wrong.load(Ordering::SeqCst)), (1, 2));
         assert_eq!(own.entries.len(), 1);
@@ -408,22 +412,21 @@ mod tests {
         let mut own = EventLoop::new().expect("descriptors are left");
         let (handle, received) = (own.handle(), Arc::new(AtomicUsize::new(0)));
         let sent = Arc::clone(&received);
-        let producer = std::thread::spawn(move || {
+        let consumer = std::thread::spawn(move || {
             for n in 1..=20_000 {
-                while sent.load(Ordering::SeqCst) != 0 {
-                    std::hint::spin_loop();
-                }
-                sent.store(n, Ordering::SeqCst);
-                handle.wake();
+                own.serve_until(NEVER, || received.load(Ordering::SeqCst) == n);
+                assert_eq!(received.swap(0, Ordering::SeqCst), n);
             }
         });
-        let start = Instant::now();
         for n in 1..=20_000 {
-            own.serve_until(Duration::from_secs(60), || received.load(Ordering::SeqCst) == n);
-            assert_eq!(received.swap(0, Ordering::SeqCst), n);
+            sent.store(n, Ordering::SeqCst);
+            handle.wake();
+            let since = Instant::now();
+            while sent.load(Ordering::SeqCst) != 0 {
+                assert!(since.elapsed() < DEADLINE, "wakeup {n} was lost");
+            }
         }
-        producer.join().expect("it tells all");
-        assert!(start.elapsed() < Duration::from_secs(50), "a wait ran to its end");
+        consumer.join().expect("it receives all");
     }
 
     #[test]

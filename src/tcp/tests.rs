@@ -23,10 +23,9 @@ use std::{
 
 use bytes::Bytes;
 use testkit::wait::until;
+use testkit::wait::{DEADLINE, NEVER, until_returns};
 
 use super::*;
-
-const WAIT: Duration = Duration::from_secs(10);
 
 fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("tests use small ids")
@@ -68,14 +67,21 @@ fn inbox(capacity: usize) -> (Inbox, Frames) {
     (inbox, frames)
 }
 
-fn quick() -> TcpOptions {
+/// Returns options with frequent probes and attempts, and with timeouts that never expire.
+fn patient() -> TcpOptions {
     TcpOptions {
         probe_interval: Duration::from_millis(50),
-        silence_max: Duration::from_millis(400),
-        handshake_timeout: Duration::from_millis(300),
         backoff_max: Duration::from_millis(50),
+        connect_timeout: NEVER,
+        handshake_timeout: NEVER,
+        silence_max: NEVER,
         ..TcpOptions::default()
     }
+}
+
+/// Returns options for a test that waits for the timeout of a handshake.
+fn short_handshakes() -> TcpOptions {
+    TcpOptions { handshake_timeout: Duration::from_millis(300), ..patient() }
 }
 
 struct Member {
@@ -107,7 +113,7 @@ impl Member {
     }
 
     fn next(&self) -> Bytes {
-        self.arrived.recv_timeout(WAIT).expect("a frame arrives").1
+        self.arrived.recv_timeout(DEADLINE).expect("a frame arrives").1
     }
 
     fn peer(&self, id: u64) -> PeerStatus {
@@ -123,7 +129,7 @@ impl Member {
 
 #[test]
 fn the_close_of_a_connection_is_reported_to_the_inbox() {
-    let (mut a, b) = (member(1, TcpOptions::default()), member(2, TcpOptions::default()));
+    let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
     a.send(2, "frame");
     b.next();
@@ -143,7 +149,7 @@ impl Initiator {
         let (cluster, from) = (cluster(), node(77));
         let hello = hello::Hello { cluster, from, to, hears: false, proves: true, serves }.encode();
         let mut stream = TcpStream::connect(member.transport.local_addr()).unwrap();
-        stream.set_read_timeout(Some(WAIT)).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello).unwrap();
         Self { stream, hello }
     }
@@ -188,9 +194,6 @@ fn answer_requests(member: &Member) {
 
 #[test]
 fn delivers_in_order_with_the_sender() {
-    // Not `quick`: on a busy machine its 400 ms idle timeout could expire and drop frames in
-    // flight.
-    let patient = TcpOptions::default;
     let (mut a, mut b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
     b.dial(&a);
@@ -205,7 +208,7 @@ fn delivers_in_order_with_the_sender() {
     }
     a.transport.flush();
     for at in 0..5_000_u32 {
-        let (from, bytes) = b.arrived.recv_timeout(WAIT).expect("every frame arrives");
+        let (from, bytes) = b.arrived.recv_timeout(DEADLINE).expect("every frame arrives");
         assert_eq!(from, node(1));
         assert_eq!(bytes[..4], at.to_le_bytes());
         assert_eq!(bytes.len(), 4 + (at as usize * 37) % 5_000);
@@ -222,7 +225,7 @@ fn delivers_in_order_with_the_sender() {
 
 #[test]
 fn frames_of_a_turn_leave_at_flush_even_when_nothing_was_connected_yet() {
-    let (mut a, b) = (member(1, quick()), member(2, quick()));
+    let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
     a.send(2, "first");
     assert_eq!(b.next(), "first");
@@ -230,7 +233,7 @@ fn frames_of_a_turn_leave_at_flush_even_when_nothing_was_connected_yet() {
 
 #[test]
 fn connects_again_after_the_peer_restarted_on_its_port() {
-    let (mut a, b) = (member(1, quick()), member(2, quick()));
+    let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
     a.send(2, "before");
     assert_eq!(b.next(), "before");
@@ -240,7 +243,7 @@ fn connects_again_after_the_peer_restarted_on_its_port() {
         a.send(2, "lost");
         !a.peer(2).connected
     });
-    let b = member_at(2, address, quick());
+    let b = member_at(2, address, patient());
     until("frames arrive again", || {
         a.send(2, "after");
         b.arrived.try_recv().is_some_and(|(_, bytes)| bytes == "after")
@@ -251,11 +254,11 @@ fn connects_again_after_the_peer_restarted_on_its_port() {
 
 #[test]
 fn a_changed_address_is_dialed_at_once_and_names_are_resolved() {
-    let (mut a, b) = (member(1, TcpOptions::default()), member(2, quick()));
+    let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
     a.send(2, "old");
     assert_eq!(b.next(), "old");
-    let moved = member(2, quick());
+    let moved = member(2, patient());
     let port = moved.transport.local_addr().port();
     let handle = a.transport.handle();
     handle.connect(node(2), format!("localhost:{port}")).expect("a name is an address");
@@ -271,14 +274,8 @@ fn a_changed_address_is_dialed_at_once_and_names_are_resolved() {
 
 #[test]
 fn a_slow_reader_costs_its_own_queue_only() {
-    let options = TcpOptions {
-        queue_bytes_max: 1 << 20,
-        queue_count_max: 500,
-        // A send that blocked on the stuck peer would take much longer than `WAIT`.
-        silence_max: 30 * WAIT,
-        ..quick()
-    };
-    let (mut a, b) = (member(1, options), member(2, quick()));
+    let options = TcpOptions { queue_bytes_max: 1 << 20, queue_count_max: 500, ..patient() };
+    let (mut a, b) = (member(1, options), member(2, patient()));
     a.dial(&b);
     let stuck = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
     a.transport
@@ -296,25 +293,25 @@ fn a_slow_reader_costs_its_own_queue_only() {
     let peer = a.peer(3);
     assert!(peer.queued_bytes <= 1 << 20, "{peer:?}");
     assert!(peer.queued_frames <= 500, "{peer:?}");
-    for at in 0..1_000_u32 {
-        a.send(3, block.clone());
-        let started = Instant::now();
-        a.send(2, at.to_le_bytes().to_vec());
-        assert_eq!(b.next(), at.to_le_bytes()[..]);
-        assert!(started.elapsed() < WAIT, "the other peer is delayed");
-    }
-    let started = Instant::now();
-    drop(a);
-    assert!(started.elapsed() < WAIT, "a stuck peer delays the end");
+    // The stuck connection never times out, so a call that waited for it would not return.
+    let a = until_returns("the other peer has its frames", move || {
+        for at in 0..1_000_u32 {
+            a.send(3, block.clone());
+            a.send(2, at.to_le_bytes().to_vec());
+            assert_eq!(b.next(), at.to_le_bytes()[..]);
+        }
+        a
+    });
+    until_returns("the transport ends", || drop(a));
 }
 
 #[test]
 fn a_full_host_loses_frames_and_nothing_else() {
     let (inbox, arrived) = inbox(10);
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-    let transport = TcpTransport::bind_with(node(2), cluster(), listen, inbox, quick());
+    let transport = TcpTransport::bind_with(node(2), cluster(), listen, inbox, patient());
     let transport = transport.expect("loopback has a port");
-    let mut a = member(1, quick());
+    let mut a = member(1, patient());
     a.transport.connect(node(2), transport.local_addr()).expect("the address is right");
     for _ in 0..100 {
         a.send(2, "x");
@@ -327,7 +324,7 @@ fn a_full_host_loses_frames_and_nothing_else() {
 
 #[test]
 fn dropping_closes_every_connection_and_frees_the_port() {
-    let members: Vec<_> = (1..=5).map(|id| member(id, quick())).collect();
+    let members: Vec<_> = (1..=5).map(|id| member(id, patient())).collect();
     for (from, to) in (0..25).map(|at| (at / 5, at % 5)).filter(|(from, to)| from != to) {
         members[from].dial(&members[to]);
     }
@@ -339,9 +336,7 @@ fn dropping_closes_every_connection_and_frees_the_port() {
     for one in members {
         let address = one.transport.local_addr();
         let handle = one.transport.handle();
-        let started = Instant::now();
-        drop(one);
-        assert!(started.elapsed() < WAIT);
+        until_returns("the transport ends", || drop(one));
         assert!(matches!(handle.connect(node(9), "127.0.0.1:1"), Err(TcpError::Closed)));
         TcpListener::bind(address).expect("the port is free");
     }
@@ -349,7 +344,7 @@ fn dropping_closes_every_connection_and_frees_the_port() {
 
 #[test]
 fn frames_for_an_absent_peer_do_not_pile_up() {
-    let mut a = member(1, quick());
+    let mut a = member(1, patient());
     let closed = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
     let address = closed.local_addr().expect("it is bound");
     drop(closed);
@@ -369,7 +364,7 @@ fn frames_for_an_absent_peer_do_not_pile_up() {
 #[test]
 fn carries_its_load() {
     for (count, size) in [(200_000_u64, 300_usize), (2_000, 150 << 10)] {
-        let (mut a, b) = (member(1, TcpOptions::default()), member(2, TcpOptions::default()));
+        let (mut a, b) = (member(1, patient()), member(2, patient()));
         a.dial(&b);
         until("it is connected", || a.peer(2).connected);
         let frame = Bytes::from(vec![7; size]);
@@ -388,12 +383,10 @@ fn carries_its_load() {
                 arrived += 1;
             }
         }
-        let seconds = started.elapsed().as_secs_f64();
         let cpu = cpu_us() - cpu;
         println!(
-            "{size} bytes: {:.0} frames/s, {:.0} MB/s, {:.2} us CPU per frame (both ends)",
-            count as f64 / seconds,
-            count as f64 * size as f64 / seconds / 1e6,
+            "{count} frames of {size} bytes in {:.2?}, {:.2} us CPU per frame (both ends)",
+            started.elapsed(),
             cpu as f64 / count as f64,
         );
     }

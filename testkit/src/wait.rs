@@ -2,12 +2,17 @@
 
 use std::{
     fmt::Display,
-    thread,
+    panic, thread,
     time::{Duration, Instant},
 };
 
 /// The timeout for a condition. It is generous, because only a failing test reaches it.
 pub const DEADLINE: Duration = Duration::from_secs(60);
+
+/// A timeout or TTL that cannot expire while a test waits.
+///
+/// To show that the code does not wait for a timeout, set it to this, and wait for the result.
+pub const NEVER: Duration = Duration::from_secs(900);
 
 /// Waits until `condition` holds. `what` describes it in the panic message.
 #[track_caller]
@@ -26,6 +31,17 @@ pub fn until_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
 #[track_caller]
 pub fn until_ok<T, E: Display>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     poll(Duration::from_millis(50), || attempt().map_err(|error| format!("{what}: {error}")))
+}
+
+/// Runs a blocking `call` on another thread, and waits for its result.
+#[track_caller]
+pub fn until_returns<T: Send + 'static>(
+    what: &str,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let thread = thread::spawn(call);
+    until(what, || thread.is_finished());
+    thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload))
 }
 
 #[track_caller]

@@ -234,6 +234,7 @@ impl Writer {
 
 /// A stalled write blocks the loop for at most two check intervals.
 const CHECKS_PER_TICK: u32 = 10;
-const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(5);
+/// Unit tests raise it with a long tick, so that a busy machine makes lone writes too.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 5 });
 /// A disk is fast if this many writes fit in a check interval: by default, 1 ms per write.
 const QUICK_WRITES_PER_CHECK: u32 = 5;

@@ -193,6 +193,7 @@ fn a_driver_reports_why_its_node_stopped() {
     let fs = MemoryFs::new();
     let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)])
         .found_at_once(true)
+        .limits(patient_limits())
         .tick_interval(Duration::from_millis(10))
         .renewal_interval(Duration::from_millis(100));
     let inbox = Inbox::new();
@@ -218,7 +219,7 @@ fn a_driver_reports_why_its_node_stopped() {
     };
     let told = matches!(&error, Error::Closed { why, .. } if why.contains("the sync failed"));
     assert!(told, "{error:?}");
-    while driver.is_running() {}
+    testkit::wait::until("the end of its thread", || !driver.is_running());
     let cause = driver.stop();
     assert!(
         matches!(cause, Some(Ended::DiskFailed { why, .. }) if why.contains("the sync failed"))
@@ -374,4 +375,27 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
         answer.expect("it waited in the mailbox");
         drop(host);
     });
+}
+
+#[test]
+fn every_call_ends_within_the_request_timeout_while_the_disk_hangs() {
+    let (mut trio, _disks) = on_disks();
+    let leader = trio.leader();
+    let client = trio.client(leader);
+    let session = trio.session(leader);
+    let closing = trio.session(leader);
+    let mut locking = session.lock(&path("/l"));
+    let guard = trio.until("the lock", |_| locking.try_take()).expect("it is free");
+    let timeout = Duration::from_millis(10) * Limits::default().request_ticks_max;
+    // Nothing works on this queue.
+    let _queue = trio.hosts[leader as usize - 1].as_mut().expect("it runs").offload_disk();
+    let under_way = make(&client, "/under-way", 1);
+    trio.until("the pause", |trio| trio.wait(client.status()).ok()?.waiting);
+    let late = make(&client, "/late", 1);
+    let sequenced = session.set(&Path::root(), "", None);
+    let read = client.exists(&path("/l"), Consistency::Linearizable);
+    let ends = [guard.release(), closing.close()];
+    trio.run(timeout + timeout / 10);
+    assert!([under_way, late, sequenced].iter().all(Completion::is_done));
+    assert!(read.is_done() && ends.iter().all(Completion::is_done));
 }

@@ -36,6 +36,11 @@ fn path(text: &str) -> Path {
     text.parse().expect("valid")
 }
 
+/// Returns limits with which no request times out in real time, even with a tick of 10 ms.
+fn patient_limits() -> crate::Limits {
+    crate::Limits { request_ticks_max: 12_000, ..crate::Limits::default() }
+}
+
 /// Three hosts in one thread, on virtual time.
 pub(crate) struct Trio {
     pub(crate) hosts: Vec<Option<Host>>,
@@ -497,6 +502,7 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
     let mut drivers: Vec<Driver> = (1..=3)
         .map(|n| {
             let config = Config::founding(ClusterId::named("threads"), id(n), [1, 2, 3].map(id))
+                .limits(patient_limits())
                 .tick_interval(Duration::from_millis(10))
                 .renewal_interval(Duration::from_millis(100))
                 .build()
@@ -510,17 +516,17 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
         })
         .collect();
     let clients: Vec<Client> = drivers.iter().map(|it| it.client().clone()).collect();
-    let session = clients[0].open_session(Duration::from_secs(2)).wait();
+    let session = clients[0].open_session(testkit::wait::NEVER).wait();
     let session = session.expect("a leader is elected");
     let guard = session.lock(&path("/l")).wait().expect("free");
     assert!(held(guard.state()));
-    let leader = clients[0].status().wait().expect("it runs").leader;
-    let leader = leader.expect("it has just committed").as_u64() as usize - 1;
+    let find_leader = || clients[0].status().wait().expect("it runs").leader;
+    let leader = testkit::wait::until_some("a leader", find_leader).as_u64() as usize - 1;
     let survivor = (leader + 1) % 3;
     assert_eq!(drivers.remove(leader).stop(), None);
     assert!(clients[leader].status().wait().is_err());
     // In a session, requests that were sent to the former leader are resent to its successor.
-    let after = clients[survivor].open_session(Duration::from_secs(2)).wait();
+    let after = clients[survivor].open_session(testkit::wait::NEVER).wait();
     let after = after.expect("a successor is elected");
     let write = after.create(&path("/after"), "", CreateMode::Persistent);
     assert!(write.wait().is_ok());

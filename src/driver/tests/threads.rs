@@ -5,12 +5,11 @@ use std::{
     path::Path as FsPath,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
-    time::Instant,
 };
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex as Gate};
-use testkit::wait::until_some as until;
+use testkit::wait::{DEADLINE, NEVER, until_some as until};
 
 use super::*;
 use crate::{
@@ -152,6 +151,11 @@ fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
     (drivers.into(), disks)
 }
 
+/// Repeats an idempotent write, because an election can leave the outcome of an attempt unknown.
+fn write_until_acknowledged(client: &Client) {
+    until("a write", || client.set(&Path::root(), "", None).wait().ok());
+}
+
 fn leader(drivers: &[Driver], not: Option<usize>) -> usize {
     until("a leader", || {
         (0..drivers.len()).filter(|&n| Some(n) != not).find(|&n| {
@@ -169,11 +173,9 @@ fn make(client: &Client, name: &str) -> Completion<Written> {
 /// is lost or applied twice.
 #[test]
 fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
-    // On a busy machine, the stall lasts longer than the default request timeout of 200 ticks.
-    let limits = Limits { request_ticks_max: 12_000, ..Limits::default() };
-    let (drivers, disks) = on_faulty_disks_with(&limits);
+    let (drivers, disks) = on_faulty_disks_with(&patient_limits());
     let first = leader(&drivers, None);
-    let session = drivers[first].client().open_session(Duration::from_secs(120)).wait();
+    let session = drivers[first].client().open_session(NEVER).wait();
     let session = session.expect("a leader");
     let before: Vec<_> = (0..100)
         .map(|n| session.create(&path(&format!("/b{n}")), "x", CreateMode::Persistent))
@@ -212,18 +214,17 @@ fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
     drop(session);
 }
 
-/// The node accepts no input and does not tick.
+/// The node accepts no input and does not tick. `failures` checks the time of the answers.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "these drivers run in real time")]
 fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
     let (mut drivers, disks) = on_faulty_disks();
     let first = leader(&drivers, None);
     let client = drivers[first].client().clone();
-    let session = client.open_session(Duration::from_secs(30)).wait().expect("a leader");
+    let open_session = || until("a session", || client.open_session(NEVER).wait().ok());
+    let session = open_session();
     let guard = session.lock(&path("/l")).wait().expect("it is free");
-    let closing = client.open_session(Duration::from_secs(30)).wait().expect("a leader");
+    let closing = open_session();
     disks[first].stall(true);
-    let began = Instant::now();
     let under_way = make(&client, "/under-way");
     until("a status that says so", || {
         let status = client.status().wait().expect("it answers");
@@ -242,8 +243,6 @@ fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
     for answer in [release.wait(), close.wait()] {
         assert!(answer.expect_err("nobody knows").outcome_unknown());
     }
-    // 200 ticks of 10 ms, plus a margin for a busy machine.
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     assert_eq!(drivers.remove(first).stop(), None);
     assert!(client.status().wait().is_err(), "it has stopped though its disk still hangs");
     disks[first].stall(false);
@@ -256,7 +255,7 @@ fn a_disk_thread_that_panics_ends_its_node() {
     let (mut drivers, disks) = on_faulty_disks();
     let first = leader(&drivers, None);
     let client = drivers[first].client().clone();
-    make(&client, "/before").wait().expect("all is well");
+    write_until_acknowledged(&client);
     disks[first].control.panics.store(true, Ordering::SeqCst);
     let error = make(&client, "/lost").wait().expect_err("it is not durable here");
     assert!(error.outcome_unknown(), "{error:?}");
@@ -266,7 +265,7 @@ fn a_disk_thread_that_panics_ends_its_node() {
     let late = client.status().wait().expect_err("it ended");
     assert!(matches!(late, Error::Closed { .. }), "{late:?}");
     let other = drivers[0].client();
-    until("a successor", || make(other, "/after").wait().ok());
+    write_until_acknowledged(other);
 }
 
 /// A transport that records the thread of the run loop.
@@ -289,6 +288,8 @@ fn with_faults_on_loop_thread() -> (Driver, FaultyFs) {
     let (cluster, disk, inbox) = (ClusterId::named("alone"), FaultyFs::default(), Inbox::new());
     disk.control.only_on_loop.store(true, Ordering::SeqCst);
     let config = Config::founding(cluster, id(1), [id(1)]).found_at_once(true);
+    // With this tick, a write may take 10 ms and still count as quick.
+    let config = config.tick_interval(Duration::from_millis(500));
     let line = NullTransport(Arc::clone(&disk.control));
     let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
     let (log, restored) = opened.expect("it opens");
@@ -320,7 +321,7 @@ fn the_loop_continues_during_a_stalled_lone_write_and_returns_to_its_thread() {
     let is_offloaded = || disk.control.loop_is_away.load(Ordering::SeqCst);
     for _ in 0..20 {
         let stuck = stall_lone_write(driver.client(), &disk);
-        let status = driver.client().status().wait_timeout(Duration::from_secs(10));
+        let status = driver.client().status().wait_timeout(DEADLINE);
         assert!(status.expect("the other thread runs the loop").is_ok());
         until("the loop is away", || is_offloaded().then_some(()));
         assert!(!stuck.is_done(), "answered before it was durable");
@@ -400,8 +401,8 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
         Driver::spawn(host.expect("it opens")).expect("threads")
     });
     let client = drivers[0].client();
-    until("a leader", || make(client, "/before").wait().ok());
-    let mut watcher = client.watch(Filter::Node(path("/before")), None).wait().expect("it runs");
+    write_until_acknowledged(client);
+    let mut watcher = client.watch(Filter::Node(path("/watched")), None).wait().expect("it runs");
     panics.store(true, Ordering::SeqCst);
     let error = make(client, "/late").wait().expect_err("it has panicked");
     let told = |error: &Error| matches!(error, Error::Closed { why, .. } if why.contains("panic"));
@@ -409,7 +410,7 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
     let end = watcher.next().expect("the end").expect_err("it has panicked");
     assert!(told(&end), "{end:?}");
     until("the end of its thread", || (!drivers[0].is_running()).then_some(()));
-    until("the others go on", || make(drivers[1].client(), "/after").wait().ok());
+    write_until_acknowledged(drivers[1].client());
 }
 
 /// A backup bootstraps a new directory, which can later be opened without the backup.

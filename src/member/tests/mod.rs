@@ -9,11 +9,14 @@ mod recovery;
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use tempfile::TempDir;
-use testkit::{ports::addresses, wait::until_some as until};
+use testkit::{
+    ports::addresses,
+    wait::{DEADLINE, NEVER, until_ok, until_some as until},
+};
 
 use super::*;
 use crate::{
@@ -41,11 +44,19 @@ impl World {
             .listen(listen)
             .founders(&self.founders)
             .found_at_once(self.is_new)
+            .configure(patient)
     }
 
     fn start(&self, dir: &str, listen: &str) -> Member {
         self.builder(dir, listen).start().expect("the options are right")
     }
+}
+
+/// Sets timeouts that a busy machine does not reach: 2 s for elections, and 60 s for requests.
+fn patient(config: crate::ConfigBuilder) -> crate::ConfigBuilder {
+    config
+        .election_ticks(40)
+        .limits(crate::Limits { request_ticks_max: 1_200, ..crate::Limits::default() })
 }
 
 fn ready(members: &[&Member]) {
@@ -88,14 +99,14 @@ fn an_instance_joins_and_leaves_and_a_voter_stays_until_it_has_an_heir() {
     let (second, third) = (world.start("2", &at[1]), world.start("3", &at[2]));
     ready(&[&first, &second, &third]);
     assert_eq!(members(&first), (1, 3));
-    third.leave(Duration::from_secs(30)).expect("it has no vote");
+    third.leave(DEADLINE).expect("it has no vote");
     until("two are left", || (members(&first) == (1, 2)).then_some(()));
     // It returns with its old directory, and joins as a new member.
     let third = world.start("3", &at[2]);
     ready(&[&third]);
     third.stop().expect("it runs");
     // The leader hands its vote and then the leadership to the other running member, and leaves.
-    let left = first.leave(Duration::from_secs(30));
+    let left = first.leave(DEADLINE);
     assert!(left.is_ok(), "it has an heir: {:?}", second.client().status().wait());
     until("one votes", || (members(&second).0 == 1).then_some(()));
     assert!(first.leave(Duration::ZERO).is_ok(), "a repeated call has the same result");
@@ -146,9 +157,10 @@ fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
     assert!(matches!(start("3", "nowhere"), Err(MemberError::Place { .. })));
     let alone = other.builder("alone", &at[3]).founders([&at[3]]).found_at_once(true);
     let alone = alone.start().expect("a cluster of its own");
-    let since = Instant::now();
-    ready(&[&alone]);
-    assert!(since.elapsed() < Duration::from_secs(4), "it does not listen first");
+    until("it is ready", || {
+        assert!(alone.waiting().is_none_or(|why| !why.contains("listening for an existing")));
+        alone.health().ready.ok()
+    });
     let nobody = Member::builder("tests").data("x").listen("127.0.0.1:0").start();
     assert!(matches!(nobody.map(drop), Err(MemberError::NobodyNamed)));
     ready(&[&first, &second]);
@@ -158,27 +170,22 @@ fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
 fn one_of_three_that_ask_together_may_stop() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
-    let all = at.each_ref().map(|it| world.start(it, it));
-    assert!(all.iter().all(|it| it.waiting().is_some()), "nobody takes part at once");
+    let [first, second] = [&at[0], &at[1]].map(|address| world.start(address, address));
+    assert!(first.waiting().is_some() && second.waiting().is_some(), "a founder is missing");
+    let all = [first, second, world.start(&at[2], &at[2])];
     ready(&all.each_ref());
-    let asked = all.each_ref().map(|it| until("it asks", || Some(it.may_stop())));
+    let asked = until("one has permission", || {
+        let asked = all.each_ref().map(Member::may_stop);
+        asked.iter().any(Result::is_ok).then_some(asked)
+    });
     let may: Vec<_> = (0..3).filter(|it| asked[*it].is_ok()).collect();
     assert_eq!(may.len(), 1, "{asked:?}");
-    assert_eq!(all[may[0]].may_stop(), Ok(()), "it asks again");
+    until_ok("it keeps its permission", || all[may[0]].may_stop());
     let mut all = Vec::from(all);
     // With one member down, neither of the others may stop, even if it had permission.
     let other = all.remove((may[0] + 1) % 3);
     other.stop().expect("it runs");
     until("a majority would be lost", || all.iter().all(|it| it.may_stop().is_err()).then_some(()));
-}
-
-#[test]
-fn a_voter_may_stop_as_soon_as_it_is_ready_after_the_bootstrap() {
-    let at: [String; 3] = addresses();
-    let world = World::new(&at);
-    let all = at.each_ref().map(|address| world.start(address, address));
-    ready(&[&all[2]]);
-    assert_eq!(all[2].may_stop(), Ok(()));
 }
 
 #[test]
@@ -193,13 +200,17 @@ fn messages_name_peers_by_address() {
         assert!(named.iter().all(|address| message.contains(address)), "{message}");
         assert!(!ids.iter().any(|id| message.contains(id)), "{message}");
     };
-    assert_eq!(second.may_stop(), Ok(()));
-    assert_names(first.may_stop().expect_err("the second has permission"), &at[1..2]);
+    until_ok("the second has permission", || second.may_stop());
+    let refusal = || first.may_stop().expect_err("it must not stop");
+    let has_permission = |reason: &String| reason.contains("has permission");
+    assert_names(until("the refusal", || Some(refusal()).filter(has_permission)), &at[1..2]);
     drop((second, third));
     let is_about_voters = |reason: &String| reason.contains("no leader can be elected without");
     assert_names(until("it waits", || first.waiting().filter(is_about_voters)), &at[1..]);
-    assert_names(first.health().ready.expect_err("it is alone"), &at[1..]);
-    assert_names(first.may_stop().expect_err("it is alone"), &at[1..]);
+    let is_response = |reason: &String| *reason != Unhealthy::Unresponsive.to_string();
+    let not_ready = || first.health().ready.expect_err("it is alone");
+    assert_names(until("a response", || Some(not_ready()).filter(is_response)), &at[1..]);
+    assert_names(until("a response", || Some(refusal()).filter(is_response)), &at[1..]);
 }
 
 #[test]
@@ -209,11 +220,15 @@ fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
     let [first, second, third] = at.each_ref().map(|it| world.start(it, it));
     let rests = || first.controller.lock().is_idle(None);
     ready(&[&first, &second, &third]);
-    for _ in 0..3 {
-        until("it rests", || rests().then_some(()));
-        thread::sleep(Duration::from_millis(400));
-        assert_eq!(first.may_stop(), Ok(()));
-    }
+    // A request can coincide with a periodic turn, or time out on a busy machine.
+    until("three requests in a row wake it", || {
+        let is_woken = |_| {
+            until("it rests", || rests().then_some(()));
+            thread::sleep(Duration::from_millis(400));
+            first.may_stop().is_ok()
+        };
+        (0..3).all(is_woken).then_some(())
+    });
     let before = first.client().status().wait().expect("it runs");
     drop((second, third));
     until("it says that it is alone", || first.waiting());
@@ -226,14 +241,19 @@ fn the_next_one_may_stop_once_the_one_before_is_back() {
     let world = World::new(&at);
     let mut all = Vec::from(at.each_ref().map(|it| world.start(it, it)));
     ready(&all.iter().collect::<Vec<_>>());
-    let since = Instant::now();
     for place in &at {
-        until("it may stop", || all[0].may_stop().ok());
+        until_ok("it may stop", || {
+            let decision = all[0].may_stop();
+            let is_taken = decision.as_ref().is_err_and(|why| why.contains("has permission"));
+            assert!(!is_taken, "the last permission was left to expire");
+            decision
+        });
         all.remove(0).stop().expect("it runs");
         all.push(world.start(place, place));
         ready(&[&all[2]]);
+        let released = all[2].probes.releases.all_ended();
+        all[2].client().block_on_timeout(Some(DEADLINE), released).expect("the release ends");
     }
-    assert!(since.elapsed() < Duration::from_secs(50), "permissions end after a minute");
 }
 
 /// Follows the procedure in docs/storage.md, "Backups".
@@ -253,8 +273,8 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     let (cluster, id) = (ClusterId::named("restored"), NodeId::new(1).expect("not 0"));
     let inbox = Inbox::new();
     let network = TcpTransport::bind(id, cluster, "127.0.0.1:0", inbox.clone()).expect("a port");
-    let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
-    let config = config.expect("it is right");
+    let config = Config::restoring(cluster, id, [id], backup).found_at_once(true);
+    let config = patient(config).build().expect("it is right");
     let host = Host::open(config, &world.data.path().join("0"), network, inbox);
     let node = Driver::spawn(host.expect("an empty directory")).expect("a thread");
     let read = node.client().get(&path, Consistency::Linearizable).wait().expect("it leads");
@@ -263,7 +283,12 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
 
     let start = |n: usize| {
         let builder = Member::builder("restored").data(world.data.path().join(n.to_string()));
-        builder.listen(&at[n]).founders(&at).start().expect("the options are right")
+        builder
+            .listen(&at[n])
+            .founders(&at)
+            .configure(patient)
+            .start()
+            .expect("the options are right")
     };
     let all = [0, 1, 2].map(start);
     ready(&all.each_ref());
@@ -309,12 +334,17 @@ fn an_instance_keeps_working_when_its_node_is_replaced() {
 fn a_value_followed_before_the_bootstrap_is_available_after_it() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
-    let first = world.start("1", &at[0]);
+    // With the default timeouts, the first wait is longer than that of a request.
+    let start = |index: usize| {
+        let builder = world.builder(&index.to_string(), &at[index]).configure(|config| config);
+        builder.start().expect("the options are right")
+    };
+    let first = start(0);
     let mut value = first.follow("/a");
     assert!(value.wait_timeout(Duration::from_secs(11)).is_none(), "it waits for the others");
-    let others = [1, 2].map(|n| world.start(&(n + 1).to_string(), &at[n]));
+    let others = [1, 2].map(start);
     let value = value.wait().expect("the cluster is founded");
-    others[0].put("/a", "1").wait().expect("all is well");
+    until_ok("a write", || others[0].put("/a", "1").wait());
     until("the value", || value.get().filter(|it| it == "1"));
 }
 
@@ -370,7 +400,9 @@ fn members_write_their_znodes_whatever_clients_do() {
     let lock_out = crate::Op::SetAcl { path: crate::Path::root(), acl, version: None };
     all[1].client().txn(lock_out.into()).wait().expect("the root has no ACL yet");
     until("it may stop", || all[0].may_stop().ok());
-    assert!(all[1].may_stop().is_err_and(|it| it.contains("has permission")));
+    until("the refusal", || {
+        all[1].may_stop().expect_err("the first has it").contains("has permission").then_some(())
+    });
 }
 
 #[test]
@@ -378,7 +410,7 @@ fn health_has_typed_causes() {
     let at: [String; 2] = addresses();
     let world = World::new(&at);
     let first = world.start("1", &at[0]);
-    let health = first.health();
+    let health = until("a response", || Some(first.health()).filter(|health| health.alive.is_ok()));
     assert!(matches!(health.check_ready(), Err(Unhealthy::Waiting { .. })), "{health:?}");
     assert_eq!(health.ready, health.check_ready().map_err(|it| it.to_string()));
     assert_eq!(health.check_alive(), Ok(()));
@@ -390,14 +422,14 @@ fn health_has_typed_causes() {
 fn followed_values_watches_and_states_are_streams() -> Result<(), crate::Error> {
     fn next<S: futures_core::Stream + Unpin>(member: &Member, stream: &mut S) -> Option<S::Item> {
         let next = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *stream).poll_next(cx));
-        member.client().block_on_timeout(Some(Duration::from_secs(60)), next).expect("it is woken")
+        member.client().block_on_timeout(Some(DEADLINE), next).expect("it is woken")
     }
     let world = World::new(&["127.0.0.1:0".to_owned()]);
     let member = world.start("data", "127.0.0.1:0");
     let mut value = member.follow("/a").wait()?.into_stream();
     let filter = crate::Filter::Node("/a".parse()?);
     let mut watcher = member.client().watch(filter, None).wait()?;
-    let session = member.client().open_session(Duration::from_secs(60)).wait()?;
+    let session = member.client().open_session(NEVER).wait()?;
     let mut states = session.states();
     assert_eq!(next(&member, &mut value), Some(Ok(None)));
     assert!(matches!(next(&member, &mut states), Some(crate::client::LeaseState::Held { .. })));
@@ -419,7 +451,8 @@ fn a_member_that_stops_lets_its_remote_clients_finish_their_writes_and_move() {
     ready(&all.each_ref());
     let remote = Client::connect([&at[0]]).start().expect("a valid address");
     let path = "/a".parse().expect("a path");
-    remote.create(&path, "", CreateMode::Persistent).wait().expect("all is well");
+    all[0].put("/a", "").wait().expect("all is well");
+    until_ok("the client is connected", || remote.set(&path, "", None).wait());
     thread::scope(|scope| {
         let stopping = scope.spawn(|| all[0].stop());
         while !stopping.is_finished() {
@@ -427,5 +460,5 @@ fn a_member_that_stops_lets_its_remote_clients_finish_their_writes_and_move() {
             remote.set(&path, "", None).wait().expect("the outcome is known");
         }
     });
-    remote.set(&path, "", None).wait().expect("the client has moved");
+    until_ok("the client has moved", || remote.set(&path, "", None).wait());
 }

@@ -44,7 +44,7 @@ fn empty_founders_join_the_members_that_have_their_votes() {
     ready(&all.each_ref());
     all[3].put("/a", "1").wait().expect("the cluster works");
     for founder in &all[..2] {
-        founder.leave(Duration::from_secs(30)).expect("a learner takes the vote");
+        founder.leave(DEADLINE).expect("a learner takes the vote");
     }
 
     world.is_new = false;
@@ -172,7 +172,7 @@ fn a_member_without_founders_gives_its_vote_back() {
     let other = World::new(&[]);
     let learner = other.builder("data", &at[1]).seeds(&at[..1]).start().expect("it has a seed");
     ready(&[&founder, &learner]);
-    founder.leave(Duration::from_secs(30)).expect("the learner takes the vote");
+    founder.leave(DEADLINE).expect("the learner takes the vote");
 
     let founder = world.builder("new", &at[0]).found_at_once(false).start().expect("it is empty");
     until("the vote has returned", || (votes(&founder) && !votes(&learner)).then_some(()));

@@ -20,15 +20,7 @@ pub(crate) fn open_private(_: &Path) -> io::Result<File> {
 }
 
 pub(crate) fn create(path: &Path) -> io::Result<File> {
-    // A removed file can keep its name until all programs have closed it.
-    let is_transient = |error: &io::Error| match error.kind() {
-        _ if path.is_dir() => false,
-        io::ErrorKind::AlreadyExists => {
-            File::options().read(true).share_mode(0).open(path).is_err()
-        }
-        _ => is_in_use(error),
-    };
-    retry(IN_USE_TIMEOUT, is_transient, || File::create_new(path))
+    retry(IN_USE_TIMEOUT, is_name_in_use(path), || File::create_new(path))
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -97,6 +89,18 @@ pub(crate) fn drop_cached(_: &File) -> io::Result<()> {
 
 pub(crate) fn start_writeback(_: &File) {}
 
+/// Like [`is_file_in_use`], for a new file. A removed file can keep its name until all programs
+/// have closed it.
+fn is_name_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
+    move |error| match error.kind() {
+        _ if path.is_dir() => false,
+        io::ErrorKind::AlreadyExists => {
+            File::options().read(true).share_mode(0).open(path).is_err()
+        }
+        _ => is_in_use(error),
+    }
+}
+
 /// Returns [`is_in_use`] for a path that must not be a directory. Windows denies access to one
 /// with the same error code, and waiting would not help.
 fn is_file_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
@@ -142,8 +146,6 @@ const ERROR_NO_SYSTEM_RESOURCES: i32 = 1450;
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
 
     #[test]
@@ -164,11 +166,12 @@ mod tests {
     fn a_directory_in_place_of_a_file_is_not_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let file = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-        let start = Instant::now();
-        open(File::options().read(true), dir.path()).unwrap_err();
-        create(dir.path()).unwrap_err();
-        remove(dir.path()).unwrap_err();
-        rename(&file, dir.path()).unwrap_err();
-        assert!(start.elapsed() < IN_USE_TIMEOUT);
+        let errors = [
+            open(File::options().read(true), dir.path()).unwrap_err(),
+            remove(dir.path()).unwrap_err(),
+            rename(&file, dir.path()).unwrap_err(),
+        ];
+        assert!(!errors.iter().any(is_file_in_use(dir.path())));
+        assert!(!is_name_in_use(dir.path())(&create(dir.path()).unwrap_err()));
     }
 }

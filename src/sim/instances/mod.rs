@@ -11,6 +11,8 @@ mod returns;
 mod run;
 mod scenarios;
 mod stops;
+#[cfg(test)]
+mod tests;
 mod workload;
 
 use std::{collections::BTreeSet, time::Duration};

@@ -50,7 +50,7 @@ impl Run {
     }
 
     /// Returns the decision on one request.
-    fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
+    pub(super) fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
         let machine = &self.world.machines[at];
         let (controller, id) =
             machine.controller().zip(machine.id()).ok_or("the founder is down")?;

@@ -1,6 +1,6 @@
 //! Tests of the pause that a failure causes, in virtual time.
 
-use std::time::Duration;
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use testkit::length;
 
@@ -9,7 +9,7 @@ use crate::{
     client::{Completion, LeaseState},
     id::NodeId,
     op::CreateMode,
-    sim::{Builder, Cluster},
+    sim::{Builder, Cluster, Program},
     wal::Keep,
 };
 
@@ -109,6 +109,50 @@ fn sessions_of_two_seconds_are_held_while_a_dead_leader_is_replaced() {
 fn sessions_of_three_seconds_are_held_while_a_partitioned_leader_is_replaced() {
     for seed in 0..5 {
         assert_sessions_held(seed, 3 * SECOND, isolate);
+    }
+}
+
+/// Each member fails once, so the one that the client is connected to does too.
+#[test]
+fn a_remote_client_keeps_its_lease_and_writes_within_seconds_of_any_failure() {
+    let faults: [fn(&mut Cluster, NodeId); 3] = [
+        |cluster, node| cluster.crash(node, None, 6 * SECOND),
+        |cluster, node| cluster.pause(node, 6 * SECOND),
+        isolate,
+    ];
+    for (kind, fault) in faults.into_iter().enumerate() {
+        for victim in 0..3 {
+            let writes = Rc::new(RefCell::new(BTreeMap::<NodeId, u32>::new()));
+            let counted = Rc::clone(&writes);
+            let application = move |node| {
+                let counted = Rc::clone(&counted);
+                Program::new(move |client| async move {
+                    let session = client.open_session(10 * SECOND).await.expect("a leader");
+                    // The count stops at the first write that fails or is late.
+                    loop {
+                        let deadline = client.now() + 5 * SECOND;
+                        let is_written = session.set(&path("/"), "", None).await.is_ok();
+                        let is_held = matches!(session.state(), LeaseState::Held { .. });
+                        if !(is_written && is_held && client.now() < deadline) {
+                            return;
+                        }
+                        *counted.borrow_mut().entry(node).or_default() += 1;
+                        client.sleep(SECOND / 2).await;
+                    }
+                })
+            };
+            let (mut cluster, ..) =
+                elected(Cluster::builder().outside(true).application(application));
+            // The client on the victim's machine shares its fate.
+            let mut others = cluster.nodes();
+            let victim = others.remove(victim);
+            fault(&mut cluster, victim);
+            cluster.run_for(10 * SECOND).expect("nothing breaks");
+            writes.take();
+            cluster.run_for(SECOND).expect("nothing breaks");
+            let still_writes = |node| writes.borrow().contains_key(node);
+            assert!(others.iter().all(still_writes), "fault {kind} of {victim}: {writes:?}");
+        }
     }
 }
 

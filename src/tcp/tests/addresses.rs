@@ -2,9 +2,15 @@
 
 use super::*;
 
-/// Options with which no connection times out on a busy machine.
-fn patient() -> TcpOptions {
-    TcpOptions { backoff_max: Duration::from_millis(50), ..TcpOptions::default() }
+/// Completes a handshake as member 2. The dialer may have given up on earlier connections.
+fn accept_as_second(listener: &TcpListener) -> TcpStream {
+    let welcome = hello::Welcome { from: node(2), verdict: Ok(()) }.encode();
+    testkit::wait::until_ok("a handshake", || {
+        let (mut stream, _) = listener.accept()?;
+        stream.write_all(&welcome)?;
+        // A probe follows the hello only if the handshake was in time.
+        stream.read_exact(&mut [0; hello::HELLO_BYTES + 1]).map(|()| stream)
+    })
 }
 
 fn wait_for_delivery(from: &mut Member, to: &Member) {
@@ -40,7 +46,7 @@ fn a_stale_address_falls_back_to_the_one_that_last_worked() {
         // The lookup fails without a DNS request, because of the NUL byte.
         "no\0name:1".to_owned(),
     ] {
-        let (mut a, b) = (member(1, quick()), member(2, patient()));
+        let (mut a, b) = (member(1, short_handshakes()), member(2, patient()));
         a.dial(&b);
         wait_for_delivery(&mut a, &b);
         a.transport.network.lock().relocate(node(2), stale).unwrap();
@@ -64,11 +70,10 @@ fn connecting_to_another_address_forgets_the_old_one() {
 
 #[test]
 fn relocating_gives_up_a_dead_connection_before_the_silence_limit() {
-    let mut a = member(1, TcpOptions { silence_max: WAIT * 10, ..quick() });
+    let mut a = member(1, short_handshakes());
     let dead = TcpListener::bind("127.0.0.1:0").unwrap();
     a.transport.connect(node(2), dead.local_addr().unwrap()).unwrap();
-    let (mut stream, _) = dead.accept().unwrap();
-    stream.write_all(&hello::Welcome { from: node(2), verdict: Ok(()) }.encode()).unwrap();
+    let _stream = accept_as_second(&dead);
     until("it is connected", || a.peer(2).connected);
     let moved = member(2, patient());
     a.transport.handle().relocate(node(2), moved.transport.local_addr()).unwrap();
@@ -77,12 +82,11 @@ fn relocating_gives_up_a_dead_connection_before_the_silence_limit() {
 
 #[test]
 fn a_peer_that_restarts_without_closing_its_sockets_is_dialed_before_the_silence_limit() {
-    let mut a = member(1, TcpOptions { silence_max: WAIT * 100, ..quick() });
+    let mut a = member(1, short_handshakes());
     let dead = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = dead.local_addr().unwrap();
     a.transport.connect(node(2), address).unwrap();
-    let (mut accepted, _) = dead.accept().unwrap();
-    accepted.write_all(&hello::Welcome { from: node(2), verdict: Ok(()) }.encode()).unwrap();
+    let _accepted = accept_as_second(&dead);
     until("it is connected", || a.peer(2).connected);
     drop(dead);
 

@@ -5,7 +5,7 @@ use crate::net::log_capture::LogCapture;
 
 fn secret(text: &str) -> TcpOptions {
     let secret = Some(ClusterSecret::new(text).expect("long enough"));
-    TcpOptions { secret, ..quick() }
+    TcpOptions { secret, ..patient() }
 }
 
 fn changing(options: TcpOptions) -> TcpOptions {
@@ -50,17 +50,17 @@ fn members_prove_that_they_know_the_secret_to_each_other() {
     let unproven = Some(TcpRefusal::Unproven);
     let why = assert_refused(secret(other), secret(ours), unproven);
     assert!(why.contains("secret"), "{why}");
-    let why = assert_refused(quick(), secret(ours), unproven);
+    let why = assert_refused(patient(), secret(ours), unproven);
     assert!(why.contains("secret"), "{why}");
     // The listening side must authenticate too.
-    let why = assert_refused(secret(ours), quick(), None);
+    let why = assert_refused(secret(ours), patient(), None);
     assert!(why.contains("authenticate"), "{why}");
 }
 
 #[test]
 fn a_cluster_changes_over_to_a_secret_one_by_one() {
     let ours = || secret("0123456789abcdef");
-    assert_talk("old and new", quick(), changing(ours()));
+    assert_talk("old and new", patient(), changing(ours()));
     assert_talk("new and new", changing(ours()), changing(ours()));
     assert_talk("new and strict", changing(ours()), ours());
     let other = changing(secret("0123456789abcdeg"));
@@ -78,7 +78,7 @@ fn a_secret_is_rotated_without_accepting_unauthenticated_peers() {
     for pair in steps.windows(2) {
         assert_talk("consecutive steps", pair[0].clone(), pair[1].clone());
     }
-    for stranger in [quick(), secret("0123456789abcdeh")] {
+    for stranger in [patient(), secret("0123456789abcdeh")] {
         assert_refused(stranger, both(old, new), Some(TcpRefusal::Unproven));
     }
     assert_refused(secret(old), secret(new), Some(TcpRefusal::Unproven));
@@ -92,7 +92,7 @@ fn a_client_secret_admits_clients_but_neither_members_nor_discovery_requests() {
         secret: Some(own.clone()),
         accepted_secrets: vec![accepted.clone()],
         client_secrets: vec![first.clone(), second.clone()],
-        ..TcpOptions::default()
+        ..patient()
     };
     let b = member(2, options);
     answer_requests(&b);
@@ -114,12 +114,12 @@ fn a_client_secret_admits_clients_but_neither_members_nor_discovery_requests() {
 #[test]
 fn secrets_that_would_not_protect_the_members_are_refused() {
     let [own, other] = [1, 2].map(|it| ClusterSecret::new([it; 16]).unwrap());
-    let check = |secret: Option<&ClusterSecret>,
-                 accepted: &[ClusterSecret],
-                 clients: &[ClusterSecret]| {
-        let (accepted_secrets, client_secrets) = (accepted.to_vec(), clients.to_vec());
-        TcpOptions { secret: secret.cloned(), accepted_secrets, client_secrets, ..quick() }.check()
-    };
+    let check =
+        |secret: Option<&ClusterSecret>, accepted: &[ClusterSecret], clients: &[ClusterSecret]| {
+            let (accepted_secrets, client_secrets) = (accepted.to_vec(), clients.to_vec());
+            TcpOptions { secret: secret.cloned(), accepted_secrets, client_secrets, ..patient() }
+                .check()
+        };
     let (owns, others) = ([own.clone()], [other]);
     assert!(matches!(check(None, &others, &[]), Err(TcpError::NoMemberSecret)));
     assert!(matches!(check(None, &[], &others), Err(TcpError::NoMemberSecret)));
@@ -131,7 +131,7 @@ fn secrets_that_would_not_protect_the_members_are_refused() {
 #[test]
 fn an_exposed_port_and_refused_peers_are_logged() {
     let logged = LogCapture::default();
-    let open = TcpOptions { logger: logged.logger(), ..quick() };
+    let open = TcpOptions { logger: logged.logger(), ..patient() };
     let [loopback, reachable] = ["127.0.0.1:7001", "192.0.2.1:7001"].map(|it| it.parse().unwrap());
     open.warn(loopback);
     let ours = TcpOptions { logger: logged.logger(), ..secret("0123456789abcdef") };
@@ -140,7 +140,7 @@ fn an_exposed_port_and_refused_peers_are_logged() {
     open.warn(reachable);
     let text = logged.text();
     assert!(text.contains("can pose as a member") && text.contains("192.0.2.1:7001"), "{text}");
-    assert_refused(quick(), ours, Some(TcpRefusal::Unproven));
+    assert_refused(patient(), ours, Some(TcpRefusal::Unproven));
     let text = logged.text();
     let transcript: Vec<_> = text.lines().filter(|it| it.contains("connection refused")).collect();
     let [once] = transcript[..] else { panic!("once a minute, for all attempts: {transcript:?}") };
@@ -156,7 +156,7 @@ mod certificates {
 
     fn with(certificates: Certificates) -> TcpOptions {
         let certificates = MemberCertificates::new(certificates, "tests").expect("a plain name");
-        TcpOptions { certificates: Some(certificates), ..quick() }
+        TcpOptions { certificates: Some(certificates), ..patient() }
     }
 
     #[test]
@@ -182,16 +182,16 @@ mod certificates {
         let client = with(Certificates::sample(&authority, &["client.tests"], "client", 2040));
         let why = assert_refused(client, member("one"), None);
         assert!(why.contains("certificate"), "{why}");
-        let why = assert_refused(quick(), member("one"), Some(TcpRefusal::Clear));
+        let why = assert_refused(patient(), member("one"), Some(TcpRefusal::Clear));
         assert!(why.contains("unencrypted"), "{why}");
-        assert_refused(member("one"), quick(), None);
+        assert_refused(member("one"), patient(), None);
     }
 
     #[test]
     fn a_cluster_changes_over_to_certificates_one_by_one() {
         let authority = Authority::new();
         let member = |n: &str| with(Certificates::sample(&authority, &["member.tests"], n, 2040));
-        assert_talk("old and new", quick(), changing(member("one")));
+        assert_talk("old and new", patient(), changing(member("one")));
         assert_talk("new and new", changing(member("one")), changing(member("two")));
         assert_talk("new and strict", changing(member("one")), member("two"));
     }
@@ -212,7 +212,7 @@ mod certificates {
         let authority = Authority::new();
         let member_with = |id, n: &str| {
             let options = with(Certificates::sample(&authority, &["member.tests"], n, 2040));
-            member(id, TcpOptions { silence_max: Duration::from_secs(10), ..options })
+            member(id, options)
         };
         let (mut a, b) = (member_with(1, "one"), member_with(2, "two"));
         a.dial(&b);
@@ -227,26 +227,28 @@ mod certificates {
     }
 
     #[test]
-    fn a_turn_that_is_out_of_time_leaves_late_handshakes_to_the_next() {
+    fn a_turn_that_is_out_of_time_leaves_new_and_late_handshakes_to_the_next() {
         let own = Certificates::sample(&Authority::new(), &["member.tests"], "two", 2040);
         // The member only lends its context. Holding the lock keeps its loop from the sockets.
-        let b = member(2, with(own));
+        let handshake_timeout = short_handshakes().handshake_timeout;
+        let b = member(2, TcpOptions { handshake_timeout, ..with(own) });
         let network = b.transport.network.lock();
         let local = network.local();
         let listener = listener::Listener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let mut handshakes = handshakes::Handshakes::new(listener, &local.options).unwrap();
         let _silent: Vec<_> = (0..4).map(|_| TcpStream::connect(address).unwrap()).collect();
+        // A turn that began in the past has used up its time.
         let start = local.clock.now();
+        let late = start + handshake_timeout;
+        until("that is long ago", || local.clock.now() > late + Duration::from_millis(100));
         until("all are accepted", || {
+            let before = handshakes.status().accepted;
             handshakes.connection_arrived();
             handshakes.turn(local, start);
+            assert!(handshakes.status().accepted <= before + 1, "heartbeats wait for this turn");
             handshakes.status().accepted == 4
         });
-
-        // A turn that began in the past has used up its time.
-        let late = start + local.options.handshake_timeout;
-        until("that is long ago", || local.clock.now() > late + Duration::from_millis(100));
         let mut closed = Vec::new();
         while handshakes.next_turn(&local.options) <= late {
             handshakes.turn(local, late);
@@ -255,14 +257,13 @@ mod certificates {
         assert_eq!(closed, [1, 2, 3, 4]);
     }
 
+    /// The previous test checks that they cannot delay one for long either.
     #[test]
-    fn a_thousand_handshakes_at_once_delay_no_heartbeat() {
+    fn a_thousand_handshakes_at_once_cost_no_heartbeat() {
         let authority = Authority::new();
         let own = |n: &str| Certificates::sample(&authority, &["member.tests"], n, 2040);
-        // A delay within the bound below must not close the connection and lose a heartbeat.
-        let options = |name: &str| TcpOptions { silence_max: WAIT, ..with(own(name)) };
-        let mut a = member(1, options("one"));
-        let b = member(2, options("two"));
+        let mut a = member(1, with(own("one")));
+        let b = member(2, with(own("two")));
         a.dial(&b);
         until("connected", || a.peer(2).connected);
         // For each of these, the other side must send its certificate and compute a signature.
@@ -271,25 +272,22 @@ mod certificates {
         let mut client = own("three").connect(name).expect("sound certificates");
         client.write_tls(&mut handshake).expect("a vector takes all");
         let address = b.transport.local_addr();
-        // Under Wine, one poll of 500 sockets takes more than half of the bound below.
+        // Under Wine, one poll of 500 sockets takes more than half a second.
         let count = if cfg!(windows) { 250 } else { 1000 };
         let crowd = thread::spawn(move || {
             let connect = |_| TcpStream::connect(address).expect("it listens");
             let mut all: Vec<_> = (0..count).map(connect).collect();
             all.iter_mut().map(|it| it.write_all(&handshake)).filter(Result::is_ok).count()
         });
-        let (mut beats, mut longest) = (0, Duration::ZERO);
+        let mut beats = 0;
         while !crowd.is_finished() || beats < 100 {
-            let sent = Instant::now();
             a.send(2, "beat");
             assert_eq!(b.next(), "beat");
-            longest = longest.max(sent.elapsed());
             beats += 1;
             thread::sleep(Duration::from_millis(1));
         }
         let greeted = crowd.join().expect("it has ended");
-        println!("{greeted} greeted; {beats} beats, the slowest after {longest:?}");
-        // The bound allows for a busy machine.
-        assert!(longest < Duration::from_secs(1), "{longest:?}: others stand for election");
+        println!("{greeted} greeted; {beats} beats");
+        assert_eq!(a.peer(2).failures, 0);
     }
 }

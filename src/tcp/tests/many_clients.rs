@@ -6,9 +6,9 @@ fn key() -> ClusterSecret {
     ClusterSecret::new("0123456789abcdef").unwrap()
 }
 
-/// Options with which a handshake never times out during a test.
+/// Returns options that require the secret, and whose timeouts never expire.
 fn patient() -> TcpOptions {
-    TcpOptions { secret: Some(key()), handshake_timeout: WAIT * 10, ..TcpOptions::default() }
+    TcpOptions { secret: Some(key()), ..super::patient() }
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
     let b = member(2, TcpOptions { certificates, secret: None, handshakes_max: 2, ..patient() });
     let start = |address: SocketAddr, id| {
         let mut socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(WAIT)).unwrap();
+        socket.set_read_timeout(Some(DEADLINE)).unwrap();
         let mut session = own.connect("member.tests".try_into().unwrap()).unwrap();
         session.write_tls(&mut socket).unwrap();
         (node(id), rustls::StreamOwned::new(session, socket))

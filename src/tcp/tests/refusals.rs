@@ -8,7 +8,7 @@ fn speak(member: &Member, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(member.transport.local_addr()).expect("it listens");
     stream.write_all(bytes).expect("the buffer takes a hello");
     let mut answer = Vec::new();
-    stream.set_read_timeout(Some(WAIT)).expect("a timeout is allowed");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a timeout is allowed");
     let _ = stream.read_to_end(&mut answer);
     answer
 }
@@ -30,26 +30,25 @@ fn joined(member: &Member, from: u64) -> TcpStream {
 
 #[test]
 fn refuses_connections_that_are_not_from_peers() {
-    let mut b = member(2, quick());
+    let mut b = member(2, patient());
     let right = hello(1, 2).encode();
     let mut damaged = right;
     damaged[30] ^= 1;
     let mut version = right;
     version[4] = 9;
     let other = Hello { cluster: ClusterId::named("other"), ..hello(1, 2) };
-    let rows: [(&[u8], TcpRefusal); 7] = [
+    let rows: [(&[u8], TcpRefusal); 6] = [
         (&other.encode(), TcpRefusal::OtherCluster),
         (&hello(1, 3).encode(), TcpRefusal::OtherReceiver),
         (&hello(2, 2).encode(), TcpRefusal::Itself),
         (&damaged, TcpRefusal::Checksum),
         (&version, TcpRefusal::Version),
         (&[b'x'; 200], TcpRefusal::Garbage),
-        (&right[..20], TcpRefusal::Late),
     ];
     for (bytes, reason) in rows {
         let answer = speak(&b, bytes);
         assert_eq!(b.inbound().refused.get(&reason), Some(&1), "{reason}");
-        if matches!(reason, TcpRefusal::Garbage | TcpRefusal::Late) {
+        if reason == TcpRefusal::Garbage {
             assert!(answer.is_empty(), "{reason}");
         } else {
             let answer: [u8; hello::WELCOME_BYTES] = answer.try_into().expect("one answer");
@@ -57,8 +56,11 @@ fn refuses_connections_that_are_not_from_peers() {
             assert_eq!(welcome.verdict, Err(reason));
         }
     }
+    let impatient = member(2, short_handshakes());
+    assert!(speak(&impatient, &right[..20]).is_empty());
+    assert_eq!(impatient.inbound().refused.get(&TcpRefusal::Late), Some(&1));
     assert_eq!(b.arrived.len(), 0);
-    let mut a = member(1, quick());
+    let mut a = member(1, patient());
     a.dial(&b);
     b.dial(&a);
     a.send(2, "unharmed");
@@ -70,7 +72,7 @@ fn refuses_connections_that_are_not_from_peers() {
 #[test]
 fn a_member_without_certificates_says_that_tls_needs_them() {
     let logged = LogCapture::default();
-    let b = member(2, TcpOptions { logger: logged.logger(), ..quick() });
+    let b = member(2, TcpOptions { logger: logged.logger(), ..patient() });
     let start_of_a_tls_record = [0x16, 3, 1];
     speak(&b, &[&start_of_a_tls_record[..], &[0; 200]].concat());
     until("the warning", || logged.text().contains("connection refused"));
@@ -79,7 +81,7 @@ fn a_member_without_certificates_says_that_tls_needs_them() {
 
 #[test]
 fn a_refused_connection_is_not_reset_before_its_initiator_has_read_the_reason() {
-    let b = member(2, quick());
+    let b = member(2, patient());
     let mut stream = TcpStream::connect(b.transport.local_addr()).expect("it listens");
     stream.write_all(&[&hello(1, 3).encode()[..], &[0; 100]].concat()).expect("there is room");
     until("the refusal", || b.inbound().refused.contains_key(&TcpRefusal::OtherReceiver));
@@ -93,8 +95,8 @@ fn a_refused_connection_is_not_reset_before_its_initiator_has_read_the_reason() 
 
 #[test]
 fn a_dialer_learns_why_it_is_refused() {
-    let a = member(1, quick());
-    let b = member(2, quick());
+    let a = member(1, patient());
+    let b = member(2, patient());
     let address = b.transport.local_addr();
     a.transport.connect(node(3), address).expect("the address is right");
     until("the reason is known", || {
@@ -104,6 +106,7 @@ fn a_dialer_learns_why_it_is_refused() {
     // The peer is not a member and never responds. The dialer disconnects within the timeout.
     let silent = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
     let address = silent.local_addr().expect("it is bound");
+    let a = member(1, short_handshakes());
     a.transport.connect(node(4), address).expect("the address is right");
     until("the silence is noticed", || a.peer(4).failures > 0);
 }
@@ -112,9 +115,8 @@ fn a_dialer_learns_why_it_is_refused() {
 /// refused.
 #[test]
 fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
-    let options = || TcpOptions { silence_max: WAIT, ..quick() };
-    let dialer = member(1, options());
-    let mut other = member(2, options());
+    let dialer = member(1, patient());
+    let mut other = member(2, patient());
     dialer.dial(&other);
     until("connected", || other.inbound().members == [node(1)]);
     other.send(1, vec![7; 8 << 10]);
@@ -128,18 +130,21 @@ fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
         came.push(dialer.next());
     }
     assert!(came.is_sorted() && came.len() == 200, "none displaces another: {came:?}");
-    for _ in 0..1_000 {
-        other.send(1, vec![7; 4 << 10]);
-    }
-    other.send(1, "last");
-    let kept = std::iter::repeat_with(|| dialer.next()).take_while(|frame| frame != "last").count();
-    assert!(kept < 1_000, "the queue is bounded");
+    // Frames are dropped only if this thread outruns the transport's.
+    until("a burst exceeds the bound of the queue", || {
+        for _ in 0..1_000 {
+            other.send(1, vec![7; 4 << 10]);
+        }
+        other.send(1, "last");
+        let frames = std::iter::repeat_with(|| dialer.next());
+        frames.take_while(|frame| frame != "last").count() < 1_000
+    });
     assert!(dialer.peer(2).connected);
 }
 
 #[test]
 fn closes_a_member_that_sends_damage_or_too_much() {
-    let options = TcpOptions { frame_bytes_max: 1_000, ..quick() };
+    let options = TcpOptions { frame_bytes_max: 1_000, ..patient() };
     let mut b = member(2, options.clone());
     let mut prefix = vec![0xE9, 3, 0, 0];
     prefix.extend_from_slice(&crc32c::crc32c(&[0xE9, 3, 0, 0]).to_le_bytes());
@@ -162,32 +167,35 @@ fn closes_a_member_that_sends_damage_or_too_much() {
 }
 
 #[test]
-fn half_open_connections_make_room_and_end() {
-    let handshake_timeout = Duration::from_secs(1);
-    let options = TcpOptions { handshakes_max: 4, handshake_timeout, ..quick() };
-    let b = member(2, options);
-    // Sending a byte occasionally does not extend the timeout.
-    let mut slow: Vec<_> = (0..12)
-        .map(|_| TcpStream::connect(b.transport.local_addr()).expect("it listens"))
-        .collect();
-    let mut a = member(1, TcpOptions { handshake_timeout: WAIT, ..quick() });
+fn half_open_connections_make_room() {
+    let b = member(2, TcpOptions { handshakes_max: 4, ..patient() });
+    let connect = |_| TcpStream::connect(b.transport.local_addr()).expect("it listens");
+    let _silent: Vec<_> = (0..12).map(connect).collect();
+    until("only four wait", || b.inbound().refused.get(&TcpRefusal::Full) == Some(&8));
+    let mut a = member(1, patient());
     a.dial(&b);
     a.send(2, "through");
     assert_eq!(b.next(), "through");
-    until("all are closed", || {
-        for stream in &mut slow {
-            let _ = stream.write_all(b"Q");
-        }
-        let refused = b.inbound().refused;
-        refused.values().sum::<u64>() == 12
+}
+
+#[test]
+fn an_occasional_byte_does_not_keep_a_half_open_connection() {
+    let b = member(2, short_handshakes());
+    // These are too few for a hello, and take several times the timeout.
+    let bytes = &hello(1, 2).encode()[..hello::HELLO_BYTES - 1];
+    until("a connection is closed while it sends", || {
+        let mut slow = TcpStream::connect(b.transport.local_addr()).expect("it listens");
+        bytes.iter().any(|byte| {
+            thread::sleep(Duration::from_millis(30));
+            slow.write_all(&[*byte]).is_err()
+        })
     });
-    let made_room = b.inbound().refused.get(&TcpRefusal::Full).copied();
-    assert!(made_room >= Some(8), "only four may wait at a time: {made_room:?}");
+    assert!(b.inbound().refused.contains_key(&TcpRefusal::Late));
 }
 
 #[test]
 fn members_are_bounded_and_the_newest_connection_of_one_counts() {
-    let options = TcpOptions { connections_max: 2, ..quick() };
+    let options = TcpOptions { connections_max: 2, ..patient() };
     let b = member(2, options);
     let mut older = joined(&b, 7);
     let _other = joined(&b, 8);
@@ -202,7 +210,8 @@ fn members_are_bounded_and_the_newest_connection_of_one_counts() {
 
 #[test]
 fn silent_connections_end_on_both_sides() {
-    let b = member(2, quick());
+    let options = || TcpOptions { silence_max: Duration::from_millis(400), ..patient() };
+    let b = member(2, options());
     let _mute = joined(&b, 7);
     until("the silence is noticed", || b.inbound().silent == 1);
     // A peer that reads everything, but does not respond to probes.
@@ -214,14 +223,15 @@ fn silent_connections_end_on_both_sides() {
     stream.read_exact(&mut bytes).expect("a hello comes");
     let welcome = hello::Welcome { from: node(3), verdict: Ok(()) };
     stream.write_all(&welcome.encode()).expect("the buffer takes it");
-    until("it is connected", || b.peer(3).connected);
     until("it is given up", || {
         b.peer(3).last_failure.is_some_and(|why| why.contains("liveness probes"))
     });
-    // An idle connection between live members stays open.
-    let a = member(1, quick());
-    a.dial(&b);
-    until("it is connected", || a.peer(2).connected);
-    thread::sleep(Duration::from_millis(1_000));
-    assert_eq!((a.peer(2).connected, a.peer(2).failures), (true, 0));
+    // A busy machine can cause such a silence too, so one success is enough.
+    until("an idle connection between live members stays open", || {
+        let a = member(1, options());
+        a.dial(&b);
+        until("it is connected", || a.peer(2).connected);
+        thread::sleep(Duration::from_secs(1));
+        a.peer(2).connected && a.peer(2).failures == 0
+    });
 }

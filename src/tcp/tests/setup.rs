@@ -10,13 +10,13 @@ use crate::{
 
 #[test]
 fn refuses_an_invalid_configuration() {
-    let options = TcpOptions { silence_max: Duration::from_millis(10), ..quick() };
+    let options = TcpOptions { silence_max: Duration::from_millis(10), ..patient() };
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let refused = TcpTransport::bind_with(node(1), cluster(), listen, inbox(1).0, options);
     assert!(
         matches!(refused, Err(TcpError::OutOfRange { setting, .. }) if setting.contains("silence"))
     );
-    let a = member(1, TcpOptions { peers_max: 1, ..quick() });
+    let a = member(1, TcpOptions { peers_max: 1, ..patient() });
     let taken = a.transport.local_addr();
     let refused = TcpTransport::bind(node(2), cluster(), taken, inbox(1).0);
     assert!(matches!(refused, Err(TcpError::Listen { .. })));

@@ -5,8 +5,10 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, SocketAddr, TcpStream},
-    time::{Duration, Instant},
+    time::Duration,
 };
+
+use testkit::wait::{self, DEADLINE, NEVER};
 
 use crate::{
     ClusterId, Config, CreateMode,
@@ -19,6 +21,14 @@ use crate::{
 fn only_member() -> Config {
     let id = NodeId::new(1).expect("not 0");
     Config::founding(ClusterId::named("zk"), id, [id]).found_at_once(true).build().expect("valid")
+}
+
+/// Returns options with which no handshake or session times out.
+pub(super) fn patient() -> ListenerOptions {
+    let mut options = ListenerOptions::default();
+    options.connection.handshake_max = NEVER;
+    options.connection.timeout_max = NEVER;
+    options
 }
 
 pub(super) fn driver() -> Driver {
@@ -81,14 +91,14 @@ pub(super) fn listener(driver: &Driver, options: ListenerOptions) -> Listener {
 /// Waits until there are a leader, and the nodes that are always there.
 pub(super) fn settle(driver: &Driver) {
     let path = "/zookeeper/config".parse().expect("valid");
-    testkit::wait::until("the system znodes", || {
+    wait::until("the system znodes", || {
         matches!(driver.client().exists(&path, Consistency::Local).wait(), Ok(Some(_)))
     });
 }
 
 pub(super) fn dial(address: SocketAddr) -> TcpStream {
     let socket = TcpStream::connect(address).expect("it listens");
-    socket.set_read_timeout(Some(Duration::from_secs(20))).expect("it can");
+    socket.set_read_timeout(Some(DEADLINE)).expect("it can");
     socket
 }
 
@@ -107,18 +117,43 @@ pub(super) fn receive(socket: &mut impl Read) -> Vec<u8> {
 
 /// Whether the other side has closed it, and said nothing more.
 pub(super) fn is_closed(socket: &mut impl Read) -> bool {
-    matches!(socket.read(&mut [0; 1]), Ok(0) | Err(_))
+    match socket.read(&mut [0; 1]) {
+        Ok(count) => count == 0,
+        Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+    }
 }
 
 pub(super) fn connect(socket: &mut (impl Read + Write)) -> i64 {
+    socket.write_all(&handshake(NEVER)).expect("it is open");
+    ConnectResponse::decode(&receive(socket)).expect("valid").session
+}
+
+/// Opens a session, with further attempts if the listener is full or a handshake is too late.
+fn open_session(address: SocketAddr, timeout: Duration) -> TcpStream {
+    wait::until_some("a session", || {
+        let mut socket = dial(address);
+        socket.write_all(&handshake(timeout)).ok()?;
+        socket.peek(&mut [0]).ok().filter(|count| *count > 0)?;
+        assert_ne!(ConnectResponse::decode(&receive(&mut socket)).expect("valid").session, 0);
+        Some(socket)
+    })
+}
+
+/// Returns the bytes that ask for a new session.
+fn handshake(timeout: Duration) -> Vec<u8> {
     let mut packet = Vec::new();
-    let (protocol_version, last_zxid_seen, timeout, session) = (0, 0, 30_000, 0);
-    let (password, read_only) = (Some(&[0; 16][..]), None);
-    ConnectRequest { protocol_version, last_zxid_seen, timeout, session, password, read_only }
-        .encode(&mut packet);
-    send(socket, &packet);
-    let packet = receive(socket);
-    ConnectResponse::decode(&packet).expect("valid").session
+    ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: 0,
+        timeout: timeout.as_millis().try_into().expect("it is short"),
+        session: 0,
+        password: Some(&[0; 16]),
+        read_only: None,
+    }
+    .encode(&mut packet);
+    let mut bytes = Vec::new();
+    send(&mut bytes, &packet);
+    bytes
 }
 
 pub(super) fn ask<'a>(
@@ -138,7 +173,7 @@ pub(super) fn ask<'a>(
 #[test]
 fn handles_and_clients_share_one_tree_and_bad_ones_harm_nobody() {
     let driver = driver();
-    let listener = listener(&driver, ListenerOptions::default());
+    let listener = listener(&driver, patient());
     let mut socket = dial(listener.local_addr());
     assert_ne!(connect(&mut socket), 0);
     for bad in [&[0xff, 0xff, 0xff, 0xff][..], &[0, 0, 0, 2, 1, 2], b"nope", b"GET / HTTP/1.1"] {
@@ -176,14 +211,13 @@ fn connections_are_bounded_and_those_that_say_nothing_are_closed() {
     let path = "/ready".parse().expect("valid");
     driver.client().create(&path, "", CreateMode::Persistent).wait().expect("written");
     let handshake_max = Duration::from_millis(300);
-    let connection = ConnectionOptions { handshake_max, ..ConnectionOptions::default() };
-    let options = ListenerOptions { connections_max: 1, connection, ..ListenerOptions::default() };
+    let connection = ConnectionOptions { handshake_max, ..patient().connection };
+    let options = ListenerOptions { connections_max: 1, connection, ..patient() };
     let listener = listener(&driver, options);
     let mut silent = dial(listener.local_addr());
     let mut further = dial(listener.local_addr());
     assert!(is_closed(&mut further) && is_closed(&mut silent));
-    let mut next = dial(listener.local_addr());
-    assert_ne!(connect(&mut next), 0, "there is room again");
+    let mut next = open_session(listener.local_addr(), NEVER);
     drop(driver);
     assert!(is_closed(&mut next), "the node is gone");
 }
@@ -191,7 +225,7 @@ fn connections_are_bounded_and_those_that_say_nothing_are_closed() {
 #[test]
 fn an_address_has_so_many_connections_and_others_have_their_own() {
     let driver = driver();
-    let options = ListenerOptions { connections_of_address_max: 2, ..ListenerOptions::default() };
+    let options = ListenerOptions { connections_of_address_max: 2, ..patient() };
     let listener = listener(&driver, options);
     settle(&driver);
     let at = listener.local_addr();
@@ -218,22 +252,13 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
         assert!(text.contains("zk_connection_rejected\t1\n"), "{text}");
     }
     drop(first);
-    let since = Instant::now();
-    loop {
-        // The end of the others may come later than this one.
-        let mut next = dial(at);
-        send(&mut next, &[&[0; 24][..], &[0, 0, 0, 16], &[0; 16]].concat());
-        if !is_closed(&mut next) {
-            break;
-        }
-        assert!(since.elapsed() < Duration::from_secs(20), "there is room again");
-    }
+    open_session(at, NEVER);
 }
 
 #[test]
 fn an_end_that_comes_with_the_last_request_is_seen() {
     let driver = driver();
-    let listener = listener(&driver, ListenerOptions::default());
+    let listener = listener(&driver, patient());
     for round in 0..50 {
         let mut socket = dial(listener.local_addr());
         assert_ne!(connect(&mut socket), 0);
@@ -248,20 +273,19 @@ fn an_end_that_comes_with_the_last_request_is_seen() {
 #[test]
 fn a_listener_stops_although_its_host_never_had_a_turn() {
     let drain_max = Duration::from_millis(100);
-    let (_host, listener) = stalled(ListenerOptions { drain_max, ..ListenerOptions::default() });
+    let (_host, listener) = stalled(ListenerOptions { drain_max, ..patient() });
     let mut socket = dial(listener.local_addr());
     socket.write_all(&resume_and_ping(0)).expect("it is open");
     socket.set_read_timeout(Some(Duration::from_millis(200))).expect("it can");
     assert!(!ends_in_time(&mut socket), "it waits for the member");
 
-    let stopping = std::thread::spawn(|| listener.stop());
-    testkit::wait::until("it has stopped", || stopping.is_finished());
+    wait::until_returns("it has stopped", || listener.stop());
     assert!(ends_in_time(&mut socket));
 }
 
 #[test]
 fn an_abandoned_resume_is_discarded_although_its_input_is_not_read_to_the_end() {
-    let mut options = ListenerOptions::default();
+    let mut options = patient();
     options.connection.packet_bytes_max = 1 << 10;
     let (_host, listener) = stalled(options);
     let mut socket = dial(listener.local_addr());
@@ -269,7 +293,7 @@ fn an_abandoned_resume_is_discarded_although_its_input_is_not_read_to_the_end() 
     socket.set_read_timeout(Some(Duration::from_millis(200))).expect("it can");
     assert!(!ends_in_time(&mut socket), "it waits for the member");
 
-    socket.set_read_timeout(Some(Duration::from_secs(20))).expect("it can");
+    socket.set_read_timeout(Some(DEADLINE)).expect("it can");
     socket.shutdown(Shutdown::Write).expect("it is open");
     assert!(ends_in_time(&mut socket));
 }
@@ -279,7 +303,7 @@ fn what_comes_behind_the_end_of_a_session_takes_no_answer_back() {
     let driver = driver();
     let path = "/large".parse().expect("valid");
     driver.client().create(&path, vec![7; 100_000], CreateMode::Persistent).wait().expect("made");
-    let listener = listener(&driver, ListenerOptions::default());
+    let listener = listener(&driver, patient());
     let mut socket = dial(listener.local_addr());
     assert_ne!(connect(&mut socket), 0);
     let mut asked = Vec::new();
@@ -318,34 +342,29 @@ fn writes(path: &str) -> Vec<u8> {
 #[test]
 fn clients_that_take_their_time_are_closed_and_hold_little_until_then() {
     let driver = driver();
-    let mut options = ListenerOptions::default();
+    let mut options = patient();
     options.connection.handshake_max = Duration::from_millis(600);
     options.connection.timeout_min = Duration::from_millis(600);
-    options.connection.timeout_max = Duration::from_millis(600);
     let listener = listener(&driver, options);
     settle(&driver);
-    let mut other = dial(listener.local_addr());
-    connect(&mut other);
+    let mut other = open_session(listener.local_addr(), NEVER);
     // A byte now and then, of the first packet and of a later one.
     let mut early = dial(listener.local_addr());
-    let mut late = dial(listener.local_addr());
-    connect(&mut late);
-    let begun = Instant::now();
+    let mut late = open_session(listener.local_addr(), Duration::from_millis(600));
     let mut open = [true, true];
-    for byte in [0, 15, 255].into_iter().chain([1; 200]) {
+    // They begin a packet of a megabyte, which cannot be complete by the deadline.
+    let mut bytes = [0, 15, 255].into_iter();
+    wait::until("both are closed", || {
+        let byte = bytes.next().unwrap_or(1);
         for (socket, open) in [&mut early, &mut late].into_iter().zip(&mut open) {
             *open &= socket.write_all(&[byte]).is_ok();
         }
-        if open == [false, false] {
-            break;
-        }
-        // Others are served meanwhile, and live as long as they say something.
+        // Others are served meanwhile.
         send(&mut other, &[255, 255, 255, 254, 0, 0, 0, 11]);
         assert_eq!(receive(&mut other).len(), 16);
         std::thread::sleep(Duration::from_millis(50));
-    }
-    assert_eq!(open, [false, false], "a byte is not a packet");
-    assert!(begun.elapsed() < Duration::from_secs(8));
+        open == [false, false]
+    });
 }
 
 #[test]
@@ -354,7 +373,7 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
     let path = "/large".parse().expect("valid");
     let data = vec![7; 100_000];
     driver.client().create(&path, data, CreateMode::Persistent).wait().expect("written");
-    let mut options = ListenerOptions::default();
+    let mut options = patient();
     options.connection.timeout_max = Duration::from_secs(4);
     let listener = listener(&driver, options);
     settle(&driver);
@@ -374,36 +393,28 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
         other.read_to_string(&mut text).expect("it is answered");
         text
     };
-    assert!(ask(b"srvr").contains("Connections: 2\n"));
-    let begun = Instant::now();
     let mut taken = 0;
-    let ended = loop {
-        match deaf.write(&requests[taken % requests.len()..]) {
-            Ok(count) => taken += count,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                std::thread::sleep(Duration::from_millis(20));
+    wait::until("it is closed", || {
+        loop {
+            match deaf.write(&requests[taken % requests.len()..]) {
+                Ok(count) => taken += count,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(_) => return true,
             }
-            Err(_) => break true,
+            // A few megabytes wait here and in the system's buffers; requests wait in the socket.
+            assert!(taken < 64 << 20, "it takes what it cannot answer");
         }
-        if begun.elapsed() > Duration::from_secs(20) {
-            break false;
-        }
-        // A few megabytes wait here and in the system's buffers; requests wait in the socket.
-        assert!(taken < 64 << 20, "it takes what it cannot answer");
         assert_eq!(ask(b"ruok"), "imok");
         // Wine queues the rest of a short send, and keeps a closed socket until that is read. So no
         // reset arrives, and only the server can tell. Its count includes the asking connection.
-        if cfg!(windows) && ask(b"srvr").contains("Connections: 1\n") {
-            break true;
-        }
-    };
-    assert!(ended, "it takes nothing and says nothing that is looked at: it is gone");
+        cfg!(windows) && ask(b"srvr").contains("Connections: 1\n")
+    });
 }
 
 #[test]
 fn those_that_hold_most_are_closed_when_all_hold_too_much() {
     let driver = driver();
-    let options = ListenerOptions { held_bytes_max: 1 << 20, ..ListenerOptions::default() };
+    let options = ListenerOptions { held_bytes_max: 1 << 20, ..patient() };
     let listener = listener(&driver, options);
     settle(&driver);
     let mut modest = dial(listener.local_addr());
@@ -435,7 +446,7 @@ fn those_that_hold_most_are_closed_when_all_hold_too_much() {
 #[test]
 fn who_watches_most_is_closed_when_all_hold_too_much() {
     let driver = driver();
-    let options = ListenerOptions { held_bytes_max: 1 << 20, ..ListenerOptions::default() };
+    let options = ListenerOptions { held_bytes_max: 1 << 20, ..patient() };
     let listener = listener(&driver, options);
     settle(&driver);
     let mut modest = dial(listener.local_addr());
@@ -466,7 +477,7 @@ fn who_watches_most_is_closed_when_all_hold_too_much() {
 #[test]
 fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
     let driver = driver();
-    let options = ListenerOptions { drain_max: Duration::MAX, ..ListenerOptions::default() };
+    let options = ListenerOptions { drain_max: Duration::MAX, ..patient() };
     let listener = listener(&driver, options);
     settle(&driver);
     let address = listener.local_addr();
@@ -495,10 +506,8 @@ fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
         })
         .collect();
     let znodes = || driver.client().status().wait().expect("it runs").znodes;
-    testkit::wait::until("some writes", || znodes() > 4 + 10 * clients);
-    let begun = Instant::now();
-    listener.stop();
-    assert!(begun.elapsed() < Duration::from_secs(9), "it does not wait for its deadline");
+    wait::until("some writes", || znodes() > 4 + 10 * clients);
+    wait::until_returns("the drain ends without its timeout", || listener.stop());
     assert!(TcpStream::connect(address).is_err(), "nobody listens any more");
     let mut answered = 0;
     for thread in threads {
@@ -523,7 +532,7 @@ fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
 #[test]
 fn many_clients_are_served_by_one_thread() {
     let driver = driver();
-    let listener = listener(&driver, ListenerOptions::default());
+    let listener = listener(&driver, patient());
     let mut sockets: Vec<_> = (0..400).map(|_| dial(listener.local_addr())).collect();
     let mut packet = Vec::new();
     for socket in &mut sockets {

@@ -2,10 +2,9 @@
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
-use std::{
-    net::TcpStream,
-    time::{Duration, Instant},
-};
+use std::{net::TcpStream, time::Duration};
+
+use testkit::wait::{self, DEADLINE};
 
 use super::listener::{connect, dial, listener, member, receive, send, settle};
 use crate::{
@@ -20,30 +19,27 @@ fn id(id: u64) -> NodeId {
     NodeId::new(id).expect("not 0")
 }
 
-fn options() -> ListenerOptions {
+fn options(change_max: Duration) -> ListenerOptions {
     let mut options = ListenerOptions::default();
     options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
     // A third of it is the longest that a change takes.
-    options.connection.timeout_max = Duration::from_secs(6);
+    options.connection.timeout_max = 3 * change_max;
     options
 }
 
 /// A member alone, its listener, and a client that may do everything.
-fn alone(switchboard: &MemoryNetwork) -> (Driver, Listener, TcpStream) {
+fn alone(switchboard: &MemoryNetwork, change_max: Duration) -> (Driver, Listener, TcpStream) {
     let config = Config::founding(ClusterId::named("zk"), id(1), [id(1)]);
     let config = config.found_at_once(true).build().expect("valid");
     let driver = member(switchboard, config);
-    let mut options = options();
+    let mut options = options(change_max);
     options.servers.insert(id(1), ServerAddress::new("a:1").client("a:3"));
     let listener = listener(&driver, options);
     settle(&driver);
     let mut socket = dial(listener.local_addr());
     connect(&mut socket);
     prove(&mut socket);
-    let since = Instant::now();
-    while !read(&mut socket).starts_with("server.1=") {
-        assert!(since.elapsed() < Duration::from_secs(20), "it tells its address");
-    }
+    wait::until("it tells its address", || read(&mut socket).starts_with("server.1="));
     (driver, listener, socket)
 }
 
@@ -90,7 +86,7 @@ fn members(driver: &Driver) -> Vec<(u64, bool)> {
 #[test]
 fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
     let switchboard = MemoryNetwork::new();
-    let (first, at, mut socket) = alone(&switchboard);
+    let (first, at, mut socket) = alone(&switchboard, DEADLINE);
     let joins = |n| Config::joining(ClusterId::named("zk"), id(n)).build().expect("valid");
     let second = member(&switchboard, joins(2));
     let line = "server.2=b:11:12:participant;b:13";
@@ -99,10 +95,9 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
     assert_eq!(members(&first), [(1, true), (2, true)]);
     assert_eq!(read(&mut socket), text);
     // Whoever runs the server learns whom the transport has to reach.
-    let since = Instant::now();
-    while at.servers().get(&id(2)).is_none_or(|it| it.peer != "b:11") {
-        assert!(since.elapsed() < Duration::from_secs(20), "{:?}", at.servers());
-    }
+    wait::until("the new address", || {
+        at.servers().get(&id(2)).is_some_and(|server| server.peer == "b:11")
+    });
     // All at once, by the version that the change is to be made from.
     let third = member(&switchboard, joins(3));
     let all = "server.1=a:1:0;a:3\nserver.2=b:11:12;b:13,server.3=c:21:22:observer;23";
@@ -118,15 +113,14 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
     // It leads, and is the one that is asked.
     let text = reconfig(&mut socket, "", "1").expect("another one leads then");
     assert!(!text.contains("server.1=") && text.contains("server.2=b:11:12:participant"), "{text}");
-    let since = Instant::now();
-    while members(&second) != [(2, true), (3, false)] || members(&third).len() != 2 {
-        assert!(since.elapsed() < Duration::from_secs(20), "{:?}", members(&second));
-    }
+    wait::until("both know of the removal", || {
+        members(&second) == [(2, true), (3, false)] && members(&third).len() == 2
+    });
 }
 
 #[test]
 fn a_reconfig_that_cannot_be_changes_nothing() {
-    let (driver, at, mut socket) = alone(&MemoryNetwork::new());
+    let (driver, at, mut socket) = alone(&MemoryNetwork::new(), Duration::from_secs(2));
     let observer = "server.9=b:1:2:observer;3";
     for (joining, leaving) in [
         ("some thing", ""),

@@ -26,7 +26,7 @@ fn dial_secure(
 fn options(certificates: Certificates) -> ListenerOptions {
     let address: SocketAddr = "127.0.0.1:0".parse().expect("an address");
     let secure = Some(SecurePort::new([address], certificates));
-    ListenerOptions { secure, ..ListenerOptions::default() }
+    ListenerOptions { secure, ..super::listener::patient() }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{
     io::{Read as _, Write as _},
     net::{Shutdown, SocketAddr, TcpStream},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use super::listener::{
@@ -88,7 +88,7 @@ fn words_tell_of_the_server_its_sessions_and_their_watches() {
     let connections = word(at, "cons");
     let begin = format!(" /{peer}[1](queued=0,recved=6,sent=6,sid={session:#x},lop=ADDW,est=");
     assert!(connections.starts_with(&begin), "{connections}");
-    assert!(connections.contains(",to=30000,lcxid=0x5,lzxid=0x") && connections.ends_with("\n\n"));
+    assert!(connections.contains(",to=40000,lcxid=0x5,lzxid=0x") && connections.ends_with("\n\n"));
     let dump = word(at, "dump");
     assert!(dump.starts_with("SessionTracker dump:\nSession Sets (1)/(1):\n1 expire at "));
     let owned = format!("Sessions with Ephemerals (1):\n{session:#x}:\n\t/a/eph\n");
@@ -267,21 +267,21 @@ fn the_config_follows_the_members_and_tells_who_watches() {
     connect(&mut socket);
     let mut packet = Vec::new();
     let until = |socket: &mut _, packet: &mut _, what: &str| {
-        let since = Instant::now();
-        loop {
+        testkit::wait::until_ok("the configuration", || {
             let config =
                 Request::GetData(WatchedRequest { path: "/zookeeper/config", watch: false });
             let Response::Node(node) = ask(socket, &config, packet) else { panic!("a node") };
             let text = String::from_utf8_lossy(node.data.unwrap_or_default()).into_owned();
-            let Some((lines, version)) = text.split_once("version=") else {
-                assert!(text.is_empty() && since.elapsed() < Duration::from_secs(20), "{text}");
-                continue;
-            };
-            if lines == what {
-                return u64::from_str_radix(version, 16).expect("hexadecimal");
+            match text.split_once("version=") {
+                Some((lines, version)) if lines == what => {
+                    Ok(u64::from_str_radix(version, 16).expect("hexadecimal"))
+                }
+                parts => {
+                    assert!(parts.is_some() || text.is_empty(), "{text}");
+                    Err(text)
+                }
             }
-            assert!(since.elapsed() < Duration::from_secs(20), "{text}");
-        }
+        })
     };
     let alone = "server.1=a:2888:0:participant;a:2181\n";
     let before = until(&mut socket, &mut packet, alone);
@@ -303,10 +303,7 @@ fn the_config_follows_the_members_and_tells_who_watches() {
     assert_eq!((header.xid, event.path), (-1, "/zookeeper/config"));
     // The listeners have come to rest: what follows is no late look at the members.
     std::thread::sleep(Duration::from_millis(2_500));
-    let since = Instant::now();
-    while first.client().promote(id(2)).wait().is_err() {
-        assert!(since.elapsed() < Duration::from_secs(20));
-    }
+    testkit::wait::until_ok("the promotion", || first.client().promote(id(2)).wait());
     let both = both.replace("observer", "participant");
     until(&mut socket, &mut packet, &both);
     let conf = word(listener.local_addr(), "conf");
