@@ -65,8 +65,7 @@ impl Exporter {
     /// Returns the member that reports being the leader.
     fn leader(&self, members: RangeInclusive<u64>) -> u64 {
         let leads = |id: &u64| self.value(*id, "quorate_role{role=leader}") == 1.0;
-        self.until("one leads", |_| members.clone().any(|id| leads(&id)));
-        members.clone().find(leads).unwrap()
+        wait::until_some("one leads", || members.clone().find(leads))
     }
 
     fn describe(&self, name: &KeyName, kind: &'static str, unit: Option<Unit>) {
@@ -187,10 +186,9 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
 fn a_refusal_is_counted_under_its_reason() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
     let members = drivers(data.path(), [11], |it| it.session_rate(1, 1));
-    let session = members[0].client().open_session(Duration::from_secs(10)).wait().unwrap();
-    let create = |path: &str| session.create(&path.parse().unwrap(), "", CreateMode::Persistent);
-    create("/a").wait().unwrap();
-    let refused = create("/b").wait().unwrap_err();
+    let session = members[0].client().open_session(wait::NEVER).wait().unwrap();
+    let write = || session.set(&quorate::Path::root(), "", None).wait();
+    let refused = wait::until_some("a refusal", || write().err());
     assert!(matches!(refused, Error::Submit(SubmitError::RateLimited { .. })), "{refused:?}");
     let series = |reason| format!("quorate_refusals_total{{reason={reason}}}");
     exporter.until("it is counted", |it| it.value(11, &series("rate_limited")) == 1.0);
@@ -245,7 +243,7 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
     };
     let data = tempfile::tempdir().unwrap();
     let members = drivers(data.path(), [31], |config| config);
-    let service = Service::new(members[0].client().clone());
+    let service = Service::with_ttl(members[0].client().clone(), wait::NEVER);
     metrics::with_local_recorder(&exporter, || {
         let permit = service.semaphore("/s", 1);
         let counts = || ["holders", "waiters"].map(|name| value(name, "semaphore", "/s"));
@@ -272,7 +270,7 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
         assert_eq!(owned(), Some(0.0));
         assert_eq!(recorded("partition_moves_total", "partitions", "/p"), Some(1.0));
 
-        let scheduler = Service::new(service.client().clone());
+        let scheduler = Service::with_ttl(service.client().clone(), wait::NEVER);
         let schedule = quorate::service::Schedule::every(Duration::from_millis(10));
         scheduler.schedule_blocking("/t", schedule, |_, _| drop(scheduler.close())).unwrap_err();
         assert_eq!(recorded("schedule_lateness_seconds", "schedule", "/t"), Some(1.0));
@@ -294,7 +292,7 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
 fn the_manual_lists_every_metric() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
     let members = drivers(data.path(), 21..=22, |it| it);
-    members[0].client().open_session(Duration::from_secs(10)).wait().unwrap();
+    members[0].client().open_session(wait::NEVER).wait().unwrap();
     let published = || {
         let seen = exporter.0.lock().unwrap();
         let mut rows = BTreeSet::new();

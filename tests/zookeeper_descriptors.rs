@@ -56,7 +56,7 @@ fn who_waits_for_a_descriptor_is_served_when_there_is_one_and_nothing_spins() {
     socket.read_to_string(&mut text).expect_err("there is none left for the listener");
     assert!(cpu() - before < Duration::from_millis(350), "it tries again and again");
     drop(taken);
-    socket.set_read_timeout(Some(Duration::from_secs(20))).expect("it can");
+    socket.set_read_timeout(Some(testkit::wait::DEADLINE)).expect("it can");
     socket.read_to_string(&mut text).expect("nobody else has to come for that");
     assert_eq!(text, "imok");
 }

@@ -14,7 +14,7 @@ use crate::{Outcome, TTL, any_paths, create, is_writing_snapshot, members::leade
 
 /// Prints the latency in each phase. Fails if a phase misses the target.
 pub(crate) fn pauses(dir: &Path, znodes: usize) -> Outcome {
-    let founders = Founders::new("bench", 3, dir);
+    let founders = Founders::new("bench", 3, dir).with_default_timeouts();
     let members = founders.start(|builder| builder);
     let client = members[leader(&members)?].client();
     create(client, 0..znodes, VALUE)?;

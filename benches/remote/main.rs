@@ -1,6 +1,7 @@
 //! Compares remote clients with the handles of a member, with one write in flight and with many.
 //! Also measures 10,000 clients that are connected to one member (`clients`), their failover when
 //! it is killed (`failover`), and the sessions of 1,000 clients while members restart (`restarts`).
+//! `stalled_reader` compares writes with and without a client that does not read its socket.
 //!
 //! `cargo bench --bench remote -- [--quick] [--dir DIR] [--only SCENARIO,..]`
 
@@ -12,6 +13,7 @@
 mod failover;
 mod many_clients;
 mod role;
+mod stalled_reader;
 
 use std::{
     collections::VecDeque,
@@ -26,6 +28,7 @@ use fixtures::{
         disk, measure,
         members::{leader, members},
     },
+    cluster::Founders,
     restarts::{self, Fleet},
 };
 use quorate::{
@@ -105,6 +108,9 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
             }
         }
     }
+    if wants("stalled_reader") {
+        stalled_reader::run(&dir.join("stalled"))?;
+    }
     let clients = if arguments.quick { 1_000 } else { 10_000 };
     if wants("clients") {
         many_clients::run(dir, clients)?;
@@ -120,10 +126,12 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
 
 /// Restarts the members after `learners` have come and gone. Fails if a client loses its session.
 fn run_restarts(dir: &Path, clients: usize, learners: usize) -> Result<(), Box<dyn Error>> {
-    let mut fleet = Fleet::start(&dir.join("restarts"), clients, learners);
-    println!("{clients} clients with a TTL of {:?}, after {learners} learners left", restarts::TTL);
+    let founders = Founders::new("restarts", 3, &dir.join("restarts")).with_default_timeouts();
+    let ttl = Duration::from_secs(5);
+    let mut fleet = Fleet::start(founders, ttl, clients, learners);
+    println!("{clients} clients with a TTL of {ttl:?}, after {learners} learners left");
     let in_turn = fleet.restart_in_turn();
-    let at_once = fleet.restart_all(2 * restarts::TTL);
+    let at_once = fleet.restart_all(2 * ttl);
     for (name, outcome) in [("rolling restart", in_turn), ("restart of all members", at_once)] {
         let restarts::Outcome { lost, served_after } = outcome;
         println!("{name}: all served after {served_after:.1?}, {lost} sessions lost");

@@ -96,9 +96,12 @@ fn a_lease_that_expires_during_a_disconnection_is_lost() {
     let data = tempfile::tempdir().unwrap();
     let relayed = Relayed::start(data.path(), Duration::ZERO);
     let client = Client::connect([&relayed.address]).start().unwrap();
-    let session = client.open_session(Duration::from_secs(60)).wait().unwrap();
-    let lease = session.grant_lease(Duration::from_secs(2)).wait().unwrap();
-    lease.create(&"/leased".parse().unwrap(), "").wait().unwrap();
+    let session = client.open_session(wait::NEVER).wait().unwrap();
+    // On a busy machine, such a short lease can expire before it is used.
+    let lease = wait::until_ok("a leased znode", || {
+        let lease = session.grant_lease(Duration::from_secs(2)).wait()?;
+        lease.create(&"/leased".parse().unwrap(), "").wait().map(|_| lease)
+    });
 
     relayed.cut();
     wait::until("the lease expires", || relayed.member.get("/leased").wait().unwrap().is_none());

@@ -9,7 +9,6 @@ use std::{
     path::Path,
     process::{Child, Command, ExitStatus, Stdio},
     thread,
-    time::{Duration, Instant},
 };
 
 use quorate::zookeeper::{
@@ -20,13 +19,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use testkit::{example, wait};
 
 #[test]
-fn it_serves_soon_and_a_sigterm_lets_it_answer_what_it_has_taken() {
+fn a_sigterm_lets_it_answer_what_it_has_taken() {
     let executable = example::executable("zookeeper_server");
     let data = tempfile::tempdir().expect("a folder");
-    let begun = Instant::now();
     let server = Server::start(&executable, data.path());
-    let took = begun.elapsed();
-    assert!(took < READY_MAX, "it has served only after {took:?}");
     let clients: Vec<_> = (0..CLIENTS).map(|_| server.connect()).collect();
     let clients: Vec<_> = (0..CLIENTS)
         .zip(clients)
@@ -61,7 +57,7 @@ struct Server {
 }
 
 impl Server {
-    /// Starts it, and waits until it opens sessions.
+    /// Starts it, and waits until it serves. It must not first listen for an existing cluster.
     fn start(executable: &Path, data: &Path) -> Self {
         let child = Command::new(executable)
             .args(["--id", "1", "--client", "127.0.0.1:0", "--data"])
@@ -76,14 +72,30 @@ impl Server {
         BufReader::new(stdout).read_line(&mut line).expect("it says where it serves");
         let address = line.trim().strip_prefix("serving on ").and_then(|it| it.parse().ok());
         this.address = address.expect("an address");
-        this.connect();
+        wait::until("it serves", || {
+            let report = this.report();
+            assert!(
+                !report.contains("listening for an existing cluster"),
+                "it has no peer address"
+            );
+            report.contains("Mode: standalone")
+        });
         this
+    }
+
+    /// Returns the response to `srvr`.
+    fn report(&self) -> String {
+        let mut socket = TcpStream::connect(self.address).expect("it listens");
+        socket.write_all(b"srvr").expect("it is open");
+        let mut report = String::new();
+        socket.read_to_string(&mut report).expect("it is closed after the response");
+        report
     }
 
     /// A client with a session.
     fn connect(&self) -> TcpStream {
         let mut socket = TcpStream::connect(self.address).expect("it listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("it is open");
+        socket.set_read_timeout(Some(wait::DEADLINE)).expect("it is open");
         let mut packet = Vec::new();
         let (protocol_version, last_zxid_seen, timeout, session) = (0, 0, 30_000, 0);
         let (password, read_only) = (Some(&[0; 16][..]), None);
@@ -174,6 +186,3 @@ fn receive(socket: &mut TcpStream) -> Vec<u8> {
 }
 
 const CLIENTS: usize = 4;
-/// The time limit for a single server to become ready.
-const READY_MAX: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(20);

@@ -16,10 +16,10 @@ use quorate::{
     sim::check::{Linear, Locks, Operation, Seen},
 };
 use rustix::process::{Pid, Signal, kill_process};
-use testkit::{example::executable, ports, random::XorShift};
+use testkit::{example::executable, ports, random::XorShift, wait::DEADLINE};
 
 use crate::{
-    member::{Output, PATIENCE, Process, Requests, Start, answer, seed},
+    member::{Output, Process, Requests, Start, answer, seed},
     proxy::{Link, Wire},
 };
 
@@ -64,6 +64,7 @@ fn histories_are_right(trust: Vec<String>) {
         println!("{round}: {fault:?} of node {} after {:.1?}", member + 1, started.elapsed());
     }
     world.progress(100);
+    world.run_until_covered(rounds.min(10));
     world.finish();
     world.compare_states();
     let undecided = world.linear.check().expect("an order that explains every answer");
@@ -77,7 +78,6 @@ fn histories_are_right(trust: Vec<String>) {
         started.elapsed()
     );
     assert_eq!(undecided, 0, "the histories are short enough to be decided");
-    assert!(answered > 100 * rounds.min(10) && held > rounds.min(10) && world.fenced > 0);
 }
 
 /// A fault that affects one member.
@@ -271,7 +271,7 @@ impl World {
         let since = Instant::now();
         while self.tokens.last() == Some(&token) {
             self.step();
-            assert!(since.elapsed() < PATIENCE, "nobody gets the lock of a stopped holder");
+            assert!(since.elapsed() < DEADLINE, "nobody gets the lock of a stopped holder");
         }
         let id = self.ask(member, "fenced /f {} /lock", Request::Stale);
         self.signal(member, Signal::CONT);
@@ -297,7 +297,7 @@ impl World {
         dead.child.kill().expect("its own child");
         dead.child.wait().expect("its own child");
         loop {
-            let said = self.lines.recv_timeout(PATIENCE).expect("its pipe closes");
+            let said = self.lines.recv_timeout(DEADLINE).expect("its pipe closes");
             if said.member == member && said.line.is_empty() {
                 assert_eq!(said.life, dead.life, "no other process of it ended");
                 break;
@@ -430,7 +430,19 @@ impl World {
         let (target, since) = (self.answered + answers, Instant::now());
         while self.answered < target {
             self.pace();
-            assert!(since.elapsed() < PATIENCE, "no progress: {:?}", self.asked);
+            assert!(since.elapsed() < DEADLINE, "no progress: {:?}", self.asked);
+        }
+    }
+
+    /// Runs until the history has enough responses, holders and fenced writes for `faults` faults.
+    fn run_until_covered(&mut self, faults: usize) {
+        while self.linear.answered() <= 100 * faults {
+            self.progress(10);
+        }
+        let since = Instant::now();
+        while self.tokens.len() <= faults || self.fenced == 0 {
+            self.pace();
+            assert!(since.elapsed() < DEADLINE, "the lock does not move on, or fences no write");
         }
     }
 
@@ -457,7 +469,7 @@ impl World {
                 return member;
             }
             self.step();
-            assert!(since.elapsed() < PATIENCE, "nobody gets the lock");
+            assert!(since.elapsed() < DEADLINE, "nobody gets the lock");
         }
     }
 
@@ -470,7 +482,7 @@ impl World {
                     return member;
                 }
             }
-            assert!(since.elapsed() < PATIENCE, "nobody leads");
+            assert!(since.elapsed() < DEADLINE, "nobody leads");
         }
     }
 
@@ -486,7 +498,7 @@ impl World {
                 }
             }
             self.listen();
-            assert!(since.elapsed() < PATIENCE, "not answered: {:?}", self.asked);
+            assert!(since.elapsed() < DEADLINE, "not answered: {:?}", self.asked);
         }
         self.answers.clear();
     }

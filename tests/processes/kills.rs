@@ -8,9 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use testkit::{example::executable, length, ports, random::XorShift};
+use testkit::{example::executable, length, ports, random::XorShift, wait::DEADLINE};
 
-use crate::member::{Output, PATIENCE, Process, Requests, Start, answer, seed};
+use crate::member::{Output, Process, Requests, Start, answer, seed};
 
 #[test]
 fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
@@ -41,9 +41,9 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     }
     world.finish();
     let (acked, unknown) = world.check();
-    let (locks, took) = (world.tokens.len(), started.elapsed());
+    let locks = world.tokens.len();
     println!("{kills} kills, {leaders} of leaders; {acked} writes acknowledged, {unknown} unknown");
-    println!("{locks} holders; {took:.1?}");
+    println!("{locks} holders; {:.1?}", started.elapsed());
     assert!(leaders > kills / 4, "many kills hit the leader: {leaders} of {kills}");
     assert!(locks > kills, "the lock moved on: {locks} holders");
 }
@@ -140,7 +140,7 @@ impl World {
         dead.process.child.kill().expect("its own child");
         dead.process.child.wait().expect("its own child");
         loop {
-            let said = self.lines.recv_timeout(PATIENCE).expect("its pipe closes");
+            let said = self.lines.recv_timeout(DEADLINE).expect("its pipe closes");
             let Output { member: from, life, line } = said;
             if from == member && line.is_empty() {
                 assert_eq!(
@@ -236,7 +236,7 @@ impl World {
         let (target, since) = (self.acked + writes, Instant::now());
         while self.acked < target {
             self.step();
-            assert!(since.elapsed() < PATIENCE, "no progress: {:?}", self.asked.len());
+            assert!(since.elapsed() < DEADLINE, "no progress: {:?}", self.asked.len());
         }
     }
 
@@ -244,7 +244,7 @@ impl World {
         let since = Instant::now();
         while self.tokens.len() < holders {
             self.step();
-            assert!(since.elapsed() < PATIENCE, "the lock does not move on");
+            assert!(since.elapsed() < DEADLINE, "the lock does not move on");
         }
     }
 
@@ -265,7 +265,7 @@ impl World {
                 }
             }
             self.step();
-            assert!(since.elapsed() < PATIENCE, "nobody leads");
+            assert!(since.elapsed() < DEADLINE, "nobody leads");
         }
     }
 
@@ -281,7 +281,7 @@ impl World {
                 }
             }
             self.listen();
-            assert!(since.elapsed() < PATIENCE, "not answered: {:?}", self.asked);
+            assert!(since.elapsed() < DEADLINE, "not answered: {:?}", self.asked);
         }
         self.answers.clear();
     }

@@ -7,8 +7,9 @@ use std::{
     process::{Child, ChildStdin, Command, Stdio},
     sync::mpsc::Sender,
     thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Instant, SystemTime},
 };
+use testkit::wait::DEADLINE;
 
 /// A line of output, with the member and its start count. The line is empty when the pipe closes.
 pub(crate) struct Output {
@@ -104,7 +105,7 @@ pub(crate) trait Requests {
             if let Some(response) = self.take_response(id) {
                 return response;
             }
-            assert!(since.elapsed() < PATIENCE, "request {id} is not answered");
+            assert!(since.elapsed() < DEADLINE, "request {id} is not answered");
             self.listen();
         }
     }
@@ -139,7 +140,7 @@ pub(crate) trait Requests {
                     return;
                 }
             }
-            assert!(since.elapsed() < PATIENCE, "never at the same index: {reported:?}");
+            assert!(since.elapsed() < DEADLINE, "never at the same index: {reported:?}");
         }
     }
 }
@@ -152,5 +153,3 @@ pub(crate) fn seed() -> u64 {
     println!("seed {seed}");
     seed | 1
 }
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

@@ -4,11 +4,11 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc::{Receiver, Sender, channel},
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use quorate::{
@@ -21,7 +21,7 @@ use quorate::{
 use quorate::{Detail, Filter, node::Watch};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use testkit::{example::executable, length, ports, random::XorShift};
+use testkit::{example::executable, length, ports, random::XorShift, wait};
 
 use crate::{
     member::{Output, Process, Start, seed},
@@ -80,14 +80,23 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
     let mut cluster = Cluster::start(listen, &wires);
 
     let client = Client::connect(wires.iter().map(|it| &it.address)).start().unwrap();
-    let session = client.open_session(Duration::from_secs(20)).wait().unwrap();
+    let session = client.open_session(wait::NEVER).wait().unwrap();
     let path = |text: &str| text.parse::<Path>().unwrap();
     session.create(&path("/q"), "", CreateMode::Persistent).wait().unwrap();
     let lock = session.lock(&path("/lock")).wait().unwrap();
     let over = Arc::new(AtomicBool::new(false));
+    let written = Arc::new(AtomicU64::new(0));
     let writer = {
-        let (session, over) = (session.clone(), Arc::clone(&over));
-        thread::spawn(move || write(&session, &over))
+        let session = session.clone();
+        let over = Arc::clone(&over);
+        let written = Arc::clone(&written);
+        thread::spawn(move || write(&session, &over, &written))
+    };
+    let count = || written.load(Ordering::Acquire);
+    let wait_for_write = || {
+        let before = count();
+        wait::until("a write", || count() > before || writer.is_finished());
+        assert!(!writer.is_finished(), "a write has failed");
     };
     for round in 0..round_count() {
         let victim = random.index(3);
@@ -110,19 +119,23 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
                 wires[victim].set(Wire::Open);
             }
         }
+        // Gives the member time to rejoin, so that most faults hit a whole cluster.
         thread::sleep(Duration::from_millis(1_500));
+        wait_for_write();
         assert!(session.state() != LeaseState::Lost, "round {round}: a majority was there");
     }
+    while count() <= count_min() {
+        wait_for_write();
+    }
     over.store(true, Ordering::Release);
-    let (count, slowest) = writer.join().unwrap();
-    println!("{count} writes, the slowest after {slowest:.1?}");
-    assert!(count > count_min() && slowest < Duration::from_secs(10));
+    writer.join().unwrap();
     let listed = client.list(List::of(path("/q")), Consistency::Linearizable).wait().unwrap();
-    assert_eq!(listed.stat.children, count);
+    assert_eq!(listed.stat.children, count());
     assert!(matches!(lock.state(), State::Held { .. }));
 }
 
-/// One client watches large znodes, and then stops reading from its socket.
+/// One client watches large znodes, and then stops reading from its socket. The benchmark `remote`
+/// checks that this does not slow down the writes.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
@@ -139,41 +152,36 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
 
     // Both clients know only one address, so that they connect to the same member.
     let others = Client::connect([&wires[0].address]).start().unwrap();
-    let session = others.open_session(Duration::from_secs(5)).wait().unwrap();
+    let session = others.open_session(wait::NEVER).wait().unwrap();
     let path = |text: &str| text.parse::<Path>().unwrap();
     session.create(&path("/big"), "", CreateMode::Persistent).wait().unwrap();
     let reader = Client::connect([&stalled.address]).start().unwrap();
     let watch = Watch { detail: Detail::After, ..Watch::of(Filter::Node(path("/big")), 1024) };
     let watcher = reader.watch_with(watch).wait().unwrap();
     stalled.set(Wire::Held);
-    let mut slowest = Duration::ZERO;
     for number in 0..write_count() {
-        let asked = Instant::now();
         session.set(&path("/big"), vec![number as u8; BIG], None).wait().unwrap();
-        slowest = slowest.max(asked.elapsed());
     }
     let sizes = [0, 1, 2].map(resident);
-    println!("resident, MiB: {sizes:?}; the slowest write after {slowest:.1?}");
+    println!("resident, MiB: {sizes:?}");
     assert!(sizes[0] < sizes[1].max(sizes[2]) + 64, "MiB: {sizes:?}");
-    assert!(matches!(session.state(), LeaseState::Held { .. }) && slowest < Duration::from_secs(3));
+    assert!(matches!(session.state(), LeaseState::Held { .. }));
     stalled.set(Wire::Open);
     drop(watcher);
     assert!(reader.exists(&path("/big"), Consistency::Linearizable).wait().unwrap().is_some());
 }
 
-/// Creates znodes one at a time. Returns their number and the highest latency.
-fn write(session: &Session, over: &AtomicBool) -> (u64, Duration) {
+/// Creates znodes one at a time, and counts them. The simulator checks how long each may take.
+fn write(session: &Session, over: &AtomicBool, written: &AtomicU64) {
     let prefix = Path::sequential_prefix("/q/n-").expect("a valid prefix");
-    let (mut count, mut slowest) = (0, Duration::ZERO);
     while !over.load(Ordering::Acquire) {
-        let asked = Instant::now();
+        let count = written.load(Ordering::Acquire);
         let data = count.to_string();
         let made = session.create_sequential(prefix.clone(), data, CreateMode::Persistent);
         let made = made.wait().expect("a session's write is done once, whoever is gone");
         assert_eq!(made.path().expect("it was made").as_str(), format!("/q/n-{count:010}"));
-        (count, slowest) = (count + 1, slowest.max(asked.elapsed()));
+        written.store(count + 1, Ordering::Release);
     }
-    (count, slowest)
 }
 
 /// Three rounds cover every kind of fault.

@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
     process::{Child, Command, Stdio},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use testkit::{certificates::Authority, example::executable, ports, wait};
@@ -114,8 +114,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     // A client of the same authority, with the secret and the data of a member, is none.
     servers.kill(2);
     servers.start(2, "2", &authority.write(&["client"], "client", 2040));
-    let until = Instant::now() + Duration::from_secs(5);
-    while Instant::now() < until {
+    for _ in 0..50 {
         assert_eq!(servers.mode(2), None, "a client's certificate is taken for a member's");
         thread::sleep(Duration::from_millis(100));
     }

@@ -10,6 +10,7 @@ use quorate::{
     zookeeper::{Listener, ListenerOptions},
 };
 use tempfile::TempDir;
+use testkit::wait::DEADLINE;
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions};
 
@@ -47,15 +48,22 @@ impl Cluster {
         let (id, cluster) = (id(at), ClusterId::named("interop"));
         let mut limits = Limits::default();
         limits.session_ttl_min = TIMEOUT_MIN;
+        // A minute, so that no request times out on a busy machine.
+        limits.request_ticks_max = 1_200;
         let config = Config::founding(cluster, id, (0..MEMBERS).map(self::id)).limits(limits);
         let inbox = Inbox::new();
         let line = self.board.connect(id, inbox.clone());
         let folder: &Directory = self.data.path();
-        let config = config.found_at_once(true).build().expect("a sound set-up");
+        let config = config
+            .election_ticks(ELECTION_TICKS)
+            .found_at_once(true)
+            .build()
+            .expect("a sound set-up");
         let host = Host::open(config, &folder.join(at.to_string()), line, inbox);
         let driver = Driver::spawn(host.expect("it opens")).expect("there are threads");
         let mut options = ListenerOptions::default();
         options.connection.timeout_min = TIMEOUT_MIN;
+        options.connection.timeout_max = DEADLINE;
         let listener = Listener::spawn(driver.client(), self.addresses[at], options);
         Member { _listener: listener.expect("its port"), driver }
     }
@@ -101,9 +109,9 @@ impl Cluster {
     }
 }
 
-/// A client with a session of 10 s: longer than any outage here.
+/// Connects a client whose session outlasts the test.
 pub(crate) async fn client(servers: &str) -> Client {
-    let connector = Client::connector().with_session_timeout(Duration::from_secs(10));
+    let connector = Client::connector().with_session_timeout(DEADLINE);
     connector.connect(servers).await.expect("a session")
 }
 
@@ -111,7 +119,7 @@ pub(crate) async fn client(servers: &str) -> Client {
 pub(crate) fn run(test: impl Future<Output = ()>) {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(2).enable_time().build().expect("there are threads");
-    runtime.block_on(async { timeout(Duration::from_secs(60), test).await.expect("in time") });
+    runtime.block_on(async { timeout(DEADLINE, test).await.expect("in time") });
 }
 
 pub(crate) fn path(text: &str) -> Path {
@@ -123,6 +131,8 @@ fn id(at: usize) -> NodeId {
 }
 
 pub(crate) const MEMBERS: usize = 3;
+/// Twice the default. Each test waits for it once.
+const ELECTION_TICKS: u32 = 20;
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub(crate) const PERSISTENT: CreateOptions<'_> =
     CreateMode::Persistent.with_acls(Acls::anyone_all());

@@ -1,11 +1,8 @@
 //! Handles of this crate that contend for a lock with clients of ZooKeeper.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use quorate::{Op, Txn, client::Session, node::Consistency, recipes::Layout};
@@ -57,7 +54,7 @@ pub(crate) fn next(count: &[u8]) -> String {
 }
 
 pub(crate) async fn session(cluster: &Cluster, at: usize) -> Session {
-    cluster.handle(at).open_session(Duration::from_secs(10)).await.expect("a session")
+    cluster.handle(at).open_session(testkit::wait::NEVER).await.expect("a session")
 }
 
 /// The number of times that each contender acquires the lock.

@@ -10,7 +10,7 @@ use std::{
 
 use quorate::zookeeper::{ConnectRequest, ConnectResponse};
 use tempfile::TempDir;
-use testkit::{example, ports};
+use testkit::{example, ports, wait::DEADLINE};
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, EnsembleUpdate};
 
@@ -243,7 +243,7 @@ impl Server {
 
     /// A client, once there are the nodes that each server has.
     async fn connect(&self) -> Client {
-        let connector = Client::connector().with_session_timeout(SESSION_TIMEOUT);
+        let connector = Client::connector().with_session_timeout(DEADLINE);
         let client = connector.connect(&self.address).await.expect("it serves");
         while client.check_stat("/zookeeper/config").await.expect("it serves").is_none() {
             sleep(PAUSE).await;
@@ -276,11 +276,10 @@ fn granted(address: &str, timeout: i32) -> i32 {
 
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build();
-    let ended = runtime.expect("threads").block_on(async { timeout(PATIENCE, test).await });
+    let ended = runtime.expect("threads").block_on(async { timeout(DEADLINE, test).await });
     ended.expect("it takes no longer");
 }
 
 const OPEN: CreateOptions<'_> = CreateMode::Persistent.with_acls(Acls::anyone_all());
-const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
+
 const PAUSE: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(60);

@@ -4,14 +4,14 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use quorate::node::Consistency;
 use tokio::time::sleep;
-use zookeeper_client::{Client, Error, EventType};
+use zookeeper_client::{AddWatchMode, Client, Error, EventType};
 
 use crate::cluster::{
     Cluster, EPHEMERAL, MEMBERS, PERSISTENT, SEQUENTIAL, TIMEOUT_MIN, client, path, run,
@@ -28,14 +28,21 @@ fn a_session_and_its_acknowledged_writes_outlive_each_member() {
         let (mine, _) = zk.create("/mine", b"", &EPHEMERAL).await.expect("created");
         let (_, _, watched) = zk.get_and_watch_data("/watched").await.expect("read");
         let enough = Arc::new(AtomicBool::new(false));
-        let writes = tokio::spawn(write(zk.clone(), Arc::clone(&enough)));
+        let count = Arc::new(AtomicUsize::new(0));
+        let writes = tokio::spawn(write(zk.clone(), Arc::clone(&enough), Arc::clone(&count)));
+        let more_writes = async || {
+            let target = count.load(Ordering::Acquire) + 10;
+            while count.load(Ordering::Acquire) < target && !writes.is_finished() {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
         // One of them serves the client.
         let leader = cluster.leader().await;
         for at in [leader, (leader + 1) % MEMBERS, (leader + 2) % MEMBERS] {
-            sleep(Duration::from_millis(200)).await;
+            more_writes().await;
             cluster.kill(at);
             cluster.leader().await;
-            sleep(Duration::from_millis(200)).await;
+            more_writes().await;
             cluster.restart(at);
         }
         enough.store(true, Ordering::Release);
@@ -64,14 +71,15 @@ struct Writes {
     unknown: Vec<u32>,
 }
 
-/// Makes one node after the other until there are enough.
-async fn write(zk: Client, enough: Arc<AtomicBool>) -> Writes {
+/// Makes one node after the other until there are enough, and counts the acknowledged ones.
+async fn write(zk: Client, enough: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> Writes {
     let mut writes = Writes { acknowledged: BTreeMap::new(), unknown: Vec::new() };
     let mut number = 0;
     while !enough.load(Ordering::Acquire) {
         match zk.create("/log/n-", number.to_string().as_bytes(), &SEQUENTIAL).await {
             Ok((_, sequence)) => {
                 writes.acknowledged.insert(number, sequence.into_i64());
+                count.fetch_add(1, Ordering::Release);
             }
             // The client tells of a reset of its socket as it is.
             Err(Error::ConnectionLoss | Error::Custom(_)) => {
@@ -109,7 +117,6 @@ impl Writes {
             assert_eq!(found.remove(number), Some(*sequence), "{number} was acknowledged");
         }
         assert!(found.keys().all(|number| self.unknown.contains(number)), "{found:?}");
-        assert!(self.acknowledged.len() > 50, "{} writes", self.acknowledged.len());
         let numbers: Vec<_> = self.acknowledged.values().collect();
         assert!(numbers.is_sorted(), "in the order of the writes");
     }
@@ -119,11 +126,14 @@ impl Writes {
 fn a_session_moves_to_another_member_by_its_password() {
     let cluster = Cluster::start();
     run(async move {
-        let detached = Client::connector().with_detached();
+        let detached =
+            Client::connector().with_session_timeout(testkit::wait::DEADLINE).with_detached();
         let one = detached.connect(&cluster.one(0)).await.expect("a session");
         one.create("/mine", b"1", &EPHEMERAL).await.expect("created");
         let session = one.into_session();
-        let connector = Client::connector().with_session(session.clone());
+        let connector = Client::connector()
+            .with_session_timeout(testkit::wait::DEADLINE)
+            .with_session(session.clone());
         let two = connector.connect(&cluster.one(1)).await.expect("the session");
         assert_eq!(two.session_id(), session.id());
         two.sync("/mine").await.expect("synced");
@@ -141,25 +151,24 @@ fn a_session_moves_to_another_member_by_its_password() {
     });
 }
 
+/// The unit tests of a connection check in virtual time that it is not late either.
 #[test]
 fn the_end_of_a_session_is_seen_by_others_and_never_early() {
     let cluster = Cluster::start();
     run(async move {
+        let other = client(&cluster.one(1)).await;
+        let mut watcher = other.watch("/mine", AddWatchMode::Persistent).await.expect("armed");
         let connector = Client::connector().with_session_timeout(TIMEOUT_MIN).with_detached();
         let silent = connector.connect(&cluster.one(0)).await.expect("a session");
         assert_eq!(silent.session_timeout(), TIMEOUT_MIN);
-        let other = client(&cluster.one(1)).await;
         let heard = Instant::now();
         silent.create("/mine", b"", &EPHEMERAL).await.expect("created");
-        other.sync("/").await.expect("synced");
-        let (stat, gone) = other.check_and_watch_stat("/mine").await.expect("read");
-        assert!(stat.is_some());
         // It says nothing any more.
         let session = silent.into_session();
-        let event = gone.changed().await;
+        assert_eq!(watcher.changed().await.event_type, EventType::NodeCreated);
+        let event = watcher.changed().await;
         assert_eq!((event.event_type, &*event.path), (EventType::NodeDeleted, "/mine"));
-        let lived = heard.elapsed();
-        assert!(lived >= TIMEOUT_MIN && lived < 5 * TIMEOUT_MIN, "after {lived:?}");
+        assert!(heard.elapsed() >= TIMEOUT_MIN, "it has ended early");
         let late = Client::connector().with_session(session).connect(&cluster.all()).await;
         assert_eq!(late.expect_err("it has ended"), Error::SessionExpired);
     });

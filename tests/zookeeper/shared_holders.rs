@@ -60,7 +60,8 @@ struct Contenders {
 impl Contenders {
     fn start(layout: Layout, program: &[String]) -> Self {
         let cluster = Cluster::start();
-        let service = |at| Service::new(cluster.handle(at).clone()).with_layout(layout);
+        let service =
+            |at| Service::with_ttl(cluster.handle(at).clone(), wait::NEVER).with_layout(layout);
         let foreign = [(); 2].map(|()| Program::start(program, &cluster.all()));
         Self { foreign, own: std::array::from_fn(service), layout, cluster }
     }

@@ -82,7 +82,9 @@ fn a_multi_is_all_or_nothing_and_says_what_failed() {
 fn rights_are_those_of_whoever_has_proved_who_he_is() {
     let cluster = Cluster::start();
     run(async move {
-        let alice = Client::connector().with_auth("digest", b"alice:secret");
+        let alice = Client::connector()
+            .with_session_timeout(testkit::wait::DEADLINE)
+            .with_auth("digest", b"alice:secret");
         let alice = alice.connect(&cluster.one(0)).await.expect("a session");
         let own = CreateMode::Persistent.with_acls(Acls::creator_all());
         alice.create("/hers", b"1", &own).await.expect("created");

@@ -86,5 +86,5 @@ fn watches_that_stay_tell_all_in_order() {
 }
 
 async fn next(event: impl Future<Output = WatchedEvent>) -> WatchedEvent {
-    timeout(Duration::from_secs(10), event).await.expect("it is told")
+    timeout(testkit::wait::DEADLINE, event).await.expect("it is told")
 }

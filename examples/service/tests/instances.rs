@@ -13,6 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use testkit::wait::DEADLINE;
+
 /// The instances and their output.
 struct World {
     program: &'static str,
@@ -77,10 +79,11 @@ impl World {
     /// Reads the output until an instance has printed `what`, and `more` further counts have
     /// arrived.
     fn until(&mut self, what: &str, more: usize) -> usize {
-        let (since, wanted) = (Instant::now(), self.counts + more);
+        let wanted = self.counts + more;
+        let mut since = Instant::now();
         let (mut said, mut last) = (what.is_empty(), 0);
         while !said || self.counts < wanted {
-            assert!(since.elapsed() < Duration::from_secs(90), "never: {what:?}, {more} counts");
+            assert!(since.elapsed() < DEADLINE, "never: {what:?}, {more} counts");
             let Ok((who, line)) = self.lines.recv_timeout(Duration::from_millis(100)) else {
                 continue;
             };
@@ -93,6 +96,9 @@ impl World {
                 assert!(count <= self.count + 3, "{who} counts {count} after {}", self.count);
                 (self.count, last) = (count, who);
                 self.counts += 1;
+                if self.counts <= wanted {
+                    since = Instant::now();
+                }
             }
         }
         last

@@ -180,7 +180,9 @@ fn drivers_on_tcp_replace_a_lost_disk_and_answer_probes() {
         (host.probes(), Driver::spawn(host).unwrap())
     };
     let [(probes, first), _second, third] = [1, 2, 3].map(start);
-    Service::new(third.1.client().clone()).put("/value", "kept").wait().unwrap();
+    wait::until_ok("a write", || {
+        Service::new(third.1.client().clone()).put("/value", "kept").wait()
+    });
     drop(third);
 
     let (third_probes, third) = start(3);

@@ -23,7 +23,7 @@ use testkit::wait;
 pub(super) fn config(id: u64, members: u64) -> ConfigBuilder {
     let ids = (1..=members).filter_map(NodeId::new);
     let config = Config::founding(ClusterId::named("manual"), NodeId::new(id).unwrap(), ids);
-    config.found_at_once(true)
+    config.found_at_once(true).limits(fixtures::cluster::patient_limits())
 }
 
 /// Turns the hosts on this thread until `is_done`. Messages above `limit` are dropped.
@@ -32,7 +32,7 @@ pub(super) fn run_until(
     limit: usize,
     mut is_done: impl FnMut(&mut [Host]) -> bool,
 ) {
-    let deadline = hosts[0].now().mono + Duration::from_secs(60);
+    let deadline = hosts[0].now().mono + wait::DEADLINE;
     while !is_done(hosts) {
         assert!(hosts[0].now().mono < deadline, "timed out: {:?}", hosts[0].node().status());
         let mut timeout = Duration::from_millis(5);
@@ -56,7 +56,7 @@ pub(super) fn finish<T>(hosts: &mut [Host], limit: usize, completion: Completion
     completion.wait().unwrap()
 }
 
-/// With a tick of a minute, the test ends in time only if calls and the disk wake the loop.
+/// The loop has no timer, so the writes complete only if calls and the disk wake the loop.
 #[tokio::test]
 async fn calls_and_completed_writes_wake_an_async_loop() {
     for has_threads in [false, true] {
@@ -87,7 +87,7 @@ async fn calls_and_completed_writes_wake_an_async_loop() {
         for number in 0..20 {
             let path = format!("/{number}").parse().unwrap();
             let write = client.create(&path, "", CreateMode::Persistent);
-            tokio::time::timeout(minute / 2, write).await.unwrap().unwrap();
+            tokio::time::timeout(wait::DEADLINE, write).await.unwrap().unwrap();
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(turns.load(Ordering::Relaxed) < 200, "the loop must not spin");

@@ -8,7 +8,7 @@ use std::{
     },
     task::Poll,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use quorate::{
@@ -38,7 +38,8 @@ impl TurnedHosts {
         let network = MemoryNetwork::new();
         let ids = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
         let open = |id: NodeId| {
-            let config = Config::founding(ClusterId::named("turned"), id, ids).build().unwrap();
+            let config = Config::founding(ClusterId::named("turned"), id, ids);
+            let config = config.limits(fixtures::cluster::patient_limits()).build().unwrap();
             let inbox = Inbox::new();
             let transport = network.connect(id, inbox.clone());
             Host::open(config, &data.path().join(id.to_string()), transport, inbox).unwrap()
@@ -67,7 +68,7 @@ impl TurnedHosts {
     fn open_session(&mut self, host: usize, ttl: Duration) -> Session {
         let mut opening = self.hosts[host].client().open_session(ttl);
         let session = self.turn_until(0, || opening.try_take()).unwrap();
-        assert!(matches!(session.state(), LeaseState::Held { .. }), "{:?}", session.until());
+        self.turn_until(0, || matches!(session.state(), LeaseState::Held { .. }).then_some(()));
         session
     }
 }
@@ -84,7 +85,7 @@ fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
     let cases = offsets.map(|offset| [(offset, Outage::Partition), (offset, Outage::NoTurns)]);
     concurrently(cases.concat(), |(offset, outage)| {
         let mut cluster = TurnedHosts::new(offset);
-        let next_session = cluster.open_session(1, 60 * SECOND);
+        let next_session = cluster.open_session(1, testkit::wait::NEVER);
         let session = cluster.open_session(0, 3 * SECOND);
         let mut acquiring = session.lock(&path("/lock"));
         let guard = cluster.turn_until(0, || acquiring.try_take()).unwrap();
@@ -251,6 +252,15 @@ impl Process {
     }
 }
 
+/// Ends the threads of the processes when it is dropped, so that a failed test does not hang.
+struct Ending<'a>(&'a [Process]);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|process| process.ends.store(true, Ordering::SeqCst));
+    }
+}
+
 #[test]
 fn a_resumed_process_does_not_continue_a_job_that_another_has_taken_over() {
     let data = tempfile::tempdir().unwrap();
@@ -261,27 +271,17 @@ fn a_resumed_process_does_not_continue_a_job_that_another_has_taken_over() {
             scope.spawn(|| process.turn(host));
             scope.spawn(|| process.lead(client));
         }
-        let until = |what: &str, done: &dyn Fn() -> bool| {
-            let began = Instant::now();
-            while !done() {
-                if began.elapsed() > Duration::from_secs(60) {
-                    processes.iter().for_each(|it| it.ends.store(true, Ordering::SeqCst));
-                    panic!("never: {what}");
-                }
-                thread::sleep(Duration::from_millis(1));
-            }
-        };
+        let _ending = Ending(&processes);
         let leads = |it: &&Process| it.polls.load(Ordering::SeqCst) > 10;
-        until("one leads", &|| processes.iter().any(|it| leads(&it)));
+        wait_until(|| processes.iter().any(|it| leads(&it)));
         let old = processes.iter().find(leads).unwrap();
         old.stopped.store(true, Ordering::SeqCst);
-        thread::sleep(Duration::from_millis(20));
-        let (polls, token) = (old.polls.load(Ordering::SeqCst), old.token());
-        until("another one leads", &|| processes.iter().any(|it| it.token() > token));
+        let token = old.token();
+        wait_until(|| processes.iter().any(|process| process.token() > token));
+        let polls = old.polls.load(Ordering::SeqCst);
         old.stopped.store(false, Ordering::SeqCst);
         thread::sleep(Duration::from_secs(1));
         let went_on = old.polls.load(Ordering::SeqCst) - polls;
-        processes.iter().for_each(|it| it.ends.store(true, Ordering::SeqCst));
         assert_eq!((went_on, old.token()), (0, token), "the other one leads");
     });
 }

@@ -1,9 +1,6 @@
 //! Standalone members, test clusters, and stopping a member from async code.
 
-use std::{
-    future::pending,
-    time::{Duration, Instant},
-};
+use std::{future::pending, time::Instant};
 
 use quorate::{
     Member,
@@ -14,6 +11,10 @@ use quorate::{
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
 use super::fixture::{DEADLINE, LONG_TTL, Members};
+
+fn patient(_: usize, builder: quorate::member::Builder) -> quorate::member::Builder {
+    builder.session_ttl(LONG_TTL).configure(fixtures::cluster::patient)
+}
 
 /// Spawns a job that holds `/lock` until it is dropped, and waits until it runs.
 async fn hold_lock(service: &Service) -> JoinHandle<Result<(), Error>> {
@@ -28,7 +29,7 @@ async fn hold_lock(service: &Service) -> JoinHandle<Result<(), Error>> {
 
 #[tokio::test]
 async fn shutdown_lets_jobs_on_the_same_thread_end_and_hands_over() {
-    let cluster = TestCluster::start_with(3, |_, it| it.session_ttl(LONG_TTL)).await.unwrap();
+    let cluster = TestCluster::start_with(3, patient).await.unwrap();
     let member = cluster.member(0);
     let job = hold_lock(member.service()).await;
     let shutdown = member.shutdown();
@@ -99,7 +100,7 @@ fn a_standalone_member_refuses_addresses_and_the_data_of_a_cluster() {
 
 #[tokio::test]
 async fn a_test_cluster_keeps_its_data_across_restarts() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = TestCluster::start_with(3, patient).await.unwrap();
     let remote = Service::new(cluster.connect().start().unwrap());
     remote.put("/price", "12").await.unwrap();
     for index in 0..3 {
@@ -121,16 +122,16 @@ async fn a_test_cluster_keeps_its_data_across_restarts() {
 
 #[tokio::test]
 async fn dropping_a_test_cluster_stops_its_members_without_blocking() {
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = TestCluster::start_with(1, patient).await.unwrap();
     let member = cluster.member(0);
     let job = hold_lock(member.service()).await;
     drop(cluster);
     // The member waits for the job, which this thread has not polled yet.
-    assert!(member.health().alive.is_ok());
+    let has_stopped =
+        || matches!(member.health().check_alive(), Err(quorate::member::Unhealthy::Stopped(_)));
+    assert!(!has_stopped());
     assert!(job.await.unwrap().is_err());
-    while member.health().alive.is_ok() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    testkit::wait::until("the stop", has_stopped);
 }
 
 #[test]

@@ -65,9 +65,9 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
     concurrently(["create", "update of a registration", "fenced branch"], |call| {
         let data = tempfile::tempdir().unwrap();
         let mut members = drivers(data.path(), 3);
-        let service = Service::new(members[0].client().clone());
+        let service = Service::with_ttl(members[0].client().clone(), testkit::wait::NEVER);
         let registration = service.register("/workers", "old").wait().unwrap();
-        let session = service.client().open_session(Service::TTL).wait().unwrap();
+        let session = service.client().open_session(testkit::wait::NEVER).wait().unwrap();
         let lock = session.lock(&path("/lock")).wait().unwrap();
         members.truncate(1);
         let failure: Box<dyn FnOnce() -> Error> = match call {

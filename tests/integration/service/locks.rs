@@ -5,8 +5,6 @@ use std::{
     future::ready,
     pin::pin,
     task::{Context, Poll, Waker},
-    thread,
-    time::{Duration, Instant},
 };
 
 use quorate::{
@@ -17,7 +15,7 @@ use quorate::{
 };
 
 use super::fixture::{
-    Access, JobKind, Members, SECOND, Sim, acl_without, concurrently, connect, drivers,
+    Access, JobKind, LONG_TTL, Members, SECOND, Sim, acl_without, concurrently, connect,
     on_member_and_remote, path, wait_until,
 };
 
@@ -35,7 +33,7 @@ fn run_without(right: Rights, check: impl Fn(Denied, &dyn Fn() -> usize) + Sync)
         [Access::Member, Access::Remote].map(|access| JobKind::ALL.map(|job| (access, job)));
     concurrently(cases.concat(), |(access, job)| {
         let service = match access {
-            Access::Member => Service::new(member.client().clone()),
+            Access::Member => Service::with_ttl(member.client().clone(), LONG_TTL),
             Access::Remote => connect(&member),
         };
         let lock = path(&format!("/{access:?}-{job:?}"));
@@ -142,17 +140,17 @@ fn a_leader_that_overruns_its_lease_in_its_last_poll_runs_again() {
 
 #[test]
 fn every_call_ends_in_time_without_a_majority() {
-    let (data, ttl) = (tempfile::tempdir().unwrap(), Duration::from_secs(5));
-    let mut members = drivers(data.path(), 3);
-    let client = members[0].client().clone();
-    let sessions = [(); 6].map(|()| client.open_session(ttl).wait().unwrap());
-    let lock = sessions[0].lock(&"/lock".parse().unwrap()).wait().unwrap();
-    let leader = sessions[1].campaign(&"/leader".parse().unwrap(), "me").wait().unwrap();
-    let chief = sessions[2].campaign(&"/chief".parse().unwrap(), "me").wait().unwrap();
-    members.truncate(1);
-    thread::sleep(Duration::from_secs(1));
-    let (closing, path) = (sessions[4].clone(), "/x".parse().unwrap());
-    let began = Instant::now();
+    let mut sim = Sim::new(Access::Member);
+    let ttl = 5 * SECOND;
+    let client = sim.cluster.client(sim.local).unwrap();
+    let sessions = [(); 6].map(|()| sim.wait(client.open_session(ttl)).unwrap());
+    let lock = sim.wait(sessions[0].lock(&path("/lock"))).unwrap();
+    let leader = sim.wait(sessions[1].campaign(&path("/leader"), "me")).unwrap();
+    let chief = sim.wait(sessions[2].campaign(&path("/chief"), "me")).unwrap();
+    sim.lose_quorum();
+    sim.run_for(SECOND);
+    let closing = sessions[4].clone();
+    let path = path("/x");
     let mut calls = [
         ("LockGuard::release", taken(lock.release())),
         ("LeaderGuard::resign", taken(leader.resign())),
@@ -163,11 +161,10 @@ fn every_call_ends_in_time_without_a_majority() {
         ("Client::set", taken(client.set(&path, "", None))),
         ("Client::open_session", taken(client.open_session(ttl))),
     ];
-    while began.elapsed() < Duration::from_secs(12) && !calls.iter_mut().all(|it| it.1()) {
-        thread::sleep(Duration::from_millis(50));
-    }
+    // The request timeout, plus a tenth.
+    sim.run_for(11 * SECOND);
     let late = calls.iter_mut().filter_map(|(name, done)| (!done()).then_some(*name));
-    assert_eq!(late.collect::<Vec<_>>(), [""; 0], "these are not answered after 12 s");
+    assert_eq!(late.collect::<Vec<_>>(), [""; 0], "these have no response");
 }
 
 /// Whether the answer is there.

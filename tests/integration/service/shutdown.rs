@@ -9,7 +9,7 @@ use std::{
     },
     task::{Context, Waker},
     thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use quorate::{
@@ -275,7 +275,9 @@ fn the_lock_of_a_job_that_outlasts_the_shutdown_expires_with_its_lease() {
 #[test]
 fn stop_waits_while_queued_writes_keep_completing() {
     let (cluster, _founder) = Members::single();
-    let builder = cluster.builder("slow").configure(|config| config.session_rate(10, 1));
+    let builder = cluster
+        .builder("slow")
+        .configure(|config| fixtures::cluster::patient(config).session_rate(10, 1));
     let member = builder.start().unwrap();
     wait_until(|| member.health().ready.is_ok());
     let puts: Vec<_> = (0..25).map(|value| member.put("/value", value.to_string())).collect();
@@ -316,7 +318,6 @@ fn a_second_close_reports_the_failure_of_the_first() {
 /// Locals go in reverse order: the guard, the session, then the member.
 #[test]
 fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
-    let ttl = Duration::from_secs(20);
     for leads_raft in [true, false] {
         let data = tempfile::tempdir().unwrap();
         let mut members = drivers(data.path(), 3);
@@ -324,23 +325,21 @@ fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
             let leader = members[0].client().status().wait().unwrap().leader;
             leader.map(|id| usize::try_from(id.as_u64()).unwrap() - 1)
         };
-        let standby = members[0].client().open_session(ttl).wait().unwrap();
-        while leader().is_none_or(|at| at == 0) {
+        let standby = members[0].client().open_session(LONG_TTL).wait().unwrap();
+        let leader = testkit::wait::until_some("another member leads", || {
             let _ = members[0].client().transfer_leader(NodeId::new(2).unwrap()).wait();
-            thread::sleep(Duration::from_millis(200));
-        }
-        let leader = leader().unwrap();
+            leader().filter(|at| *at != 0)
+        });
         let election = "/app/leader".parse().unwrap();
-        let (next, began) = {
+        let next = {
             let member = members.remove(if leads_raft { leader } else { 3 - leader });
-            let session = member.client().open_session(ttl).wait().unwrap();
+            let session = member.client().open_session(LONG_TTL).wait().unwrap();
             let _leader = session.campaign(&election, "first").wait().unwrap();
             let next = standby.campaign(&election, "second");
-            thread::sleep(Duration::from_millis(300));
-            (next, Instant::now())
+            wait_until(|| next.ahead() == Some(1));
+            next
         };
-        let _next = next.wait().unwrap();
-        let took = began.elapsed();
-        assert!(took < ttl / 2, "as after a crash: {took:?}, led raft: {leads_raft}");
+        let next = next.wait_timeout(DEADLINE).unwrap();
+        assert!(next.is_some(), "it waits for the TTL; led raft: {leads_raft}");
     }
 }

@@ -125,7 +125,8 @@ fn a_group_whose_znodes_are_deleted_starts_again() {
 #[test]
 fn a_blocking_job_keeps_its_partition_until_it_returns() {
     let (_cluster, member) = Members::single();
-    let (running, other) = (AtomicU32::new(0), Service::new(member.client().clone()));
+    let running = AtomicU32::new(0);
+    let other = Service::with_ttl(member.client().clone(), testkit::wait::NEVER);
     let options = Partitioning::new(2).notice(Duration::ZERO);
     thread::scope(|scope| {
         let first = scope.spawn(|| {
