@@ -34,6 +34,9 @@ fn a_survivor_provides_a_backup_without_a_quorum() {
     servers.kill(2);
     servers.kill(3);
     servers.start_server(3);
+    wait_for_output(&["--connect", &servers.peers[2], "status"], |_, output| {
+        output.contains("no leader")
+    });
     let file = servers.path("backup");
     assert_exit(&servers.run(&["backup", "--require-quorum", &file]), 5, "leader");
     assert_exit(&servers.run(&["backup", &file]), 0, "warning: the cluster has no quorum");

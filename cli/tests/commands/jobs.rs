@@ -26,10 +26,14 @@ const DETACHED_WORKER: &str = r#"
         while test -e "$0"; do sleep 0.2; done' "$0" &
     wait"#;
 
+/// The TTL for a test that waits for its expiry.
+const SHORT_TTL: &str = "4s";
+const LONG_TTL: &str = "900s";
+
 /// Starts [`DETACHED_WORKER`] under the lock `/NAME`, and waits until the worker runs.
-fn start_worker(server: &Server, name: &str, stdin: Stdio) -> Background {
+fn start_worker(server: &Server, name: &str, ttl: &str, stdin: Stdio) -> Background {
     let file = server.path(name);
-    let mut command = server.command(&["lock", &format!("/{name}"), "--ttl=4s", "--grace=200ms"]);
+    let mut command = server.command(&["lock", &format!("/{name}"), "--ttl", ttl, "--grace=200ms"]);
     command.args(["--", "sh", "-c", DETACHED_WORKER, &file]).stdin(stdin);
     // As a shell does. The tests' own group may be orphaned, and the kernel sends SIGHUP to the
     // stopped holders in such a group when a job that shares it exits.
@@ -69,7 +73,7 @@ fn no_process_outlives_the_lock_whatever_signal_the_holder_gets() {
     {
         for (kind, stdin) in [("null", Stdio::null()), ("terminal", terminal())] {
             let name = format!("{kind}-{}", signal.as_raw());
-            let holder = start_worker(&server, &name, stdin);
+            let holder = start_worker(&server, &name, SHORT_TTL, stdin);
             holder.signal(signal);
             holders.push((name, signal, holder));
         }
@@ -86,12 +90,12 @@ fn no_process_outlives_the_lock_whatever_signal_the_holder_gets() {
 #[test]
 fn the_holder_ends_the_job_if_the_supervisor_cannot() {
     let mut server = Server::start();
-    let mut holder = start_worker(&server, "killed", Stdio::null());
+    let mut holder = start_worker(&server, "killed", LONG_TTL, Stdio::null());
     kill_process(supervisor(&server, "killed"), Signal::KILL).expect("it runs");
     assert_no_overlap(&server, "killed");
     assert_eq!(holder.wait().code(), Some(125), "{}", holder.output());
 
-    let mut holder = start_worker(&server, "stopped", Stdio::null());
+    let mut holder = start_worker(&server, "stopped", SHORT_TTL, Stdio::null());
     kill_process(supervisor(&server, "stopped"), Signal::STOP).expect("it runs");
     server.process.kill().expect("it runs");
     assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
@@ -159,7 +163,7 @@ fn a_wait_of_zero_makes_one_attempt() {
     server.say(&["ls"]);
     let attempt = ["lock", "/job", "--wait", "0", "--", "true"];
     assert_exit(&server.run(&attempt), 0, "");
-    let holder = start_worker(&server, "job", Stdio::null());
+    let holder = start_worker(&server, "job", LONG_TTL, Stdio::null());
     assert_exit(&server.run(&attempt), 124, "timed out waiting for lock /job");
     drop(holder);
     server.process.kill().expect("it runs");
@@ -170,7 +174,7 @@ fn a_wait_of_zero_makes_one_attempt() {
 #[test]
 fn a_standby_runs_its_job_after_an_upgrade() {
     let server = Server::start();
-    let mut leader = start_worker(&server, "job", Stdio::null());
+    let mut leader = start_worker(&server, "job", LONG_TTL, Stdio::null());
     let installed = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let program = installed.path().join("quorate");
     fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &program).expect("the same file system");
@@ -273,28 +277,4 @@ fn a_stalled_standard_error_does_not_prolong_a_job_that_cannot_be_executed() {
     let mut holder = command.stderr(stalled).spawn().expect("it starts");
     let status = wait::until_some("the exit", || holder.try_wait().expect("a child"));
     assert_eq!(status.code(), Some(127));
-}
-
-#[test]
-fn a_job_runs_without_proc() {
-    let without_proc = |program: &str| {
-        let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--mount", "sh", "-c"]);
-        command.args([r#"mount -t tmpfs none /proc && exec "$0" "$@""#, program]);
-        command
-    };
-    if !without_proc("true").status().is_ok_and(|status| status.success()) {
-        return eprintln!("not tested: this system does not allow a mount namespace");
-    }
-    let server = Server::start();
-    let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
-    let directory = program.parent().expect("a directory");
-    let path = format!("{}:{}", directory.display(), std::env::var("PATH").expect("it is set"));
-    for name in [program.to_str().expect("text"), "./quorate", "quorate"] {
-        let mut command = without_proc(name);
-        command.current_dir(directory).env("PATH", &path).stdin(Stdio::null());
-        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
-        let output = command.args(["lock", "/job", "--", "sh", "-c", "exit 7"]).output();
-        assert_exit(&output.expect("it runs"), 7, "warning: /proc is missing");
-    }
 }

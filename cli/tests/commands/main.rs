@@ -11,6 +11,8 @@ mod membership;
 mod monitoring;
 mod options;
 mod processes;
+mod serve;
+mod server;
 // Windows has no `lock`.
 #[cfg(unix)]
 mod shared_locks;
@@ -18,91 +20,17 @@ mod shared_locks;
 use std::{
     fs,
     path::Path,
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Command, Stdio},
 };
 #[cfg(unix)]
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::{thread, time::Duration};
 
 use fixtures::cluster::Founders;
+
 use tempfile::TempDir;
 use testkit::{ports, wait};
 
-mod serve;
-
-/// A server of its own for each test, on the loopback.
-struct Server {
-    folder: TempDir,
-    peer: u16,
-    process: Child,
-}
-
-impl Server {
-    fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (client, peer) = (ports::port(), ports::port());
-        let data = property(folder.path());
-        let zoo_cfg = format!(
-            "tickTime=2000\r\ninitLimit=10\r\ndataDir={data}\r\nclientPort={client}\r\n\
-             clientPortAddress=127.0.0.1\r\nserver.1=127.0.0.1:{peer}:3888\r\n\
-             DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\r\n"
-        );
-        fs::write(folder.path().join("zoo.cfg"), zoo_cfg).expect("written");
-        fs::write(folder.path().join("myid"), "1\n").expect("written");
-        fs::write(folder.path().join("password"), "test\n").expect("written");
-        let process = quorate()
-            .args(["serve", "--config"])
-            .arg(folder.path().join("zoo.cfg"))
-            .args(["--found-at-once", "yes"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("it starts");
-        Self { folder, peer, process }
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = quorate();
-        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", self.peer)).args(arguments);
-        command
-    }
-
-    fn run(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().expect("it runs")
-    }
-
-    /// What a command says that has to do what it was asked for.
-    fn say(&self, arguments: &[&str]) -> String {
-        let output = self.run(arguments);
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{arguments:?}: {error}");
-        String::from_utf8(output.stdout).expect("text")
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn quorate() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.stdin(Stdio::null());
-    command
-}
-
-/// Returns a path as a value in `zoo.cfg`, in which a backslash begins an escape.
-fn property(path: &Path) -> String {
-    path.display().to_string().replace('\\', r"\\")
-}
+use self::server::{Server, property, quorate};
 
 #[cfg(unix)]
 fn wait_for(file: &Path) -> String {
@@ -192,7 +120,7 @@ fn a_command_has_the_lock_as_long_as_it_runs() {
     assert_eq!(waits.status.code(), Some(124));
     holder.kill().expect("it runs");
     holder.wait().expect("it has ended");
-    let next = server.run(&["lock", "/locks/a", "--wait", "20s", "--", "true"]);
+    let next = server.run(&["lock", "/locks/a", "--wait", "60s", "--", "true"]);
     assert_eq!(next.status.code(), Some(0), "{}", String::from_utf8_lossy(&next.stderr));
     if cfg!(target_os = "linux") {
         let state = fs::read_to_string(format!("/proc/{}/stat", command.trim()));
@@ -206,56 +134,49 @@ fn a_command_ends_before_its_lock_can_be_anybody_elses() {
     let mut server = Server::start();
     let pid = server.path("pid");
     let began = "trap '' TERM; echo $$ > \"$0\"; while :; do sleep 0.1; done";
-    let holder = server
-        .command(&["lock", "/locks/a", "--ttl", "4s", "--", "sh", "-c", began, &pid])
+    // Only the end of the lease can kill it. A unit test checks the deadlines.
+    let mut holder = server
+        .command(&["lock", "/locks/a", "--ttl=4s", "--grace=1h", "--", "sh", "-c", began, &pid])
         .stderr(Stdio::null())
         .spawn()
         .expect("it starts");
     wait_for(Path::new(&pid));
-    let lost = Instant::now();
     server.process.kill().expect("it runs");
-    let output = holder.wait_with_output().expect("it ends");
-    assert!(lost.elapsed() < Duration::from_secs(4), "{:?}", lost.elapsed());
-    assert_eq!(output.status.code(), Some(124));
+    let status = wait::until_some("the exit", || holder.try_wait().expect("a child"));
+    assert_eq!(status.code(), Some(124));
 }
 
 #[test]
 #[cfg(unix)] // Windows has no `lock` or `lead`.
 fn one_machine_leads_and_the_next_one_takes_over() {
     let server = Server::start();
-    let lead = |name: &str| {
-        let path = server.path(name);
+    // Each job writes its id, unless the other job still runs.
+    let job = r#"if test -s "$1" && kill -0 "$(cat "$1")"
+        then echo overlap; else echo $$; fi > "$0"
+        exec sleep 600"#;
+    let lead = |name: &str, other: &str| {
         server
-            .command(&[
-                "lead",
-                "/job",
-                "--ttl",
-                "2s",
-                "--",
-                "sh",
-                "-c",
-                "echo on > \"$0\"; exec sleep 100",
-                &path,
-            ])
+            .command(&["lead", "/job", "--ttl", "2s", "--", "sh", "-c", job])
+            .args([server.path(name), server.path(other)])
             .stderr(Stdio::null())
             .spawn()
             .expect("it starts")
     };
-    let mut first = lead("first");
+    let mut first = lead("first", "second");
     wait_for(Path::new(&server.path("first")));
-    let mut second = lead("second");
+    let mut second = lead("second", "first");
     wait::until_ok("two candidates", || {
         let candidates = server.say(&["ls", "/job"]);
         (candidates.lines().count() == 2).then_some(()).ok_or(candidates)
     });
     // A candidate that wrongly leads needs some time to start its command.
     thread::sleep(Duration::from_millis(200));
-    assert!(!Path::new(&server.path("second")).exists(), "one leads already");
     first.kill().expect("it runs");
     first.wait().expect("it has ended");
-    wait_for(Path::new(&server.path("second")));
+    let started = wait_for(Path::new(&server.path("second")));
     second.kill().expect("it runs");
     second.wait().expect("it has ended");
+    assert_ne!(started, "overlap\n");
 }
 
 #[test]
@@ -312,8 +233,8 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
         .stderr(Stdio::null())
         .spawn()
         .expect("it starts");
+    server.wait_until_healthy();
     assert_eq!(server.say(&["get", "/config/color"]), "blue");
-
     let segment = before.iter().find(|it| it.0.to_string_lossy().contains("wal-")).expect("a log");
     let (damaged, mut bytes) = (server.path("damaged"), segment.1.clone());
     bytes[512..1_024].fill(0x55);

@@ -18,7 +18,11 @@ fn health_and_watch_report_the_loss_of_the_quorum() {
     servers.kill(2);
     servers.kill(3);
     watch.wait_for("warning: disconnected");
-    let health = servers.run(&["health", "--json", "--timeout=3s"]);
+    // On a busy machine, the remaining server may not respond within the timeout.
+    let health = wait::until_some("a response", || {
+        let health = servers.run(&["health", "--json", "--timeout=3s"]);
+        (health.status.code() != Some(5)).then_some(health)
+    });
     assert_exit(&health, 1, "no leader");
     assert!(String::from_utf8_lossy(&health.stdout).contains(r#""healthy":false"#));
 

@@ -72,3 +72,31 @@ const CONNECTIONS_MAX: usize = 64;
 const GRACE: Duration = Duration::from_millis(10);
 /// The time that the oldest connection has to send its response.
 const RESPONSE_TIME: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use std::{net::TcpListener, thread};
+
+    use testkit::wait::{self, NEVER};
+
+    use super::*;
+
+    #[test]
+    fn idle_connections_give_way_before_their_timeout() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let slots = Arc::new(Slots::default());
+        let connect = move |_| {
+            let idle = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let slot = slots.admit(listener.accept().unwrap().0);
+            thread::spawn(move || {
+                let _ = slot.connection.read(&mut [0], Instant::now() + NEVER);
+                drop(slot);
+            });
+            assert!(slots.lock().len() <= CONNECTIONS_MAX);
+            idle
+        };
+        wait::until_returns("all are admitted", || {
+            (0..CONNECTIONS_MAX + 4).map(connect).collect::<Vec<_>>()
+        });
+    }
+}

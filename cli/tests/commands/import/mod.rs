@@ -67,7 +67,12 @@ impl Migration {
         let config = Config::founding(ClusterId::named("zookeeper"), id, [id]).found_at_once(true);
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let host = Host::open(config.build().unwrap(), &self.dir().join("store"), network, inbox);
+        let host = Host::open(
+            config.limits(fixtures::cluster::patient_limits()).build().unwrap(),
+            &self.dir().join("store"),
+            network,
+            inbox,
+        );
         let driver = Driver::spawn(host.unwrap()).unwrap();
         let mut options = ListenerOptions::default();
         let superuser = DigestId::of_password("super", "test").unwrap();

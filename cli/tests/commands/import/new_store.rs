@@ -194,49 +194,16 @@ fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
     use std::os::unix::fs::{MetadataExt as _, chown};
 
     let migration = Migration::of(&Snapshot::default());
-    // Only root can give a directory away, and for all other users, `/` belongs to somebody else.
-    let is_root = rustix::process::geteuid().is_root();
-    if is_root && chown(migration.dir(), Some(1), None).is_err() {
-        return eprintln!("not tested: this system has no other user");
-    }
-    let data_dir = if is_root { migration.dir() } else { Path::new("/") };
+    // Only root can give a directory away, and not in a user namespace without other users. In all
+    // other cases, a directory of the system belongs to another user.
+    let _ = chown(migration.dir(), Some(1), None);
+    let user = rustix::process::geteuid().as_raw();
+    let is_foreign = |dir: &&Path| fs::metadata(dir).is_ok_and(|found| found.uid() != user);
+    let candidates = [migration.dir(), Path::new("/"), Path::new("/proc")];
+    let data_dir = candidates.into_iter().find(is_foreign).expect("a directory of another user");
     let config = migration.dir().join("zoo.cfg");
     fs::write(&config, format!("clientPort=2181\ndataDir={}\n", data_dir.display())).unwrap();
     let output = migration.import(&["--config", config.to_str().unwrap()]).unwrap();
     assert_contains(&output, "but the import runs as user");
     assert_eq!(fs::metadata(migration.dir().join("store")).unwrap().mode() & 0o027, 0);
-}
-
-#[test]
-#[cfg(target_os = "linux")] // It mounts a small file system in a namespace.
-fn a_full_disk_is_named_by_import_and_restore() {
-    let large = |path| Znode { data: Some(&[7; 1_000_000]), ..znode(path) };
-    let znodes = &["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h"].map(large);
-    let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
-    fs::create_dir(migration.dir().join("small")).unwrap();
-    let on_small_disk = |program: &str, arguments: &[&str]| {
-        let mut command = Command::new("unshare");
-        command.current_dir(migration.dir()).args(["--map-root-user", "--mount", "sh", "-c"]);
-        command.args([r#"mount -t tmpfs -o size=5m none small && exec "$0" "$@""#, program]);
-        command.args(arguments);
-        command
-    };
-    if !on_small_disk("true", &[]).status().is_ok_and(|status| status.success()) {
-        return eprintln!("not tested: this system does not allow a mount namespace");
-    }
-    let program = env!("CARGO_BIN_EXE_quorate");
-    let import = ["import", "--from-data=.", "--data=small/new", "--id=1"];
-    let output = run(&mut on_small_disk(program, &import)).unwrap_err();
-    assert_contains(&output, "space");
-    assert_contains(&output, "nothing was written");
-
-    migration.import(&[]).unwrap();
-    let member = migration.start();
-    member.view();
-    let client = member.driver.client().with_identities(Identities::superuser());
-    let backup = client.image().wait().unwrap().chunks().collect::<Vec<_>>().concat();
-    fs::write(migration.dir().join("backup"), backup).unwrap();
-    let mut restore = on_small_disk(program, &["restore", "backup", "--data=small/new"]);
-    crate::processes::Background::start(&mut restore, migration.dir().join("output"))
-        .wait_for("free space");
 }

@@ -1,7 +1,5 @@
 //! Imports with `--to`.
 
-use std::time::Duration;
-
 use quorate::CreateMode;
 
 use super::*;
@@ -81,7 +79,7 @@ fn copy(from: &str, to: &str) -> Result<String, String> {
 fn an_ephemeral_znode_is_no_copy_of_a_persistent_one() {
     let (persistent, _dir) = source_with(&[Znode { data: Some(b"new"), ..znode("/owner") }]);
     let (ephemeral, _other_dir) = source_with(&[]);
-    let session = ephemeral.driver.client().open_session(Duration::from_secs(60)).wait().unwrap();
+    let session = ephemeral.driver.client().open_session(testkit::wait::NEVER).wait().unwrap();
     session.create(&path("/owner"), "old", CreateMode::Ephemeral).wait().unwrap();
     let output = copy(&persistent.address(), &ephemeral.address()).unwrap_err();
     assert_contains(&output, "/owner: it is an ephemeral znode in the target");

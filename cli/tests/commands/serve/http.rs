@@ -1,10 +1,5 @@
 //! The HTTP port.
 
-use std::{
-    net::TcpListener,
-    time::{Duration, Instant},
-};
-
 use super::*;
 
 #[test]
@@ -47,25 +42,24 @@ fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
     assert!(wait::until_some("the zxid", || zxid(2)) >= missed);
 }
 
+/// A unit test checks that the probe does not wait for their timeout.
 #[test]
 fn idle_connections_give_way_to_a_probe() {
     let mut servers = Servers::new();
     let port = ports::port();
     servers.start(1, "", &["--http", &format!("127.0.0.1:{port}")]);
     wait::until("the port", || is_alive(port));
-    let start = Instant::now();
     let _idle: Vec<_> =
         (0..200).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
     assert!(is_alive(port));
-    // Waiting for them to time out would take three times 5 s.
-    assert!(start.elapsed() < Duration::from_secs(14), "{:?}", start.elapsed());
 }
 
+/// The tests of `privileged` check IPv6, which some systems lack.
 #[test]
-fn the_wildcard_of_ipv6_also_serves_ipv4() {
+fn wildcards_serve_ipv4() {
     let mut servers = Servers::new();
     let port = ports::port();
-    let host = if TcpListener::bind("[::1]:0").is_ok() { "[::]" } else { "*" };
-    servers.start(1, "", &["--http", &format!("{host}:{port}")]);
+    servers.start(1, "clientPortAddress=0.0.0.0", &["--http", &format!("*:{port}")]);
+    servers.wait_for_voters(&[1]);
     wait::until("an answer", || is_alive(port));
 }

@@ -185,13 +185,3 @@ fn the_znodes_of_zookeeper_cannot_be_deleted() {
         assert!(stderr(&output).contains("reserved"), "{output:?}");
     }
 }
-
-#[test]
-fn a_wildcard_client_port_serves_ipv4_and_ipv6() {
-    let mut servers = Servers::new();
-    servers.start(1, "clientPortAddress=0.0.0.0", &[]);
-    servers.wait_for_voters(&[1]);
-    if std::net::TcpListener::bind("[::1]:0").is_ok() {
-        TcpStream::connect(("::1", servers.clients[1])).unwrap();
-    }
-}

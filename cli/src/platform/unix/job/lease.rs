@@ -22,7 +22,10 @@ impl Lease {
         let LeaseState::Held { until } = state else { return Self::LOST };
         // In this order, a delay between the two readings can only shorten the lease.
         let start = now();
-        let end = start + until.saturating_sub(client.now());
+        Self::ending_at(start + until.saturating_sub(client.now()), ttl)
+    }
+
+    fn ending_at(end: Duration, ttl: Duration) -> Self {
         Self { terminate_at: end.saturating_sub(ttl / 4), kill_at: end.saturating_sub(ttl / 10) }
     }
 
@@ -52,3 +55,15 @@ const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
 const NOISE_MAX: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_is_terminated_and_then_killed_before_its_lease_ends() {
+        let lease = Lease::ending_at(Duration::from_secs(100), Duration::from_secs(20));
+        assert_eq!(lease.terminate_at, Duration::from_secs(95));
+        assert_eq!(lease.kill_at, Duration::from_secs(98));
+    }
+}

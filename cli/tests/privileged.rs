@@ -1,0 +1,122 @@
+//! Tests that need abilities which some systems deny: mount namespaces, and IPv6 on loopback.
+//!
+//! They run only when they are named, with `--test privileged`, and fail if an ability is missing.
+#![cfg(target_os = "linux")]
+#![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
+
+#[expect(dead_code, reason = "the tests of `commands` use the rest")]
+#[path = "commands/import/files.rs"]
+mod files;
+#[expect(dead_code, reason = "the tests of `commands` use the rest")]
+#[path = "commands/processes.rs"]
+mod processes;
+#[path = "commands/server.rs"]
+mod server;
+
+use std::{
+    env, fs,
+    net::{TcpListener, TcpStream},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use testkit::{ports, wait};
+
+use self::{
+    files::{Snapshot, Znode, write_log, znode},
+    processes::{Background, assert_exit},
+    server::{Server, quorate},
+};
+
+#[test]
+fn a_job_runs_without_proc() {
+    let server = Server::start();
+    let directory = Path::new(PROGRAM).parent().unwrap();
+    let path = format!("{}:{}", directory.display(), env::var("PATH").unwrap());
+    for name in [PROGRAM, "./quorate", "quorate"] {
+        let mut command = with_empty_mount(Path::new("/proc"), name);
+        command.current_dir(directory).env("PATH", &path);
+        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+        let output = command.args(["lock", "/job", "--", "sh", "-c", "exit 7"]).output();
+        assert_exit(&output.unwrap(), 7, "warning: /proc is missing");
+    }
+}
+
+#[test]
+fn a_full_disk_is_named_by_import() {
+    let source = tempfile::tempdir().unwrap();
+    let large = |path| Znode { data: Some(&[7; VALUE_BYTES]), ..znode(path) };
+    Snapshot { znodes: &PATHS.map(large), ..Snapshot::default() }.write(source.path(), 1);
+    write_log(source.path(), 2, &[]);
+    let small = tempfile::tempdir().unwrap();
+    let mut import = with_empty_mount(small.path(), PROGRAM);
+    import.args(["import", "--id=1", "--from-data"]).arg(source.path());
+    let output = import.arg("--data").arg(small.path().join("new")).output().unwrap();
+    assert_exit(&output, 1, "space");
+    assert_exit(&output, 1, "nothing was written");
+}
+
+#[test]
+fn a_full_disk_is_named_by_restore() {
+    let server = Server::start();
+    let value = server.path("value");
+    fs::write(&value, vec![7; VALUE_BYTES]).unwrap();
+    for path in PATHS {
+        server.say(&["set", path, "--file", &value]);
+    }
+    let backup = server.path("backup");
+    server.say(&[
+        "--user",
+        "super",
+        "--password-file",
+        &server.path("password"),
+        "backup",
+        &backup,
+    ]);
+    let small = tempfile::tempdir().unwrap();
+    let mut restore = with_empty_mount(small.path(), PROGRAM);
+    restore.args(["restore", &backup, "--data"]).arg(small.path().join("new"));
+    Background::start(&mut restore, server.path("output")).wait_for("free space");
+}
+
+#[test]
+fn the_wildcard_of_either_family_serves_both() {
+    TcpListener::bind("[::1]:0").expect("this test needs IPv6: enable it on the loopback device");
+    let data = tempfile::tempdir().unwrap();
+    let client = ports::port();
+    let http = ports::port();
+    let config = data.path().join("zoo.cfg");
+    let lines = format!("dataDir={}\nclientPort={client}\n", data.path().display());
+    fs::write(&config, lines + "clientPortAddress=0.0.0.0\n").unwrap();
+    let mut serve = quorate();
+    serve.args(["serve", "--id=1", &format!("--http=[::]:{http}"), "--config"]).arg(config);
+    let _server = Background::start(&mut serve, data.path().join("log"));
+    for port in [client, http] {
+        for host in ["127.0.0.1", "::1"] {
+            wait::until_ok(&format!("port {port} at {host}"), || TcpStream::connect((host, port)));
+        }
+    }
+}
+
+/// Returns a command that runs `program` with an empty file system of 5 MB at `target`.
+fn with_empty_mount(target: &Path, program: &str) -> Command {
+    let command = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "sh", "-c"]);
+        command.arg(r#"mount -t tmpfs -o size=5m none "$0" && exec "$@""#);
+        command.arg(target).arg(program).stdin(Stdio::null());
+        command
+    };
+    let trial = command("true").output();
+    assert!(
+        trial.as_ref().is_ok_and(|output| output.status.success()),
+        "this test needs `unshare` and user namespaces: run it as root, or on Ubuntu allow them \
+         with `sysctl kernel.apparmor_restrict_unprivileged_userns=0`: {trial:?}"
+    );
+    command(program)
+}
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
+/// Together, the values of these znodes do not fit into the small file system.
+const PATHS: [&str; 8] = ["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h"];
+const VALUE_BYTES: usize = 1_000_000;
