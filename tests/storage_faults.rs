@@ -10,7 +10,7 @@
 //!
 //! Options: `--every-point` tests all cases, and `--stride N` (default 20) every Nth; `--threads N`
 //! (default 2); `--only alone`, `follower` or `damage`. The program panics if data is lost or
-//! wrong.
+//! wrong, or if the stride leaves no case to test.
 
 use std::{
     env,
@@ -34,21 +34,17 @@ const ALONE: Plan =
 const FOLLOWS: Plan = Plan { members: 3, payload_bytes_max: 600, ..ALONE };
 const LARGE: Plan =
     Plan { members: 1, operations: 500, payload_bytes_max: 4_000, snapshot_log_bytes: 128 << 10 };
-const OPTIONS: [&str; 4] = ["--every-point", "--stride", "--threads", "--only"];
+const PARTS: [&str; 3] = ["alone", "follower", "damage"];
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    let after = |name: &str| {
-        let at = arguments.iter().position(|it| it == name)?;
-        arguments.get(at + 1).cloned()
+    let Options { stride, threads, only } = match Options::parse(env::args().skip(1)) {
+        Ok(options) => options,
+        Err(why) => {
+            eprintln!("{why}");
+            return ExitCode::FAILURE;
+        }
     };
-    let mut names = arguments.iter().filter(|it| it.starts_with('-'));
-    assert!(names.all(|it| OPTIONS.contains(&&**it)), "the options are {OPTIONS:?}");
-    let number = |name, default| after(name).and_then(|it| it.parse().ok()).unwrap_or(default);
-    let stride = if arguments.contains(&OPTIONS[0].into()) { 1 } else { number("--stride", 20) };
-    let threads = number("--threads", 2);
-    let only = after("--only").unwrap_or_default();
-    let wanted = |part| only.is_empty() || only == part;
+    let wanted = |part| only.is_none_or(|only| only == part);
     if wanted("alone") {
         crash("one member", ALONE, stride, threads);
     }
@@ -66,6 +62,48 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// The command line.
+struct Options {
+    stride: u64,
+    threads: u64,
+    only: Option<&'static str>,
+}
+
+impl Options {
+    /// Rejects every value that would make the program test nothing, or less than was asked.
+    fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
+        let mut options = Self { stride: 20, threads: 2, only: None };
+        let mut is_exhaustive = false;
+        while let Some(name) = words.next() {
+            let mut value = || words.next().unwrap_or_default();
+            match name.as_str() {
+                "--every-point" => is_exhaustive = true,
+                "--stride" => options.stride = parse_count(&name, &value())?,
+                "--threads" => options.threads = parse_count(&name, &value())?,
+                "--only" => options.only = Some(parse_part(&value())?),
+                _ => {
+                    let known = "--every-point, --stride, --threads or --only";
+                    return Err(format!("unknown option {name}: must be {known}"));
+                }
+            }
+        }
+        if is_exhaustive {
+            options.stride = 1;
+        }
+        Ok(options)
+    }
+}
+
+fn parse_count(name: &str, value: &str) -> Result<u64, String> {
+    let count = value.parse().ok().filter(|count| *count > 0);
+    count.ok_or_else(|| format!("invalid {name} {value:?}: must be a positive number"))
+}
+
+fn parse_part(value: &str) -> Result<&'static str, String> {
+    let part = PARTS.into_iter().find(|part| *part == value);
+    part.ok_or_else(|| format!("invalid --only {value:?}: must be one of {}", PARTS.join(", ")))
+}
+
 fn crash(name: &str, plan: Plan, stride: u64, threads: u64) {
     let script = script::record(plan);
     let look = |run, share, done: &AtomicU64| {
@@ -80,6 +118,7 @@ fn crash(name: &str, plan: Plan, stride: u64, threads: u64) {
     let sum = sum.into_inner().expect("no panic");
     println!("  {} boundaries, stride {stride}: {} images opened", sum.boundaries, sum.images);
     println!("  {} images of crashed recoveries, {} nodes opened", sum.again, sum.nodes);
+    assert!(sum.images > 0, "no crash was tested at stride {stride}");
 }
 
 fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
@@ -98,6 +137,7 @@ fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
             count.cases, count.refused, count.whole
         );
         println!(", {} truncated and reported, {} torn", count.cut, count.torn);
+        assert!(count.cases > 0, "no damage to the {what} was tested at stride {stride}");
     }
 }
 
