@@ -1,6 +1,6 @@
 //! Runs the simulator over many seeds, with members, clients, every kind of fault and all checks.
 //!
-//! `cargo run --release --features sim --example swarm -- --seeds 2000`
+//! `cargo run --profile checked --features sim --example swarm -- --seeds 2000`
 //!
 //! Each seed runs the swarm, a simulation of whole instances, and one of numbered servers.
 //! `--instances` and `--numbered` run only one of the latter, or with a value only that seed of it.
@@ -12,13 +12,18 @@
 //! `--ideal 1` uses short links and fast disks in all runs, instead of those that each seed draws.
 //! `--dense 1` injects only pauses, and `--dense 2` only slow disks and partitions, about every
 //! second. That exercises the failover of remote clients far more than the usual mixes do.
+//! `--fault KIND` injects only that kind, such as `rollback`, about every 6 s.
+//!
+//! Runs that pass but test too little fail as inconclusive. A kind of fault that the seeds were too
+//! few to include gets a run of its own.
 //!
 //! A failure is shrunk and printed with the command that reproduces it. For example,
 //! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
 
+mod batch;
 mod coverage;
 mod instances;
-#[cfg(quorate_mutants)]
+mod mix;
 mod mutants;
 mod numbered;
 mod options;
@@ -26,152 +31,94 @@ mod reproduce;
 mod totals;
 mod unsurvivable;
 
-use std::{
-    env,
-    ops::Range,
-    process::ExitCode,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread,
-    time::Duration,
-};
+use std::{env, process::ExitCode, sync::Mutex, time::Duration};
 
-use quorate::sim::{FaultKind, Faults, Plan, swarm::Swarm};
+use quorate::sim::{FaultKind, Plan, swarm::Swarm};
 
-use options::Options;
+use batch::Batch;
+use mix::Mix;
+use options::{Options, take_flag};
 use reproduce::Failure;
 use totals::Totals;
 
 fn main() -> ExitCode {
-    let mut arguments: Vec<String> = env::args().skip(1).collect();
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let result = match arguments.split_first() {
+        Some((first, rest)) if first == "--mutants" => mutants::main(rest),
+        _ => simulate(arguments).map(|()| ExitCode::SUCCESS),
+    };
+    result.unwrap_or_else(|why| {
+        println!("{why}");
+        ExitCode::FAILURE
+    })
+}
+
+/// Runs the simulations that the arguments select.
+fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let only_instances = take_flag(&mut arguments, "--instances");
     let only_numbered = take_flag(&mut arguments, "--numbered");
-    #[cfg(quorate_mutants)]
-    if arguments.first().is_some_and(|it| it == "--mutants") {
-        return mutants::table(&arguments[1..]);
-    }
-    #[cfg(not(quorate_mutants))]
-    if arguments.first().is_some_and(|it| it == "--mutants") {
-        println!("--mutants requires a build with RUSTFLAGS=\"--cfg quorate_mutants\"");
-        return ExitCode::FAILURE;
-    }
-    let options = match Options::parse(&arguments, &OPTIONS) {
-        Ok(options) => options,
-        Err(why) => {
-            println!("{why}");
-            return ExitCode::FAILURE;
-        }
+    let options = Options::parse(&arguments, &OPTIONS)?;
+    let batch = Batch::from_options(&options, 1000)?;
+    let selected = |name, is_flag: bool| match options.get(name) {
+        Some(seed) => Batch::new(seed, 1, 1).map(Some),
+        None => Ok(is_flag.then(|| batch.clone())),
     };
-    if let Some(seed) = options.get("--instances") {
-        return instances::table(seed..seed + 1, 1);
+    let instances = selected("--instances", only_instances)?;
+    let numbered = selected("--numbered", only_numbered)?;
+    if instances.is_some() || numbered.is_some() {
+        instances.iter().try_for_each(instances::table)?;
+        return numbered.iter().try_for_each(numbered::table);
     }
-    if let Some(seed) = options.get("--numbered") {
-        return numbered::table(seed..seed + 1, 1);
-    }
-    let mut swarm = Swarm::default();
-    swarm.nodes = options.get("--nodes");
-    swarm.faulty = Duration::from_secs(options.or("--seconds", 40));
-    swarm.outside = options.get("--outside").map(|it| it != 0);
-    swarm.small_messages = options.get("--small-messages").map(|it| it != 0);
-    swarm.harsh_world = options.or("--ideal", 0) == 0;
-    swarm.checks_progress = true;
-    if options.or("--calm", 0) != 0 {
-        swarm.faults = Faults::none();
-    }
-    if let Some(mix) = options.get("--dense") {
-        let Some(faults) = dense_faults(mix) else {
-            println!("--dense {mix} is not a mix of faults; use 1 or 2");
-            return ExitCode::FAILURE;
-        };
-        swarm.faults = faults;
-    }
+    let swarm = configure(&options)?;
     if let Ok(text) = env::var("QUORATE_SIM") {
         return reproduce::replay(&swarm, &text);
     }
-    let first = options.or("--from", 0);
-    let seeds = first..first + options.or("--seeds", 1000);
-    let count = seeds.end - seeds.start;
-    let threads = options.or("--threads", 2);
-    if only_instances {
-        return instances::table(seeds, threads);
-    }
-    if only_numbered {
-        return numbered::table(seeds, threads);
-    }
-    let (totals, failure) = run(&swarm, seeds.clone(), threads);
+    let (totals, failure) = run(&swarm, &batch);
     totals.table();
-    if let Some(why) = failure {
-        return reproduce::fail(&swarm, &options, why);
+    if let Some(failure) = failure {
+        return Err(reproduce::explain(&swarm, &options, failure));
     }
-    if options.get("--dense").is_some() {
-        return ExitCode::SUCCESS;
+    for kind in totals.check_coverage(&options)? {
+        coverage::inject_alone(kind, &options)?;
     }
-    let calm = options.or("--calm", 0) != 0;
-    if let Some(why) = totals.coverage_gap(calm) {
-        println!("{why}");
-        return ExitCode::FAILURE;
+    if Mix::from_options(&options)? != Mix::Random {
+        return Ok(());
     }
-    if calm {
-        return ExitCode::SUCCESS;
-    }
-    if instances::table(seeds.clone(), threads) == ExitCode::FAILURE
-        || numbered::table(seeds, threads) == ExitCode::FAILURE
-    {
-        return ExitCode::FAILURE;
-    }
-    unsurvivable::table(count / SEEDS_PER_UNSURVIVABLE_RUN + 1)
+    instances::table(&batch)?;
+    numbered::table(&batch)?;
+    unsurvivable::table(batch.count() / SEEDS_PER_UNSURVIVABLE_RUN + 1)
 }
 
-/// Removes the option `name` if it is given without a value, and returns whether it was.
-fn take_flag(arguments: &mut Vec<String>, name: &str) -> bool {
-    let has_no_value = |at: &usize| arguments.get(at + 1).is_none_or(|next| next.starts_with("--"));
-    let flag = arguments.iter().position(|argument| argument == name).filter(has_no_value);
-    flag.map(|at| arguments.remove(at)).is_some()
-}
-
-fn dense_faults(mix: u64) -> Option<Faults> {
-    let (none, ms) = (Faults::none(), Duration::from_millis);
-    match mix {
-        1 => Some(none.every(FaultKind::Pause, ms(700))),
-        2 => {
-            Some(none.every(FaultKind::SlowDisk, ms(1_000)).every(FaultKind::Isolation, ms(1_500)))
-        }
-        _ => None,
-    }
+/// Returns the swarm that the options describe. Runs are configured only here, so that the printed
+/// options reproduce them.
+fn configure(options: &Options) -> Result<Swarm, String> {
+    let mut swarm = Swarm::default();
+    swarm.nodes = options.get("--nodes");
+    swarm.faulty = Duration::from_secs(options.or("--seconds", 40));
+    swarm.faults = Mix::from_options(options)?.faults();
+    swarm.outside = options.get("--outside").map(|value| value != 0);
+    swarm.small_messages = options.get("--small-messages").map(|value| value != 0);
+    swarm.harsh_world = options.or("--ideal", 0) == 0;
+    swarm.checks_progress = options.fault.is_none_or(FaultKind::is_survivable);
+    Ok(swarm)
 }
 
 /// Runs the seeds until one fails.
-fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Totals, Option<Failure>) {
-    let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
-    let (totals, failure) = (Mutex::new(Totals::of(seeds.end - seeds.start)), Mutex::new(None));
-    thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
-                        return;
-                    }
-                    match reproduce::attempt(swarm, &Plan::new(seed)) {
-                        Ok(report) => totals.lock().expect("no panic").add(seed, &report),
-                        Err(why) => {
-                            stop.store(true, Ordering::Relaxed);
-                            *failure.lock().expect("no panic") = Some(why);
-                        }
-                    }
-                    totals.lock().expect("no panic").progress();
-                }
-            });
-        }
+fn run(swarm: &Swarm, batch: &Batch) -> (Totals, Option<Failure>) {
+    let totals = Mutex::new(Totals::of(batch.count()));
+    let failure = batch.first_failure(|seed| {
+        let report = reproduce::attempt(swarm, &Plan::new(seed))?;
+        let mut totals = totals.lock().expect("no panic");
+        totals.add(seed, &report);
+        totals.progress();
+        Ok(())
     });
-    (totals.into_inner().expect("no panic"), failure.into_inner().expect("no panic"))
+    (totals.into_inner().expect("no panic"), failure.map(|(_, failure)| failure))
 }
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 12] = [
+const OPTIONS: [&str; 13] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -179,6 +126,7 @@ const OPTIONS: [&str; 12] = [
     "--threads",
     "--calm",
     "--dense",
+    "--fault",
     "--ideal",
     "--outside",
     "--small-messages",

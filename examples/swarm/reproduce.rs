@@ -4,7 +4,6 @@ use std::{
     any::Any,
     fmt,
     panic::{self, AssertUnwindSafe},
-    process::ExitCode,
 };
 
 use quorate::sim::{
@@ -34,31 +33,34 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Runs one plan. A panic is treated as an ordinary failure, because no state outlives a run.
+/// Runs one plan.
 pub(super) fn attempt(swarm: &Swarm, plan: &Plan) -> Result<Report, Failure> {
-    match panic::catch_unwind(AssertUnwindSafe(|| swarm.run(plan))) {
+    match catch_panic(|| swarm.run(plan)) {
         Ok(result) => result.map_err(Failure::Broken),
-        Err(panic) => Err(Failure::Panicked(plan.clone(), panic_message(&*panic))),
+        Err(message) => Err(Failure::Panicked(plan.clone(), message)),
     }
+}
+
+/// Returns the message of a panic as an error. A panic can be treated as an ordinary failure,
+/// because no state outlives a run.
+pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    panic::catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(&*panic))
 }
 
 /// Reproduces a run from the plan that a violation printed.
-pub(super) fn replay(swarm: &Swarm, text: &str) -> ExitCode {
-    let plan = text.parse().map_err(|error: PlanError| error.to_string());
-    match plan.and_then(|plan| swarm.run(&plan).map_err(|violation| violation.to_string())) {
-        Ok(report) => {
-            println!("{report:#?}");
-            ExitCode::SUCCESS
-        }
-        Err(why) => {
-            println!("{why}");
-            ExitCode::FAILURE
-        }
-    }
+///
+/// # Errors
+///
+/// Fails if the plan is invalid or the run violates a check.
+pub(super) fn replay(swarm: &Swarm, text: &str) -> Result<(), String> {
+    let plan = text.parse().map_err(|error: PlanError| error.to_string())?;
+    let report = swarm.run(&plan).map_err(|violation| violation.to_string())?;
+    println!("{report:#?}");
+    Ok(())
 }
 
-/// Shrinks a failure, and prints it with the command that reproduces it.
-pub(super) fn fail(swarm: &Swarm, options: &Options, failure: Failure) -> ExitCode {
+/// Prints and shrinks a failure, and returns the text with the command that reproduces it.
+pub(super) fn explain(swarm: &Swarm, options: &Options, failure: Failure) -> String {
     println!("\n{failure}");
     let plan = match failure {
         Failure::Broken(violation) => {
@@ -69,20 +71,9 @@ pub(super) fn fail(swarm: &Swarm, options: &Options, failure: Failure) -> ExitCo
         }
         Failure::Panicked(plan, _) => plan,
     };
-    println!("\nto reproduce:\n  {}", command(options, &plan));
-    ExitCode::FAILURE
-}
-
-/// Returns the command that reproduces a run, including the options that affect it.
-fn command(options: &Options, plan: &Plan) -> String {
-    let options: String = RUN_OPTIONS
-        .iter()
-        .filter_map(|name| Some(format!(" {name} {}", options.get(name)?)))
-        .collect();
+    let options = options.to_string();
     let dashes = if options.is_empty() { "" } else { " --" };
-    format!(
-        "QUORATE_SIM=\"{plan}\" cargo run --release --features sim --example swarm{dashes}{options}"
-    )
+    format!("\nto reproduce:\n  QUORATE_SIM=\"{plan}\" {CARGO_RUN}{dashes}{options}")
 }
 
 /// Returns the message of a panic.
@@ -91,6 +82,5 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
-/// The options that affect the course of a run.
-const RUN_OPTIONS: [&str; 7] =
-    ["--nodes", "--seconds", "--calm", "--dense", "--ideal", "--outside", "--small-messages"];
+/// The command that runs this program.
+pub(super) const CARGO_RUN: &str = "cargo run --profile checked --features sim --example swarm";

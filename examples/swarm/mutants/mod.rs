@@ -1,173 +1,173 @@
-//! Mutation testing: measures how many seeds the simulator needs to detect each injected bug.
+//! Mutation testing: checks that the simulator detects each injected bug.
 //!
-//! `RUSTFLAGS="--cfg quorate_mutants" cargo run --release --features sim --example swarm --
-//! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N]`
+//! `RUSTFLAGS="--cfg quorate_mutants" cargo run --profile checked --features sim --example swarm --
+//! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N] [--record]`
 //!
-//! Every seed is a run of the swarm, with the faults that a rare mutant needs. If 2,000 seeds do
-//! not detect a mutant, the checks have a gap and the command fails. A panic counts as a detection
-//! by the check `panic`.
+//! A mutant is caught if a seed fails with it and passes without it. The seed in `seeds.txt` is
+//! tried first. If 2,000 seeds do not catch a mutant, the checks have a gap and the command fails.
+//! `--record` searches anew, and writes the first detecting seed of each mutant to that file.
+//!
+//! `--mutants NAME --with SEED` performs one run with a mutant, and `--without SEED` the same run
+//! without it.
 
-use std::{
-    panic,
-    process::ExitCode,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-    thread,
-    time::Duration,
-};
+mod process;
+mod record;
+mod scenario;
+mod verdict;
 
-use quorate::{
-    mutant::Mutant,
-    sim::{FaultKind, Faults, Plan, run_instances, run_numbered, swarm::Swarm},
-};
+use std::{collections::BTreeMap, env, path::PathBuf, process::ExitCode};
 
-use crate::{
-    options::Options,
-    reproduce::{self, Failure},
-};
+use quorate::mutant::Mutant;
 
-/// The mutants that show only with latency, hashed ids or departed learners.
-const NEED_HARSH_WORLD: [Mutant; 3] =
-    [Mutant::AbandonsReadRound, Mutant::SplitsVotes, Mutant::DialsOneByOne];
+use crate::{batch::Batch, options, options::Options, reproduce::CARGO_RUN, totals::clock};
 
-/// The other mutants that only the progress check detects.
-const NEED_PROGRESS_CHECK: [Mutant; 2] = [Mutant::DropsKeepAlive, Mutant::ReadyWhileBehind];
-
-/// The mutants that the progress check of the recipes detects, on simulated instances.
-const NEED_RECIPE_CHECK: [&str; 5] = [
-    "forgets-interruption",
-    "runs-share-term",
-    "keeps-work-unfit",
-    "one-permit-at-a-time",
-    "trusts-restarts",
-];
-
-/// The detection of a mutant.
-struct Found {
-    seed: u64,
-    /// The name of the check that failed.
-    check: String,
-    why: String,
-}
+use process::{Outcome, Run};
+use record::Record;
+use scenario::Scenario;
+use verdict::Verdict;
 
 /// Runs the named mutants, or all of them if none is named.
-pub(super) fn table(arguments: &[String]) -> ExitCode {
-    let split = arguments.iter().position(|it| it.starts_with("--")).unwrap_or(arguments.len());
-    let (names, options) = arguments.split_at(split);
-    let options = match Options::parse(options, &["--seeds", "--from", "--threads"]) {
-        Ok(options) => options,
-        Err(why) => {
-            println!("{why}");
-            return ExitCode::FAILURE;
-        }
+///
+/// # Errors
+///
+/// Fails if the build has no mutants, an argument is invalid, or the record cannot be written.
+pub(super) fn main(arguments: &[String]) -> Result<ExitCode, String> {
+    if !cfg!(quorate_mutants) || Mutant::ALL.is_empty() {
+        return Err(format!("--mutants requires a build with {RUSTFLAGS}"));
+    }
+    let mut arguments = arguments.to_vec();
+    let is_recording = options::take_flag(&mut arguments, "--record");
+    let name_count = arguments.iter().take_while(|word| !word.starts_with("--")).count();
+    let (names, options) = arguments.split_at(name_count);
+    let options = Options::parse(options, &OPTIONS)?;
+    let mutants = select(names)?;
+    let (seed, is_active) = match (options.get("--with"), options.get("--without")) {
+        (None, None) => return table(&mutants, Batch::from_options(&options, 2000)?, is_recording),
+        (Some(seed), None) => (seed, true),
+        (None, Some(seed)) => (seed, false),
+        (Some(_), Some(_)) => return Err("--with and --without exclude each other".into()),
     };
-    let (seeds, threads) = (options.or("--seeds", 2000), options.or("--threads", 2));
-    let from = options.or("--from", 0);
-    if let Some(name) = names.iter().find(|name| Mutant::ALL.iter().all(|it| it.name() != *name)) {
-        println!("unknown mutant {name}");
-        return ExitCode::FAILURE;
+    match mutants[..] {
+        [mutant] => Ok(Run { mutant, seed, is_active }.perform()),
+        _ => Err("--with and --without require the name of one mutant".into()),
     }
-    let chosen = |it: &&Mutant| names.is_empty() || names.iter().any(|name| name == it.name());
-    let (began, mut missed, mut within) = (super::totals::clock(), Vec::new(), 0);
-    // Some mutants cause a panic, which the table reports in one line.
-    panic::set_hook(Box::new(|_| {}));
-    println!("{:<24} {:>6} {:>6}  {:<16} violation", "mutant", "seeds", "s", "checker");
-    for &mutant in Mutant::ALL.iter().filter(chosen) {
-        let started = super::totals::clock();
-        Mutant::choose(Some(mutant));
-        let found = search(mutant, from, from + seeds, threads);
-        Mutant::choose(None);
-        let seconds = (super::totals::clock() - started).as_secs_f64();
-        let name = mutant.name();
-        match found {
-            Some(Found { seed, check, why }) => {
-                let needed = seed - from + 1;
-                within += u32::from(needed <= 100);
-                let why: String = why.chars().take(100).collect();
-                println!("{name:<24} {needed:>6} {seconds:>6.1}  {check:<16} {why}");
-            }
-            None => {
-                println!("{name:<24} {:>6} {seconds:>6.1}  NOT CAUGHT", format!(">{seeds}"));
-                missed.push(mutant);
-            }
-        }
-    }
-    let all = Mutant::ALL.iter().filter(chosen).count();
-    let seconds = (super::totals::clock() - began).as_secs_f64();
-    println!(
-        "\n{} of {all} caught, {within} by the first 100 seeds; {seconds:.0} s",
-        all - missed.len()
-    );
-    for mutant in &missed {
-        println!("not caught: {} ({}, {})", mutant.name(), mutant.breaks(), mutant.source());
-    }
-    if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Returns the first seed that detects the mutant, with the violation.
-fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
-    let (next, found) = (AtomicU64::new(from), Mutex::new(None::<Found>));
-    // A mutant of the remote client can only be detected in runs with remote clients.
-    let mut swarm = Swarm::default();
-    swarm.outside = (mutant.source() == "remote").then_some(true);
-    // Short links give the most interleavings for the time spent.
-    swarm.harsh_world = NEED_HARSH_WORLD.contains(&mutant);
-    swarm.checks_progress = NEED_PROGRESS_CHECK.contains(&mutant) || swarm.harsh_world;
-    if matches!(mutant, Mutant::SplitsVotes | Mutant::DialsOneByOne) {
-        // Random faults would excuse the delay. The failures that follow them are enough.
-        swarm.faults = Faults::none();
-        swarm.nodes = Some(3);
+/// Returns the mutants with these names, or all if there are no names.
+fn select(names: &[String]) -> Result<Vec<Mutant>, String> {
+    if names.is_empty() {
+        return Ok(Mutant::ALL.to_vec());
     }
-    if mutant == Mutant::DropsKeepAlive {
-        // A keep-alive must be lost, and the cluster must then stay calm until the next one is due.
-        swarm.nodes = Some(3);
-        swarm.faults = Faults::none().every(FaultKind::Isolation, Duration::from_secs(8));
-    }
-    if mutant == Mutant::LimitsFirst {
-        // A client must move to a member with a full disk while its write has no response.
-        let every = Duration::from_secs(2);
-        swarm.faults = Faults::none()
-            .every(FaultKind::FullDisk, every)
-            .every(FaultKind::Crash, every)
-            .every(FaultKind::Isolation, every);
-    }
-    thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let first = found.lock().expect("no panic").as_ref().map(|it| it.seed);
-                    if seed >= end.min(first.unwrap_or(end)) {
-                        return;
-                    }
-                    if let Err((check, why)) = run(&swarm, mutant, seed) {
-                        let mut found = found.lock().expect("no panic");
-                        if found.as_ref().is_none_or(|it| seed < it.seed) {
-                            *found = Some(Found { seed, check, why });
-                        }
-                    }
-                }
-            });
-        }
-    });
-    found.into_inner().expect("no panic")
+    let find = |name: &String| {
+        let found = Mutant::ALL.iter().find(|mutant| mutant.name() == name);
+        found.copied().ok_or_else(|| format!("unknown mutant {name}"))
+    };
+    names.iter().map(find).collect()
 }
 
-/// Runs one seed. The error contains the name of the failed check and its message.
-fn run(swarm: &Swarm, mutant: Mutant, seed: u64) -> Result<(), (String, String)> {
-    if mutant == Mutant::ServerVotesTwice {
-        return run_numbered(seed).map(drop).map_err(|why| ("numbered".into(), why));
+/// Prints a row for each mutant, and a summary.
+fn table(mutants: &[Mutant], batch: Batch, is_recording: bool) -> Result<ExitCode, String> {
+    let program =
+        env::current_exe().map_err(|error| format!("cannot find the program: {error}"))?;
+    let mut search = Search { program, batch, baselines: BTreeMap::new() };
+    let mut record = Record::load();
+    let mut failures = Vec::new();
+    let mut outdated = Vec::new();
+    let began = clock();
+    println!("{:<24} {:>6} {:>6}  {:<16} violation", "mutant", "seed", "s", "checker");
+    for &mutant in mutants {
+        let started = clock();
+        let recorded = record.seed(mutant).filter(|_| !is_recording);
+        let verdict = search.judge(mutant, recorded);
+        print_row(mutant, &verdict, (clock() - started).as_secs_f64());
+        match verdict {
+            Verdict::Caught { seed, .. } if is_recording => record.store(mutant, seed)?,
+            Verdict::Caught { seed, .. } if recorded != Some(seed) => outdated.push(mutant.name()),
+            _ => failures.extend(explain_failure(mutant, &verdict)),
+        }
     }
-    if mutant.source() == "membership" || NEED_RECIPE_CHECK.contains(&mutant.name()) {
-        let done = panic::catch_unwind(|| run_instances(seed));
-        let panicked = |_| ("panic".to_owned(), "in a run of instances".to_owned());
-        return done.map_err(panicked)?.map_err(|why| ("instances".into(), why)).map(drop);
+    let seconds = (clock() - began).as_secs_f64();
+    println!("\n{} of {} caught; {seconds:.0} s", mutants.len() - failures.len(), mutants.len());
+    if !outdated.is_empty() {
+        println!("\n{} needed a search; to record their seeds:", outdated.len());
+        println!("  {RUSTFLAGS} {CARGO_RUN} -- --mutants {} --record", outdated.join(" "));
     }
-    match reproduce::attempt(swarm, &Plan::new(seed)) {
-        Ok(_) => Ok(()),
-        Err(Failure::Broken(violation)) => Err((violation.check, violation.why.into())),
-        Err(Failure::Panicked(_, said)) => Err(("panic".into(), said)),
+    for failure in &failures {
+        println!("\n{failure}");
+    }
+    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The state that the searches for all mutants share.
+struct Search {
+    program: PathBuf,
+    batch: Batch,
+    /// The outcomes of the runs without a mutant, by scenario and seed. Many mutants share one.
+    baselines: BTreeMap<(Scenario, u64), Outcome>,
+}
+
+impl Search {
+    fn judge(&mut self, mutant: Mutant, recorded: Option<u64>) -> Verdict {
+        let run = |seed, is_active| Run { mutant, seed, is_active }.spawn(&self.program);
+        let baseline = |seed| {
+            let known = self.baselines.entry((Scenario::of(mutant), seed));
+            known.or_insert_with(|| run(seed, false)).clone()
+        };
+        Verdict::reach(&self.batch, recorded, |seed| run(seed, true), baseline)
+    }
+}
+
+fn print_row(mutant: Mutant, verdict: &Verdict, seconds: f64) {
+    let (seed, result) = match verdict {
+        Verdict::Caught { seed, check, why } => {
+            let first_line = why.lines().next().unwrap_or_default();
+            (Some(seed), format!("{check:<16} {first_line:.100}"))
+        }
+        Verdict::Missed => (None, "NOT CAUGHT".into()),
+        Verdict::BaselineFailed { seed, .. } => (Some(seed), "FAILS WITHOUT THE MUTANT".into()),
+        Verdict::Inconclusive { seed, .. } => (Some(seed), "NO RESULT".into()),
+    };
+    let seed = seed.map_or("-".into(), u64::to_string);
+    println!("{:<24} {seed:>6} {seconds:>6.1}  {result}", mutant.name());
+}
+
+/// Returns the reason why the mutant does not count as caught, or `None` if it does.
+fn explain_failure(mutant: Mutant, verdict: &Verdict) -> Option<String> {
+    let name = mutant.name();
+    let command = format!("to reproduce:\n  {RUSTFLAGS} {CARGO_RUN} -- --mutants {name}");
+    match verdict {
+        Verdict::Caught { .. } => None,
+        Verdict::Missed => {
+            Some(format!("not caught: {name} ({}, {})", mutant.breaks(), mutant.source()))
+        }
+        Verdict::BaselineFailed { seed, outcome } => Some(format!(
+            "{name}: seed {seed} does not pass without the mutant either\n{outcome}\n\
+             {command} --without {seed}"
+        )),
+        Verdict::Inconclusive { seed, why } => Some(format!(
+            "{name}: too many runs have no result; seed {seed}: {why}\n{command} --with {seed}"
+        )),
+    }
+}
+
+const RUSTFLAGS: &str = "RUSTFLAGS=\"--cfg quorate_mutants\"";
+const OPTIONS: [&str; 5] = ["--seeds", "--from", "--threads", "--with", "--without"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_name_is_refused() {
+        let names = ["own-clock".to_owned(), "own-clocks".to_owned()];
+        assert_eq!(select(&names[..1]), Ok(vec![Mutant::OwnClock]));
+        assert_eq!(select(&names), Err("unknown mutant own-clocks".into()));
+        assert_eq!(select(&[]).unwrap(), Mutant::ALL);
+    }
+
+    #[test]
+    #[cfg(not(quorate_mutants))]
+    fn a_build_without_mutants_is_refused() {
+        assert!(main(&[]).unwrap_err().contains("--cfg quorate_mutants"));
     }
 }

@@ -1,7 +1,7 @@
 //! quorate's own simulation test: a workload that uses every feature, all checks, and a final phase
 //! in which the cluster must recover.
 //!
-//! `cargo run --release --features sim --example swarm -- --seeds 2000` runs it.
+//! `cargo run --profile checked --features sim --example swarm -- --seeds 2000` runs it.
 
 mod abandoned_sessions;
 mod acl;

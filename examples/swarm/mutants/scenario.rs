@@ -1,0 +1,104 @@
+//! The simulation in which each mutant is run.
+
+use std::time::Duration;
+
+use quorate::{
+    mutant::Mutant,
+    sim::{FaultKind, Faults, Plan, run_instances, run_numbered, swarm::Swarm},
+};
+
+use super::process::Outcome;
+use crate::reproduce::catch_panic;
+
+/// A simulation with its options. Together with a seed, it determines a run.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Scenario {
+    Swarm { setup: Setup, is_remote: bool },
+    Instances,
+    Numbered,
+}
+
+/// The faults and conditions of the swarm. A rare mutant needs its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Setup {
+    /// All faults on short links, which give the most interleavings for the time spent.
+    Ideal,
+    /// The same with the progress check.
+    Progress,
+    /// The progress check with latency, hashed ids and departed learners.
+    Harsh,
+    /// The same without random faults, which would excuse a delay. The failures that follow them
+    /// are enough.
+    HarshAndCalm,
+    /// A keep-alive is lost, and the cluster then stays calm until the next one is due.
+    RareIsolation,
+    /// A client moves to a member with a full disk while its write has no response.
+    FullDisks,
+}
+
+impl Scenario {
+    pub(super) fn of(mutant: Mutant) -> Self {
+        let setup = match mutant {
+            Mutant::ServerVotesTwice => return Self::Numbered,
+            // The progress check of the recipes detects these.
+            Mutant::ForgetsInterruption
+            | Mutant::RunsShareTerm
+            | Mutant::KeepsWorkUnfit
+            | Mutant::OnePermitAtATime
+            | Mutant::TrustsRestarts => return Self::Instances,
+            _ if mutant.source() == "membership" => return Self::Instances,
+            Mutant::ReadyWhileBehind => Setup::Progress,
+            Mutant::AbandonsReadRound => Setup::Harsh,
+            Mutant::SplitsVotes | Mutant::DialsOneByOne => Setup::HarshAndCalm,
+            Mutant::DropsKeepAlive => Setup::RareIsolation,
+            Mutant::LimitsFirst => Setup::FullDisks,
+            _ => Setup::Ideal,
+        };
+        // A mutant of the remote client can only be detected in runs with remote clients.
+        Self::Swarm { setup, is_remote: mutant.source() == "remote" }
+    }
+
+    pub(super) fn run(self, seed: u64) -> Outcome {
+        let failed = |check: &str, why| Outcome::Failed { check: check.into(), why };
+        let failure = catch_panic(|| match self {
+            Self::Swarm { setup, is_remote } => {
+                let violation = setup.swarm(is_remote).run(&Plan::new(seed)).err()?;
+                Some(failed(&violation.check, violation.why.into()))
+            }
+            Self::Instances => Some(failed("instances", run_instances(seed).err()?)),
+            Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
+        });
+        match failure {
+            Ok(failure) => failure.unwrap_or(Outcome::Passed),
+            Err(message) => failed("panic", message),
+        }
+    }
+}
+
+impl Setup {
+    fn swarm(self, is_remote: bool) -> Swarm {
+        let mut swarm = Swarm::default();
+        swarm.outside = is_remote.then_some(true);
+        swarm.harsh_world = matches!(self, Self::Harsh | Self::HarshAndCalm);
+        swarm.checks_progress = !matches!(self, Self::Ideal | Self::FullDisks);
+        match self {
+            Self::Ideal | Self::Progress | Self::Harsh => {}
+            Self::HarshAndCalm => {
+                swarm.nodes = Some(3);
+                swarm.faults = Faults::none();
+            }
+            Self::RareIsolation => {
+                swarm.nodes = Some(3);
+                swarm.faults = Faults::none().every(FaultKind::Isolation, Duration::from_secs(8));
+            }
+            Self::FullDisks => {
+                let interval = Duration::from_secs(2);
+                swarm.faults = Faults::none()
+                    .every(FaultKind::FullDisk, interval)
+                    .every(FaultKind::Crash, interval)
+                    .every(FaultKind::Isolation, interval);
+            }
+        }
+        swarm
+    }
+}
