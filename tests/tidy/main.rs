@@ -10,6 +10,7 @@ mod references;
 mod sizes;
 mod source;
 mod texts;
+mod timing;
 
 use std::{fmt::Write as _, fs, path::Path, sync::LazyLock};
 
@@ -155,6 +156,21 @@ fn type_names_are_descriptive() {
 #[test]
 fn nothing_is_left_over() {
     report(all_code().iter().flat_map(texts::leftovers).collect());
+}
+
+#[test]
+fn tests_have_no_upper_bound_on_real_time() {
+    report(all_code().iter().flat_map(timing::upper_bounds).collect());
+}
+
+#[test]
+fn the_profile_selects_no_behavior() {
+    report(all_code().iter().flat_map(timing::debug_assertions).collect());
+}
+
+#[test]
+fn no_test_passes_by_skipping_itself() {
+    report(all_code().iter().flat_map(timing::skips).collect());
 }
 
 #[test]
