@@ -1,4 +1,5 @@
 //! Measures how much a client that stops reading its socket delays the writes of another client.
+#![expect(clippy::disallowed_types, reason = "the relay has sockets")]
 
 use std::{
     error::Error,

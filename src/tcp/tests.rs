@@ -22,8 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use testkit::wait::until;
-use testkit::wait::{DEADLINE, NEVER, until_returns};
+use testkit::wait::{DEADLINE, NEVER, until, until_returns};
 
 use super::*;
 

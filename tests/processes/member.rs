@@ -9,6 +9,7 @@ use std::{
     thread,
     time::{Instant, SystemTime},
 };
+
 use testkit::wait::DEADLINE;
 
 /// A line of output, with the member and its start count. The line is empty when the pipe closes.

@@ -1,5 +1,4 @@
 //! Adding, promoting and removing members with `reconfig`.
-#![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{net::TcpStream, time::Duration};
