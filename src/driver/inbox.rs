@@ -195,8 +195,9 @@ impl Inbox {
     }
 
     fn lock_if_open(&self) -> Option<MutexGuard<'_, FrameQueue>> {
+        let queue = self.queue.lock();
         // Checked under the lock, so that no frame stays behind when the last host empties it.
-        Some(self.queue.lock()).filter(|_| !self.mailbox.is_closed())
+        (!self.mailbox.is_closed()).then_some(queue)
     }
 
     fn raise(&self, work: Work, queue: MutexGuard<'_, FrameQueue>) {

@@ -62,7 +62,7 @@ pub(super) fn find_cluster(peers: &Peers, now: Duration) -> Result<Option<Cluste
         lineage: members.iter().find_map(|it| it.lineage),
         members: entries.filter(|it| it.is_member).map(|it| it.id).collect(),
     };
-    Ok(Some(cluster).filter(|_| !members.is_empty()))
+    Ok((!members.is_empty()).then_some(cluster))
 }
 
 /// Returns whether two members belong to different clusters.

@@ -272,7 +272,7 @@ impl<'a> Run<'a> {
             return Err(OpError::Limit { limit: LimitName::Nodes, value: nodes, max });
         }
         let numbering = if self.zookeeper { Numbering::Signed } else { Numbering::Free };
-        let numbering = Some(numbering).filter(|_| mode.is_sequential());
+        let numbering = mode.is_sequential().then_some(numbering);
         let lifetime = mode.lifetime();
         // A quota on the root must not block the members' own writes.
         let is_reserved = self.actor.who.is_super()

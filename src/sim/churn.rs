@@ -136,7 +136,7 @@ impl Cluster {
             }
         }
         let over = job.steps.is_empty() || now >= job.until;
-        self.operator.job = Some(job).filter(|_| !over);
+        self.operator.job = (!over).then_some(job);
     }
 
     /// Returns whether the simulated operator has requested a member's removal. Such a member may

@@ -240,7 +240,7 @@ impl Voters for Probes {
         let status = &state.status;
         let report = |id| state.reports.get(&id).filter(|report| report.asked_at >= since);
         let synced = if status.role == Role::Leader {
-            Some(&status.synced).filter(|_| state.observed_at >= since)
+            (state.observed_at >= since).then_some(&status.synced)
         } else {
             status.leader.and_then(report).and_then(|report| report.synced.as_ref())
         };

@@ -216,7 +216,7 @@ fn rule_1_a_founder_that_the_others_do_not_list_is_notified() {
         let text = waiting(3).expect("it waits").to_string();
         assert_eq!(waiting(3), Some(Waiting::Unlisted(vec![id(1), id(2)])), "{text}");
         assert!(text.contains("members 1 and 2"), "{text}");
-        let told = Some(Waiting::OtherBootstrap(id(3))).filter(|_| !founded);
+        let told = (!founded).then_some(Waiting::OtherBootstrap(id(3)));
         assert_eq!(waiting(1), told, "lists that differ found nothing");
     }
 }

@@ -222,7 +222,7 @@ impl World {
             machine.starts == it.start && machine.id() == Some(id)
         };
         if let Some(connection) = process.connections.get(&id).filter(is_alive) {
-            return Some(*connection).filter(|_| self.network.cannot_dial != Some(from));
+            return (self.network.cannot_dial != Some(from)).then_some(*connection);
         }
         let address = process.dials.get(&id)?.clone();
         let to = self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to))?;

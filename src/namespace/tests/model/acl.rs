@@ -110,7 +110,7 @@ impl Model {
         (nodes, bytes): (u64, u64),
         who: &Identities,
     ) -> Result<(), OpError> {
-        let mut at = Some(path).filter(|_| self.parameters.quotas_only_warn == 0);
+        let mut at = (self.parameters.quotas_only_warn == 0).then_some(path);
         while let Some(top) = at {
             if let Some(quota) = self.nodes[top].quota {
                 let usage = self.usage(top);

@@ -256,7 +256,7 @@ impl Machine {
         let was_ready = std::mem::replace(&mut self.is_ready, is_ready);
         // A fault may have lasted until now, because a paused cluster takes no steps.
         if condition == Condition::Healthy && before == Condition::Healthy {
-            self.ready_since = self.ready_since.or(Some(now).filter(|_| is_ready && !was_ready));
+            self.ready_since = self.ready_since.or((is_ready && !was_ready).then_some(now));
             return None;
         }
         self.ready_since = None;
