@@ -57,10 +57,7 @@ export_release() {
     rm "$dir/Cargo.lock"
     git show "$commit:Cargo.toml" |
         awk '/^\[/ { skip = /^\[(profile\.|workspace\])/ } !skip' >"$dir/Cargo.toml"
-    # The checks do not need these features, which could compile raft and the library again.
-    if [ "$release" != 0.1 ]; then
-        edit '/^protobuf = /s/"with-bytes"//' "$dir/Cargo.toml"
-    fi
+    # The checks do not need this feature, which would compile raft and the library again.
     if [ "$release" = 0.2 ]; then
         edit 's|, "slog/release_max_level_debug"||' "$dir/Cargo.toml"
     fi
