@@ -32,6 +32,7 @@ etcd_differential() {
 
 job systems
 step processes --reads code processes
+step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
 step deploying --reads code chaos --scenarios deploying --jobs 4
 step regressions --reads code chaos --scenarios regressions --jobs 4
 # Every kind of fault once per seed.
