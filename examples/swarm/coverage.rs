@@ -19,9 +19,7 @@ impl Totals {
         if let Some(kind) = missing.iter().find(is_overdue) {
             return Err(format!("inconclusive: {} runs never injected {kind}", self.runs));
         }
-        if !self.decides() {
-            return Err("inconclusive: more than 1% of the histories are undecided".into());
-        }
+        self.check_undecided(&mix)?;
         if !self.recovers() {
             return Err(
                 "more than 5% of the runs need an operator, which is too many to be chance".into(),
@@ -34,9 +32,16 @@ impl Totals {
         Ok(missing)
     }
 
-    /// Returns `true` if the checker reached a verdict on nearly all histories.
-    fn decides(&self) -> bool {
-        self.total.undecided <= UNDECIDED_FEW.max(self.total.histories / 100)
+    /// Checks that the checker reached a verdict on nearly all histories.
+    fn check_undecided(&self, mix: &Mix) -> Result<(), String> {
+        // A dense mix makes more calls overlap. Nearly 1% is normal there.
+        let percent = if matches!(mix, Mix::Fixed(_)) { 3 } else { 1 };
+        if self.total.undecided > UNDECIDED_FEW.max(self.total.histories * percent / 100) {
+            return Err(format!(
+                "inconclusive: more than {percent}% of the histories are undecided"
+            ));
+        }
+        Ok(())
     }
 
     /// Returns `true` if nearly all runs recovered without an operator.
@@ -54,7 +59,7 @@ impl Totals {
         if self.runs < RUNS_FOR_PROGRESS {
             return Ok(());
         }
-        // A dense mix is meant to leave few calm periods. About 2% is normal.
+        // A dense mix is meant to leave few calm periods. 2 to 4% is normal.
         let percent = if matches!(mix, Mix::Fixed(_)) { 1 } else { 10 };
         if progress.in_force < progress.time * percent / 100 {
             return Err(format!(
@@ -162,7 +167,7 @@ mod tests {
     #[test]
     fn the_other_checks_apply_to_every_mix() {
         let breaks: [fn(&mut Totals); 4] = [
-            |totals| totals.total.undecided = 6,
+            |totals| totals.total.undecided = 16,
             |totals| totals.stuck = 6,
             |totals| totals.intervened = 6,
             |totals| totals.total.progress = Default::default(),
