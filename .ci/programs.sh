@@ -229,9 +229,9 @@ run_other_tests() {
 }
 
 run_examples() {
-    # The swarm fails if over 5 % of its runs need an operator. About 3 % do, so it needs a large
-    # sample.
-    local examples=(quickstart embed config_watch simulated_app "swarm --seeds 200"
+    # The swarm's workload is in the library, so the step `swarm` runs more of the same seeds. About
+    # 3 % of them need an operator, and the program accepts three such runs in a small sample.
+    local examples=(quickstart embed config_watch simulated_app "swarm --seeds 20"
         "storage_faults --stride 500")
     local example words
     if [ "$release" = 0.4 ]; then
