@@ -113,6 +113,8 @@ workflows() {
     for job in "${jobs[@]##*/}"; do
         grep -E "^ +job: \[.*\b${job%.sh}\b" .github/workflows/nightly.yml
     done
+    # No workflow runs this job, so a mistake in its inputs would show only at a release.
+    .ci/full --list before-release >/dev/null
 }
 
 supply_chain() {
