@@ -5,6 +5,9 @@ shopt -s inherit_errexit
 
 state_directory=${CARGO_TARGET_DIR:-target}/ci/${0##*/}
 
+# A run inside a step waits half as long, so it kills its own step before it is killed itself.
+stop_polls=${STEP_STOP_POLLS:-100}
+
 step_names=()
 declare -A step_job step_inputs step_command job_is_on_request
 current_job=""
@@ -153,11 +156,20 @@ run_step() {
 
     # With job control each gets a process group, which can be stopped as a whole. The step must not
     # be part of a condition or a list, because that turns off `set -e` inside it.
+    # `tee` is not part of the step, because it waits for every process that inherits the output.
+    local pipe=$state_directory/$name.$$.pipe
+    mkfifo "$pipe"
     set -m
+    tee "$state_directory/$name.log" <"$pipe" &
+    log_group=$!
     (
         set +m
-        (eval "${step_command[$name]}") 2>&1 | tee "$state_directory/$name.log"
-    ) </dev/null &
+        rm "$pipe"
+        export STEP_STOP_POLLS=$((stop_polls / 2))
+        (eval "${step_command[$name]}")
+        # This shell stays, so a step that is stopped fails even if its command exits with 0.
+        exit
+    ) </dev/null >"$pipe" 2>&1 &
     step_group=$!
     (sleep "$limit" && stop_group "$step_group") </dev/null >/dev/null 2>&1 &
     timer_group=$!
@@ -188,17 +200,25 @@ stop_step() {
     kill -- "-$timer_group" 2>/dev/null || true
     wait "$timer_group" 2>/dev/null || true
     stop_group "$step_group"
+    # Only a process that has left the group can still hold the output open.
+    wait_for_group "$log_group" || stop_group "$log_group"
     step_group=""
 }
 
-# stop_group ID: asks the processes of a group to end, and kills those that remain after 5 s.
+# stop_group ID: asks the processes of a group to end, and kills those that remain.
 stop_group() {
     kill -- "-$1" 2>/dev/null || return 0
-    for _ in {1..50}; do
+    wait_for_group "$1" || kill -KILL -- "-$1" 2>/dev/null || true
+}
+
+# wait_for_group ID: fails if the group still has a process after `stop_polls` tenths of a second.
+wait_for_group() {
+    local poll
+    for ((poll = 0; poll < stop_polls; poll++)); do
         kill -0 -- "-$1" 2>/dev/null || return 0
         sleep 0.1
     done
-    kill -KILL -- "-$1" 2>/dev/null || true
+    return 1
 }
 
 has_passed() {

@@ -26,6 +26,8 @@ early_failure() { false; ran early; }
 failed_substitution() { local list; list=$(false; echo more); ran "$list"; }
 edit() { ran edit; [ ! -e target/editing ] || echo more >>NOTES; }
 hang() { sleep 1000 & echo $! >target/child; wait; }
+leak() { sleep 1000 & echo $! >target/child; }
+ignore_signal() { trap '' TERM; hang; }
 
 job first
 step build --reads source_files build
@@ -40,6 +42,9 @@ step last ran last
 job special --on-request
 step edit --reads notes edit
 step hang hang
+step leak leak
+step stubborn ignore_signal
+step nested ./sample stubborn
 step misdeclared --reads no_files ran misdeclared
 run_steps "$@"
 END
@@ -129,4 +134,16 @@ eventually test -s target/child
 kill $!
 ! wait $! || fail "an interrupted run has succeeded"
 prints "^special +hang +interrupted"
+eventually has_ended "$(<target/child)"
+
+# A process that a step leaves behind is stopped, although it holds the output open.
+STEP_SECONDS_MAX=60 expect 0 "" leak
+eventually has_ended "$(<target/child)"
+
+# So is one that ignores the signal, in a run inside a step.
+rm target/child
+STEP_STOP_POLLS=40 ./sample nested >target/output 2>&1 &
+eventually test -s target/child
+kill $!
+! wait $! || fail "an interrupted run has succeeded"
 eventually has_ended "$(<target/child)"
