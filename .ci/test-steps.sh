@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Tests .ci/steps.sh with sample steps, in a temporary repository.
+# Tests .ci/steps.sh and `filtered_tests` with sample steps, in a temporary repository.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/steps.sh
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-cp .ci/steps.sh "$work"
+cp .ci/steps.sh .ci/cargo.sh "$work"
 cd "$work"
 # The variables of a Git hook would direct these commands at the real repository.
 unset CARGO_TARGET_DIR STEP_SECONDS_MAX "${!GIT_@}"
@@ -15,6 +15,7 @@ cat >sample <<'END'
 #!/usr/bin/env bash
 set -euo pipefail
 . ./steps.sh
+. ./cargo.sh
 
 source_files() { files source; }
 notes() { files NOTES; }
@@ -28,12 +29,15 @@ edit() { ran edit; [ ! -e target/editing ] || echo more >>NOTES; }
 hang() { sleep 1000 & echo $! >target/child; wait; }
 leak() { sleep 1000 & echo $! >target/child; }
 ignore_signal() { trap '' TERM; hang; }
+cargo() { if [ "${!#}" = --list ]; then echo "wal::opens: test"; else ran tests; fi; }
 
 job first
 step build --reads source_files build
 step notes --reads notes ran notes
 job second
 step always ran always
+job variants --on-request
+step variant --reads notes ran "${VARIANT:-one}"
 job faults --on-request
 step early early_failure
 step substitution failed_substitution
@@ -46,6 +50,8 @@ step leak leak
 step stubborn ignore_signal
 step nested ./sample stubborn
 step misdeclared --reads no_files ran misdeclared
+step filter filtered_tests --lib -- wal:: --skip=slow
+step stale-filter filtered_tests --lib -- wal:: renamed::
 run_steps "$@"
 END
 chmod +x sample
@@ -99,6 +105,11 @@ expect 0 "build" first
 rm source/one
 expect 0 "build" build
 
+# The command is an input too.
+expect 0 "one" variant
+expect 0 "" variant
+VARIANT=two expect 0 "two" variant
+
 # A failure is not recorded, and cancels an earlier pass.
 touch target/broken
 expect 1 "build notes" --again first
@@ -124,6 +135,11 @@ expect 0 "edit" edit
 # Mistakes run nothing.
 expect 2 "" first typo
 expect 1 "" misdeclared
+
+# Each filter must match a test.
+expect 0 "tests" filter
+expect 1 "" stale-filter
+prints '"renamed::" matches no test'
 
 # A step that hangs or is interrupted fails, and leaves no process behind.
 STEP_SECONDS_MAX=1 expect 1 "" hang
