@@ -109,7 +109,8 @@ fn must_not_expire(file: &Source, at: usize) -> bool {
         file.word(after) == "." && ["unwrap", "expect"].contains(&file.word(after + 1));
     // The fixtures pass on their caller's timeout.
     let is_shared = |word: &&str| ["DEADLINE", "ZERO", "timeout"].contains(word);
-    is_unwrapped && !arguments.iter().any(is_shared)
+    let is_shortened = arguments.windows(2).any(|pair| pair == ["DEADLINE", "/"]);
+    is_unwrapped && (is_shortened || !arguments.iter().any(is_shared))
 }
 
 fn is_private_timeout(file: &Source, at: usize) -> bool {
@@ -166,6 +167,11 @@ mod tests {
             "assert!(end > Instant::now());",
             "let took = Instant::now() - start;",
             "lines.recv_timeout(Duration::from_secs(10)).unwrap();",
+            "write.wait_timeout(Duration::from_secs(10)).unwrap();",
+            "watcher.next_timeout(WAIT).expect(\"an event\");",
+            "lines.recv_timeout(DEADLINE / 10).unwrap();",
+            "socket.set_write_timeout(Some(WAIT));",
+            "let took = Instant::now().duration_since(start);",
             "timeout(WAIT, next(event)).await.expect(\"in time\");",
             "socket.set_read_timeout(Some(Duration::from_secs(20)));",
             "const DEADLINE: Duration = Duration::from_secs(1);",
