@@ -182,6 +182,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_fixed_mix_may_leave_more_than_one_percent_undecided() {
+        for (options, limit) in [("", 10), ("--calm 1", 10), ("--dense 1", 30)] {
+            let mut totals = totals(200, &[]);
+            totals.total.undecided = limit;
+            assert!(check(&totals, options).is_ok(), "{options:?}");
+            totals.total.undecided += 1;
+            assert!(check(&totals, options).is_err(), "{options:?}");
+        }
+    }
+
+    #[test]
     fn the_faults_must_leave_time_for_the_progress_check() {
         let mut totals = totals(100, &[]);
         totals.total.progress.in_force = Duration::from_secs(9);

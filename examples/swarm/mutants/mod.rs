@@ -166,6 +166,16 @@ mod tests {
     }
 
     #[test]
+    fn every_verdict_but_caught_is_a_failure() {
+        let is_failure = |verdict| explain_failure(Mutant::OwnClock, &verdict).is_some();
+        assert!(!is_failure(Verdict::Caught { seed: 1, check: "lock".into(), why: String::new() }));
+        assert!(is_failure(Verdict::Missed));
+        assert!(is_failure(Verdict::Inconclusive { seed: 1, why: "hung".into() }));
+        let outcome = Outcome::Failed { check: "lock".into(), why: String::new() };
+        assert!(is_failure(Verdict::BaselineFailed { seed: 1, outcome }));
+    }
+
+    #[test]
     #[cfg(not(quorate_mutants))]
     fn a_build_without_mutants_is_refused() {
         assert!(main(&[]).unwrap_err().contains("--cfg quorate_mutants"));
