@@ -27,6 +27,7 @@ features() {
     cargo check --all-targets
     local without=("${alone[@]}" --features tls-no-provider) tree
     tree=$(cargo tree "${without[@]}" --edges normal --prefix none)
+    grep '^rustls ' <<<"$tree"
     if grep -E '^(ring|aws-lc-rs) ' <<<"$tree"; then
         echo "tls-no-provider must not depend on a crypto provider" >&2
         return 1

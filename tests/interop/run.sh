@@ -50,7 +50,8 @@ noted() {
     local members=$1 lines=$INTEROP_DIR/lines
     shift
     if ! "$@" | tee "$lines"; then
-        echo "FAILED ${*##*/} exits with an error" >>"$lines"
+        # Its output may end in the middle of a line.
+        printf '\nFAILED %s exits with an error\n' "${*##*/}" >>"$lines"
     elif ! grep -qE '^(ok|FAILED) ' "$lines"; then
         echo "FAILED ${*##*/} reports no check" >>"$lines"
     fi
