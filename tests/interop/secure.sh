@@ -17,6 +17,8 @@ certify() {
     openssl x509 -req -in "$name.csr" -CA authority.pem -CAkey authority.key -CAcreateserial \
         -days 30 -copy_extensions copy -out "$name.pem"
 }
+# With `||` after the subshell, only the failure of its last command would count.
+trap 'cat "$INTEROP_SECURE/log" >&2' ERR
 (
     cd "$INTEROP_SECURE"
     openssl req -x509 "${key[@]}" -days 30 -subj "/CN=authority" -keyout authority.key \
@@ -27,7 +29,8 @@ certify() {
     openssl pkcs12 -export -in ann.pem -inkey ann.key -out ann.p12 -passout pass:secret
     keytool -importcert -noprompt -alias authority -file authority.pem -keystore authority.p12 \
         -storetype PKCS12 -storepass secret
-) >"$INTEROP_SECURE/log" 2>&1 || { cat "$INTEROP_SECURE/log" >&2 && exit 1; }
+) >"$INTEROP_SECURE/log" 2>&1
+trap - ERR
 
 ./cluster.sh start 3
 trap './cluster.sh stop' EXIT
