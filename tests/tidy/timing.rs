@@ -81,8 +81,9 @@ fn is_harmless_measurement(file: &Source, at: usize) -> bool {
     let is_deadline = follows(file, after, &["<", "DEADLINE", ","])
         || follows(file, after, &["<", "DEADLINE", ")"])
         || is_after(&["DEADLINE", ".", "saturating_sub", "("]);
-    // A loop that only keeps up a load or a fault for some time.
-    let is_pacing = is_after(&["while"]) && file.word(after) == "<" && file.word(after + 2) == "{";
+    // A fixture that keeps up a load or a fault for its parameter `time`. In a test itself, such a
+    // loop usually counts what happens within a time.
+    let is_pacing = is_after(&["while"]) && follows(file, after, &["<", "time", "{"]);
     is_minimum || is_deadline || is_pacing || enclosing_call(file, at) == Some("println")
 }
 
@@ -163,6 +164,7 @@ mod tests {
             "let took = start.elapsed();",
             "if start.elapsed() > LIMIT { panic!() }",
             "while start.elapsed() < LIMIT && !is_done() {}",
+            "while start.elapsed() < LIMIT { count += write(); }",
             "while Instant::now() < end {}",
             "assert!(end > Instant::now());",
             "let took = Instant::now() - start;",
