@@ -15,8 +15,9 @@ packages() {
     DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "$@"
 }
 
+# cargo_tool NAME VERSION: a later version may need a newer Rust than the pinned one.
 cargo_tool() {
-    command -v "$1" >/dev/null || cargo install --locked "$1"
+    command -v "$1" >/dev/null || cargo install --locked "$1" --version "$2"
 }
 
 toolchain() {
@@ -39,9 +40,9 @@ for job in "$@"; do
     simulation)
         packages g++
         toolchain nightly
-        cargo_tool cargo-fuzz
+        cargo_tool cargo-fuzz 0.13.2
         ;;
-    compatibility) cargo_tool cargo-semver-checks ;;
+    compatibility) cargo_tool cargo-semver-checks 0.51.0 ;;
     packaging)
         packages protobuf-compiler systemd
         rustup component add clippy rustfmt
@@ -49,7 +50,7 @@ for job in "$@"; do
             version=$(rust_version_of "$manifest")
             toolchain "$version"
         done
-        cargo_tool cargo-deny
+        cargo_tool cargo-deny 0.19.0
         install_actionlint
         ;;
     platforms)

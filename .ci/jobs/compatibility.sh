@@ -24,8 +24,11 @@ for release in "${releases[@]}"; do
 done
 step semver --reads code_and_manual semver
 
-# Some of these tests depend on the speed of the machine, and released tests cannot be repaired.
+# These steps need an idle machine. Some released tests depend on its speed, and cannot be repaired.
 job before-release --on-request
+# The bounds on real time that tests must not assert.
+step benchmarks --reads code cargo test "${everything[@]}" --profile checked --bench remote -- \
+    --quick --only stalled_reader,restarts
 for release in "${releases[@]}"; do
     step "programs-$release-real-time" --reads code .ci/programs.sh "$release" --real-time
 done

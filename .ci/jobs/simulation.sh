@@ -62,10 +62,16 @@ fuzz_smoke() {
     done
 }
 
+library_and_nightly() {
+    library "$@"
+    # The step itself reports a missing toolchain.
+    rustup run nightly rustc --version 2>/dev/null || true
+}
+
 job simulation
 step scenarios --reads library scenarios
 step long-tests --reads code long_tests
 step swarm --reads library swarm
 step storage-faults --reads code storage_faults
 step mutants --reads library mutants
-step fuzz --reads library fuzz_smoke
+step fuzz --reads library_and_nightly fuzz_smoke
