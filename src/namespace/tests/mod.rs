@@ -1,17 +1,21 @@
 //! Tests of the state machine's guarantees.
 #![cfg_attr(fuzzing, allow(unused, reason = "fuzzers take the model alone"))]
 
+// Fuzzers compile this module without `testkit`, which the modules with `cfg(test)` use.
 mod access;
+#[cfg(test)]
 mod digest;
 mod history;
 mod lease;
 mod lifetime;
 pub(crate) mod model;
 mod put;
+#[cfg(test)]
 mod random;
 mod ranges;
 mod scans;
 mod session;
+#[cfg(test)]
 mod snapshot;
 mod tree;
 mod txn;
