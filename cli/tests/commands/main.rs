@@ -20,13 +20,12 @@ mod shared_locks;
 use std::{
     fs,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
 };
 #[cfg(unix)]
-use std::{thread, time::Duration};
+use std::{process::Command, thread, time::Duration};
 
 use fixtures::cluster::Founders;
-
 use tempfile::TempDir;
 use testkit::{ports, wait};
 
