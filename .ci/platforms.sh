@@ -17,7 +17,7 @@ packages=(--target "$target" --package quorate --package quorate-cli --package q
     --all-features)
 # Emulation is slow, so it runs only the tests of what differs between platforms: system calls,
 # sockets, files and formats.
-emulated=(platform:: net:: tcp:: wal::fs:: command:: wire:: storage::releases::)
+emulated=(platform:: net:: tcp:: wal::fs:: command:: remote::protocol:: storage::releases::)
 
 # run_tests CARGO_OPTION...
 run_tests() {
