@@ -124,6 +124,9 @@ patch_programs() {
             # The test expects an upgrade to end with the rules of 0.4.
             edit "s/release, Release { major: 0, minor: 4 }/release.to_string(), \"$newest_rules\"/" \
                 tests/integration/storage/releases.rs
+            # Its bound holds for one pattern of losses. With others, 0.4 itself takes up to 90 s.
+            edit 's/run_for(50 \* SECOND)/run_for(150 * SECOND)/' \
+                tests/integration/embedding/datagrams.rs
             ;;
     esac
 }

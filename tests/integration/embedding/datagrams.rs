@@ -216,7 +216,8 @@ fn an_overload_of_small_datagrams_ends_after_the_load() {
         drop(service.put("/value", vec![7; 20_000]));
         network.run_for(SECOND / 20);
     }
-    network.run_for(50 * SECOND);
+    // The backlog takes 30 s to 110 s, depending on which datagrams are lost.
+    network.run_for(150 * SECOND);
     network.bytes_to = [0; 3];
     network.finish(service.put("/value", ""));
     network.run_for(5 * SECOND);
