@@ -58,10 +58,23 @@ mutants! {
     WipedAccepted, "wiped-accepted", "identity", "a known id with another store is accepted";
     RolledBackAccepted, "rolled-back-accepted", "identity", "a rolled-back store is accepted";
     FounderHurries, "founder-hurries", "identity", "a founder votes before stores are pinned";
+    // The bootstrap check.
+    AsksOneAddress, "asks-one-address", "bootstrap", "only the first address of a name is asked";
+    AsksOnlyFounders, "asks-only-founders", "bootstrap", "configured members are not asked";
+    ForgetsCluster, "forgets-cluster", "bootstrap", "a restart forgets that a cluster exists";
+    SkipsSlowSeed, "skips-slow-seed", "bootstrap", "a bootstrap does not await a first result";
+    SharedNameFounds, "shared-name-founds", "bootstrap", "a founder may be several processes";
+    OtherFoundersIgnored, "other-founders-ignored", "bootstrap", "lists of founders may differ";
+    SkipsListening, "skips-listening", "bootstrap", "empty founders bootstrap without listening";
+    SearchesRarely, "searches-rarely", "bootstrap", "a leader probes too rarely for a new founder";
+    FoundsThoughForbidden, "founds-though-forbidden", "bootstrap", "`never_found` has no effect";
+    CopyStarts, "copy-starts", "bootstrap", "a copy of a store starts beside its original";
+    TrustsPredecessor, "trusts-predecessor", "bootstrap", "an old minority stops a restored member";
+    ReadyBeforeVote, "ready-before-vote", "bootstrap", "a replacement is ready before it votes";
+    LateCopyBelieved, "late-copy-believed", "bootstrap", "old frames show that an old id is alive";
     // Membership.
     PromotesFirst, "promotes-first", "membership", "a replacement is promoted beside a dead voter";
     KeepsVote, "keeps-vote", "membership", "an instance keeps a founder address that it has lost";
-    SkipsListening, "skips-listening", "membership", "empty founders bootstrap without listening";
     RescuesTwice, "rescues-twice", "membership", "a rescue ignores an earlier one";
     RescuesEarly, "rescues-early", "membership", "a rescue does not wait for leases to expire";
     RepairsUnasked, "repairs-unasked", "membership", "a store is repaired without a quorum";

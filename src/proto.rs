@@ -1129,6 +1129,9 @@ pub struct LocalRecord {
     /// original existed.
     #[prost(bool, tag = "14")]
     pub second: bool,
+    /// Since release 0.5. The store has met a cluster while it had no data, and never bootstraps one.
+    #[prost(bool, tag = "15")]
+    pub has_met_cluster: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftRecord {
@@ -1380,6 +1383,13 @@ pub struct PeerProbe {
     /// Whether the sender is empty and waits to be added to a cluster.
     #[prost(bool, tag = "4")]
     pub is_joining: bool,
+    /// Since release 0.5. Whether the sender is empty, and has met a cluster or is a founder that must
+    /// not bootstrap one.
+    #[prost(bool, tag = "5")]
+    pub only_joins: bool,
+    /// Since release 0.5. Whether the sender knows of no leader.
+    #[prost(bool, tag = "6")]
+    pub lacks_leader: bool,
 }
 /// A discovery request or response, which describes its sender.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -396,6 +396,12 @@ impl Client {
         drop(self.on_node(|node| node.set_conflict(conflict)));
     }
 
+    /// Withdraws or restores the current node's permit to bootstrap.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn suspend_bootstrap(&self, is_suspended: bool) {
+        drop(self.on_node(move |node| node.suspend_bootstrap(is_suspended)));
+    }
+
     /// Sets the warnings in the status of the current node.
     #[cfg(feature = "tcp")]
     pub(crate) fn set_warnings(&self, warnings: Vec<String>) {

@@ -73,6 +73,11 @@ pub struct Config {
     pub(crate) frame_bytes_max: Option<usize>,
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
+    pub(crate) never_found: bool,
+    /// The decision of the node's owner, if that runs the bootstrap check itself.
+    pub(crate) owner_permits: Option<bool>,
+    /// Whether the policy for numbered servers changes the membership.
+    pub(crate) heals: bool,
     pub(crate) upgrade_delay: Duration,
     /// The latest release whose rules this member can apply. Tests set an earlier one.
     pub(crate) release: Release,
@@ -128,8 +133,8 @@ impl Config {
     /// or without one (using `founding`). The new cluster starts under the rules of release 0.3, so
     /// members of earlier releases cannot be part of it.
     ///
-    /// The new cluster ignores members of the old one. Even so, give it a different cluster id, and
-    /// stop all remaining members of the old cluster first, or clients may write to both.
+    /// Stop all remaining members of the old cluster and remove their storage first, or clients may
+    /// write to both. If old storage may return, also give the new cluster a different id.
     ///
     /// Changes made after the backup was taken are lost. In the restored cluster:
     ///
@@ -151,7 +156,7 @@ impl Config {
     ///     file.extend_from_slice(&chunk);
     /// }
     /// // Much later, on one of three self-healing servers:
-    /// let cluster = ClusterId::named("orders, restored");
+    /// let cluster = ClusterId::named("orders");
     /// let config = Config::restoring(cluster, ids[0], ids, [file.into()]).build()?;
     /// # drop(config);
     /// # Ok(())
@@ -257,6 +262,7 @@ impl fmt::Debug for Config {
             .field("frame_bytes_max", &self.frame_bytes_max)
             .field("accept_cut_tail", &self.accept_cut_tail)
             .field("found_at_once", &self.found_at_once)
+            .field("never_found", &self.never_found)
             .field("upgrade_delay", &self.upgrade_delay)
             .finish_non_exhaustive()
     }
@@ -299,6 +305,9 @@ impl ConfigBuilder {
                 frame_bytes_max: None,
                 accept_cut_tail: false,
                 found_at_once: false,
+                never_found: false,
+                owner_permits: None,
+                heals: false,
                 upgrade_delay: Duration::from_secs(3600),
                 release: Release::OWN,
                 logger: default_logger(),
@@ -426,15 +435,41 @@ impl ConfigBuilder {
         self
     }
 
-    /// Lets a sole founder bootstrap its cluster without waiting. Default: false.
+    /// Lets founders bootstrap as soon as all of them have answered. Default: false.
     ///
-    /// By default, a sole founder with an empty data directory first listens for 5 s. If it
-    /// bootstrapped the cluster earlier and then lost its disk, members that joined in the meantime
-    /// contact it during this time, which prevents it from creating a second cluster (split brain).
-    /// Enable this in tests, or if no other member can ever have joined. Multiple founders check
-    /// with each other instead, and never have this delay.
+    /// By default, empty founders first listen for an existing cluster for 3 s, or 5 s if there is
+    /// only one. If they have lost their disks, the other members contact them in that time, which
+    /// prevents a [second cluster](crate::manual::split_brain). Enable this in tests, or if no
+    /// other member can ever have joined.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
         self.config.found_at_once = at_once;
+        self
+    }
+
+    /// Forbids this founder to bootstrap a cluster. Default: false.
+    ///
+    /// **Set this on every founder once the cluster has started.** Founders that come back with
+    /// empty storage while all members with data are down would otherwise start a
+    /// [second cluster](crate::manual::split_brain). With this option, they wait for the existing
+    /// one. It has no effect on a member that has data, and none on a
+    /// [restore](Config::restoring).
+    #[doc(alias("initial_cluster_state", "no_bootstrap", "join_only"))]
+    pub fn never_found(mut self, never: bool) -> Self {
+        self.config.never_found = never;
+        self
+    }
+
+    /// Replaces the node's listening period with the decision of its owner's bootstrap check.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn checked_by_owner(mut self, permits: bool) -> Self {
+        self.config.owner_permits = Some(permits);
+        self.found_at_once(true)
+    }
+
+    /// Declares that the policy for numbered servers changes the membership.
+    #[cfg(feature = "driver")]
+    pub(crate) fn healed_by_policy(mut self) -> Self {
+        self.config.heals = true;
         self
     }
 
@@ -457,9 +492,10 @@ impl ConfigBuilder {
     /// a member that joins.
     ///
     /// This does not change the membership. The node logs any difference from the actual voters,
-    /// and probes the configured members that are not in its cluster. If one of them has a
-    /// different history, a sole voter refuses clients with
-    /// [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables both checks.
+    /// and probes the configured members that are not in its cluster. If one of them has data, an
+    /// empty founder does not bootstrap. If one has a different history, a sole voter refuses
+    /// clients with [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables
+    /// these checks.
     pub fn configured_members(mut self, members: impl IntoIterator<Item = NodeId>) -> Self {
         self.config.configured_members = members.into_iter().collect();
         self

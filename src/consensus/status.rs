@@ -193,6 +193,14 @@ impl Consensus {
         })
     }
 
+    /// On the leader, returns whether `peer` has acknowledged the latest membership change.
+    #[cfg(feature = "driver")]
+    pub(crate) fn has_latest_change(&self, peer: NodeId) -> bool {
+        // A new leader sets this to the end of its log.
+        let index = self.raw.raft.pending_conf_index;
+        self.progress(peer).is_some_and(|progress| progress.matched >= index)
+    }
+
     /// Returns `true` if a leadership transfer is in progress.
     pub(crate) fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()

@@ -57,11 +57,11 @@ pub(crate) use remote_host::RemoteHost;
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;
-#[cfg(feature = "tcp")]
-pub(crate) use transport::Sockets;
 pub use transport::{Differs, MadeFor, Transport};
 #[cfg(feature = "metrics")]
 pub use transport::{Link, Traffic};
+#[cfg(feature = "tcp")]
+pub(crate) use transport::{NameProbes, Sockets};
 
 /// The old name of [`MemoryNetwork`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemoryNetwork`")]

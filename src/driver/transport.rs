@@ -1,14 +1,19 @@
 //! The interface between a host and the network.
 
-use std::{collections::BTreeMap, fmt, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::Arc,
+};
 
+use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
     driver::Inbox,
     id::{ClusterId, NodeId},
     net::LoopHandle,
-    node::{Message, Peer},
+    node::{Findings, Message, Peer},
 };
 
 /// A carrier of frames to other members.
@@ -85,6 +90,35 @@ pub struct MadeFor {
     /// The inbox to which the transport delivers.
     pub inbox: Option<Inbox>,
     pub(crate) sockets: Option<Sockets>,
+    pub(crate) name_probes: Option<NameProbes>,
+}
+
+/// The ability of a transport to reach every address of a member's name, which frames do not
+/// (docs/design/identity.md, "The bootstrap check").
+#[derive(Clone)]
+#[expect(clippy::type_complexity, reason = "one function, which several threads may call")]
+pub(crate) struct NameProbes(Arc<dyn Fn(Bytes, &BTreeSet<NodeId>) -> Findings + Send + Sync>);
+
+impl NameProbes {
+    /// Wraps a function that has the effect of [`exchange`](Self::exchange).
+    #[cfg(feature = "tcp")]
+    pub(crate) fn new(
+        exchange: impl Fn(Bytes, &BTreeSet<NodeId>) -> Findings + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(exchange))
+    }
+
+    /// Sets this member's presence, sends it to every address of `members`, and returns the
+    /// findings since the last call.
+    pub(super) fn exchange(&self, presence: Bytes, members: &BTreeSet<NodeId>) -> Findings {
+        (self.0)(presence, members)
+    }
+}
+
+impl fmt::Debug for NameProbes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NameProbes")
+    }
 }
 
 /// The sockets of a transport, which a driver's thread can serve along with its node.

@@ -89,6 +89,8 @@ pub(super) fn bodies() -> [Body; 20] {
             is_response: false,
             is_restored: true,
             is_joining: false,
+            only_joins: false,
+            lacks_leader: true,
         }),
     ]
 }

@@ -217,7 +217,8 @@ impl fmt::Debug for DataDir {
 
 /// The last known addresses of the members. It is only a hint.
 pub(super) const MEMBERS: &str = "MEMBERS";
-/// Exists once a store has been set aside. The instance then never bootstraps a cluster.
+/// Exists once the instance has met a cluster without having its data, or has set a store aside. It
+/// then never bootstraps one.
 pub(super) const JOINS: &str = "JOINS";
 /// Has one line for each recent replacement of a damaged store.
 pub(super) const REPAIRS: &str = "REPAIRS";

@@ -1,19 +1,20 @@
 //! The decision of an instance without data: join a cluster, bootstrap one, or wait.
 //!
-//! Founders bootstrap only if all of them are empty, and no instance with data has responded or
-//! called while they listened. Empty founders alone prove nothing, because the votes may have moved
-//! to other instances.
+//! The rule for a bootstrap is that of [`BootstrapCheck`]. This module translates introductions for
+//! it, and its reasons for the operator.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use super::{
     introduction::{Introduction, Stage},
-    peers::{Peers, RECENT, Responder},
+    peers::{Peers, Responder},
     settings::Settings,
 };
 use crate::{
     id::{Lineage, NodeId},
-    mutant::Mutant,
+    node::bootstrap_check::{
+        BootstrapCheck, CheckOptions, Name, Permit, ProcessId, Report, Wait, listening_period,
+    },
     tcp::ProbeError,
 };
 
@@ -22,7 +23,7 @@ pub(super) enum Decision {
     /// Wait, for this reason.
     Wait(String),
     /// Bootstrap the cluster as the founder with this id.
-    Bootstrap(NodeId),
+    Bootstrap(NodeId, Permit),
     Join(Cluster),
 }
 
@@ -73,18 +74,94 @@ fn are_apart(one: &Introduction, other: &Introduction) -> bool {
     }
 }
 
+/// Returns the check of an instance that has just begun to look for its cluster.
+pub(super) fn new_check(settings: &Settings) -> BootstrapCheck {
+    let options = CheckOptions {
+        period: listening_period(settings.founders.len()),
+        found_at_once: settings.found_at_once,
+        never_found: settings.never_found,
+        is_restore: false,
+    };
+    let founders = settings.founders.iter().map(|address| name(address));
+    BootstrapCheck::new(process(settings.nonce), founders, options)
+}
+
+/// Passes an introduction to the check. `asked` is the address at which it was the response.
+pub(super) fn report(
+    check: &mut BootstrapCheck,
+    settings: &Settings,
+    asked: Option<&str>,
+    peer: &Introduction,
+    now: Duration,
+) {
+    let is_own = peer.nonce == settings.nonce;
+    let report = match peer.stage {
+        _ if is_own => Report::Empty,
+        Stage::Member => Report::Data,
+        Stage::Joining => Report::OnlyJoins,
+        Stage::Empty | Stage::Bootstrapping => {
+            if peer.founders.is_empty() || peer.founders == settings.founders {
+                Report::Empty
+            } else {
+                Report::OtherFounders(list(&peer.founders))
+            }
+        }
+    };
+    // A restarted member may still claim the address that it has lost.
+    if let Some(claim) = peer.location.founder.as_ref().filter(|_| peer.stage != Stage::Member) {
+        check.claimed(&name(claim), process(peer.nonce), now);
+    }
+    match asked {
+        Some(address) => check.answered(&name(address), process(peer.nonce), report, now),
+        None if peer.location.name().is_empty() => {
+            check.contacted(&name("an unknown address"), report, now);
+        }
+        None => check.contacted(&name(peer.location.name()), report, now),
+    }
+}
+
+/// Tells the check which of the configured addresses have not answered.
+pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, peers: &Peers) {
+    let pending = settings.addresses().filter(|address| !peers.is_complete(address));
+    // A name of a founder may have unused addresses, which the listening period gives their time.
+    let pending = pending.filter(|address| settings.seeds.contains(*address));
+    let silent = settings.addresses().filter(|address| peers.has_silent_socket(address));
+    let name = |address: &String| name(address);
+    check.set_unanswered(pending.map(name).collect(), silent.map(name).collect());
+}
+
+/// Returns a warning for a founder that other machines can reach, although it names none of them.
+pub(super) fn loopback_warning(settings: &Settings) -> Option<String> {
+    let is_loopback = |address: &String| match address.parse::<SocketAddr>() {
+        Ok(socket) => socket.ip().is_loopback() || socket.ip().is_unspecified(),
+        Err(_) => address.starts_with("localhost:"),
+    };
+    let is_exposed = !settings.listen.ip().is_loopback();
+    (is_exposed && settings.addresses().all(is_loopback)).then(|| {
+        format!(
+            "this instance listens on {}, but its founders ({}) are all on this machine: every \
+             machine with this configuration starts a cluster of its own. List the addresses at \
+             which the other machines reach the founders",
+            settings.listen,
+            list(&settings.founders)
+        )
+    })
+}
+
+pub(super) fn name(address: &str) -> Name {
+    Name::Address(address.to_owned())
+}
+
+fn process(nonce: u64) -> ProcessId {
+    ProcessId(nonce.into())
+}
+
 /// The inputs of the decision.
 #[derive(Debug)]
 pub(super) struct Discovery<'a> {
     pub(super) settings: &'a Settings,
     pub(super) peers: &'a Peers,
-    /// The founder address that leads to this instance.
-    pub(super) own: Option<&'a String>,
-    /// `false` once the instance has been a member.
-    pub(super) may_bootstrap: bool,
-    /// Whether a connection has arrived that was meant for some member.
-    pub(super) was_mistaken_for_member: bool,
-    pub(super) listened: Duration,
+    pub(super) check: &'a BootstrapCheck,
     pub(super) now: Duration,
 }
 
@@ -92,7 +169,13 @@ impl Discovery<'_> {
     pub(super) fn decide(&self) -> Decision {
         match find_cluster(self.peers, self.now) {
             Ok(Some(cluster)) => Decision::Join(cluster),
-            Ok(None) => self.check_bootstrap().map_or_else(Decision::Wait, Decision::Bootstrap),
+            Ok(None) => match self.check.decide(self.now) {
+                Ok(permit) => Decision::Bootstrap(
+                    self.settings.founder_id(&permit.founder.to_string()),
+                    permit,
+                ),
+                Err(wait) => Decision::Wait(self.explain(&wait)),
+            },
             Err(Ambiguity([one, other])) => Decision::Wait(format!(
                 "found two clusters with this name, one at {one} and one at {other}: stop or \
                  rename one of them, or list only one of them in `founders` and `seeds`"
@@ -100,87 +183,28 @@ impl Discovery<'_> {
         }
     }
 
-    /// Returns the id to bootstrap with, or the reason to wait.
-    fn check_bootstrap(&self) -> Result<NodeId, String> {
-        let Settings { founders, seeds, found_at_once, .. } = self.settings;
-        if founders.is_empty() {
-            return Err(format!(
+    /// Adds the results of the probes to the check's reason.
+    pub(super) fn explain(&self, wait: &Wait) -> String {
+        let Settings { founders, seeds, .. } = self.settings;
+        match wait {
+            _ if founders.is_empty() => format!(
                 "no member of the cluster responds at {}: start one, and check that `seeds` lists \
                  it",
                 self.describe(seeds.iter())
-            ));
-        }
-        let mut silent = founders.iter().filter(|it| self.responder(it).is_none()).peekable();
-        if silent.peek().is_some() {
-            return Err(format!(
-                "waiting for the founders {}: start the ones that are down, and check that all \
-                 founders can reach each other",
-                self.describe(silent)
-            ));
-        }
-        self.check_founders()?;
-        let Some(own) = self.own else {
-            return Err("waiting for the founders to bootstrap the cluster; this instance is not \
-                        one of them"
-                .to_owned());
-        };
-        // With several founders, such connections are a normal part of the bootstrap.
-        if founders.len() == 1 && self.was_mistaken_for_member {
-            return Err(
-                "members of an existing cluster are connecting to this address, so no new \
-                        cluster is bootstrapped: list one of them in `seeds` to join it"
-                    .to_owned(),
-            );
-        }
-        let period = if founders.len() == 1 { LISTEN_ALONE } else { LISTEN };
-        if self.listened < period && !found_at_once && !Mutant::SkipsListening.active() {
-            return Err(format!(
-                "listening for an existing cluster for {period:?} before bootstrapping a new one"
-            ));
-        }
-        Ok(self.settings.founder_id(own))
-    }
-
-    /// Checks that the founders are distinct, empty, and configured alike.
-    fn check_founders(&self) -> Result<(), String> {
-        let founders = &self.settings.founders;
-        for address in founders {
-            let responder = self.responder(address);
-            let is_alias = |it: &&String| *it > address && self.responder(it) == responder;
-            if let Some(alias) = founders.iter().find(is_alias).filter(|_| responder.is_some()) {
-                return Err(format!(
-                    "the founders {address} and {alias} are the same instance: list each founder \
-                     once, or wait for stale DNS entries to expire"
-                ));
+            ),
+            Wait::SilentFounders(names) => {
+                let silent = founders.iter().filter(|address| names.contains(&name(address)));
+                Wait::SilentFounders(vec![name(&self.describe(silent))]).to_string()
             }
-            let peer = self.peers.responder(address);
-            if let Some(peer) = peer.filter(|it| it.founders != *founders) {
-                return Err(format!(
-                    "{address} lists different founders ({}) than this instance ({}): start all \
-                     instances with the same list",
-                    list(&peer.founders),
-                    list(founders)
-                ));
+            Wait::Shared(founder) => {
+                let sockets = self.peers.answering_sockets(&founder.to_string());
+                let found = Vec::from_iter(sockets.iter().map(SocketAddr::to_string));
+                let found = if found.len() > 1 { found.join(", ") } else { "them in turn".into() };
+                format!("{wait}. Probes have reached {found}")
             }
-            let only_joins = match peer {
-                Some(peer) => peer.stage == Stage::Joining,
-                None => self.peers.is_itself(address) && !self.may_bootstrap,
-            };
-            if only_joins {
-                return Err(format!(
-                    "the instance at {address} is waiting for an existing cluster, so no new one \
-                     is bootstrapped: start that cluster's members, or restart the instance with \
-                     an empty directory to give that cluster up"
-                ));
-            }
+            Wait::OtherFounders(..) => format!("{wait}. This one lists {}", list(founders)),
+            _ => wait.to_string(),
         }
-        Ok(())
-    }
-
-    /// Returns the instance that has recently responded at `address`.
-    fn responder(&self, address: &str) -> Option<&Responder> {
-        let result = self.peers.result(address).filter(|it| self.now <= it.at + RECENT)?;
-        Some(&result.responder).filter(|it| !matches!(it, Responder::None(_)))
     }
 
     /// Lists addresses, each with the result of its latest probe.
@@ -199,9 +223,3 @@ impl Discovery<'_> {
 pub(super) fn list(addresses: &BTreeSet<String>) -> String {
     Vec::from_iter(addresses.iter().map(String::as_str)).join(", ")
 }
-
-/// The time for which empty founders listen. A distant member must be heard within it: its SYN is
-/// repeated within a second, and its probe then needs up to five round trips of 300 ms.
-const LISTEN: Duration = Duration::from_secs(3);
-/// The same for a sole founder. It also covers the slower probes of 0.2 members.
-const LISTEN_ALONE: Duration = Duration::from_secs(5);

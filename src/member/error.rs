@@ -68,6 +68,19 @@ pub enum MemberError {
     /// The node has stopped, and cannot recover by itself.
     #[error(transparent)]
     Ended(#[from] Ended),
+    /// The data directory is a copy, and its original is running. Start this instance with an empty
+    /// directory. To give another cluster the same data,
+    /// [restore a backup](crate::manual::storage#restoring-a-backup).
+    #[error(
+        "the data directory is a copy of that of the member at {address}, which is running: start \
+         this instance with an empty directory, or restore a backup to get a separate cluster. To \
+         move the member here, stop it there and copy its directory again"
+    )]
+    #[non_exhaustive]
+    Copy {
+        /// The address of the original.
+        address: String,
+    },
     /// The store is damaged again, after it has been replaced repeatedly. Check or replace the
     /// disk, and then delete the file `REPAIRS`.
     #[error(

@@ -21,7 +21,8 @@ use crate::{
         },
     },
     id::NodeId,
-    node::Status,
+    mutant::Mutant,
+    node::{NotReady, Status},
     tcp::TcpHandle,
 };
 
@@ -128,6 +129,9 @@ impl Prober {
     }
 
     fn may_stop(&self) -> Result<(), String> {
+        if self.controller.lock().is_verifying() {
+            return Err("the instance is starting: retry".to_owned());
+        }
         let status = self.status().map_err(|it| it.to_string())?;
         if !status.members.get(&status.id).is_some_and(|it| it.voter) {
             return Ok(());
@@ -153,7 +157,7 @@ impl Prober {
 }
 
 /// Applies the node's rule, and adds what only the instance knows: the addresses of the members,
-/// and whether the connection to the leader is open at this moment.
+/// whether the connection to the leader is open at this moment, and whether it replaces a voter.
 pub(crate) fn readiness(
     status: &Status,
     controller: &Controller,
@@ -161,5 +165,9 @@ pub(crate) fn readiness(
 ) -> Result<(), Unhealthy> {
     Unhealthy::check(status, is_connected, |cause| {
         controller.waiting().map_or_else(|| controller.describe(cause), str::to_owned)
-    })
+    })?;
+    if controller.awaits_promotion(status) && !Mutant::ReadyBeforeVote.active() {
+        return Err(Unhealthy::NotReady(NotReady::AwaitingPromotion));
+    }
+    Ok(())
 }

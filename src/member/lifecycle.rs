@@ -5,6 +5,7 @@
 use std::{mem, time::Duration};
 
 use super::{
+    copy_check::CopyCheck,
     repair::Repair,
     rescue::{Rescue, RescueError},
 };
@@ -14,6 +15,8 @@ use crate::id::Lineage;
 pub(super) enum Lifecycle {
     /// The data directory has not been read yet.
     Starting,
+    /// The store has a member's data, and may be a copy.
+    Verifying(CopyCheck),
     /// The instance has no data, and looks for its cluster from this time on.
     Discovering(Duration),
     /// The node is bootstrapping a cluster with the other founders.
@@ -41,6 +44,8 @@ pub(super) enum Lifecycle {
 pub(super) enum Event {
     /// The directory has no store, or its store was set aside. Discovery begins at this time.
     StoreAbsent(Duration),
+    /// The store has a member's data, and its recorded addresses must be probed first.
+    StoreFound(CopyCheck),
     BootstrapStarted,
     JoinStarted,
     /// A cluster to join was found.
@@ -65,6 +70,10 @@ impl Lifecycle {
     pub(super) fn apply(&mut self, event: Event) {
         *self = match (mem::replace(self, Self::Starting), event) {
             (Self::Starting | Self::Discovering(_), Event::BootstrapStarted) => Self::Bootstrapping,
+            (Self::Starting, Event::StoreFound(check)) => Self::Verifying(check),
+            (Self::Verifying(check), Event::Admitted) => {
+                check.rescue.map_or(Self::Active, Self::Rescuing)
+            }
             (Self::Discovering(_), Event::JoinStarted) => Self::Joining(None),
             (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
             (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
@@ -74,7 +83,12 @@ impl Lifecycle {
             (Self::Active, Event::RescueRequested(rescue)) => Self::Rescuing(rescue),
             (mut state, Event::RescueRequested(request)) => {
                 match &mut state {
-                    Self::Rescuing(rescue) | Self::Replacing(rescue) => rescue.merge(request),
+                    Self::Rescuing(rescue)
+                    | Self::Replacing(rescue)
+                    | Self::Verifying(CopyCheck { rescue: Some(rescue), .. }) => {
+                        rescue.merge(request);
+                    }
+                    Self::Verifying(check) => check.rescue = Some(request),
                     Self::Stopped { reason, .. } => {
                         request.finish(&Err(RescueError::Ended { why: reason.clone() }));
                     }
@@ -115,7 +129,10 @@ impl Lifecycle {
     }
 
     fn abort_rescue(self, error: RescueError) {
-        if let Self::Rescuing(rescue) | Self::Replacing(rescue) = self {
+        if let Self::Rescuing(rescue)
+        | Self::Replacing(rescue)
+        | Self::Verifying(CopyCheck { rescue: Some(rescue), .. }) = self
+        {
             rescue.finish(&Err(error));
         }
     }

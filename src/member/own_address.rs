@@ -56,7 +56,7 @@ impl OwnAddress {
             let has_failed_briefly = peers.result(address).is_some_and(|it| {
                 matches!(it.responder, Responder::None(_)) && now < it.since + OUTAGE_MAX
             });
-            peers.is_itself(address) || has_failed_briefly || Mutant::KeepsVote.active()
+            peers.includes_itself(address) || has_failed_briefly || Mutant::KeepsVote.active()
         };
         let mut reached = settings.founders.iter().filter(|it| peers.is_itself(it));
         let original = reached.clone().find(|it| Some(settings.founder_id(it)) == id).cloned();
@@ -64,8 +64,9 @@ impl OwnAddress {
         self.verified = original.or(current).or_else(|| reached.next().cloned());
         let verified = &self.verified;
         self.remembered.take_if(|(address, end)| now >= *end || verified.as_ref() == Some(address));
-        if self.paths.keys().any(|it| peers.responder(it).is_some()) {
-            self.paths.retain(|address, _| peers.responder(address).is_some());
+        let is_answered = |address: &String| peers.responders(address).next().is_some();
+        if self.paths.keys().any(is_answered) {
+            self.paths.retain(|address, _| is_answered(address));
         }
     }
 
@@ -108,4 +109,4 @@ impl OwnAddress {
 /// The time for which a founder address is still claimed while probes of it fail.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 /// Twice the default cache time of CoreDNS.
-const DNS_CACHE_MAX: Duration = Duration::from_secs(60);
+pub(super) const DNS_CACHE_MAX: Duration = Duration::from_secs(60);

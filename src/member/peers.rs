@@ -1,9 +1,9 @@
 //! The results of probing addresses, and the latest introduction of each instance.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use super::introduction::{Introduction, Stage};
-use crate::{id::NodeId, tcp::ProbeError};
+use crate::{id::NodeId, node::bootstrap_check::RECENT, tcp::ProbeError};
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
@@ -19,7 +19,7 @@ pub(super) struct Contact {
     pub(super) introduction: Introduction,
 }
 
-/// The outcome of the latest probe of an address.
+/// The outcome of the latest probes of an address, at all socket addresses of its name.
 #[derive(Debug)]
 pub(super) struct ProbeResult {
     pub(super) responder: Responder,
@@ -34,6 +34,8 @@ pub(super) enum Responder {
     Itself,
     /// It leads to the process with this nonce.
     Peer(u64),
+    /// It is a name with socket addresses that lead to different processes.
+    Several,
     None(ProbeError),
 }
 
@@ -43,7 +45,31 @@ struct Probe {
     sent_at: Option<Duration>,
     /// While a probe is in flight, the time at which it is considered lost.
     deadline: Option<Duration>,
+    /// The latest responder at each socket address of the name, once there has been a result.
+    sockets: BTreeMap<Option<SocketAddr>, Option<Responder>>,
     result: Option<ProbeResult>,
+}
+
+impl Probe {
+    fn responders(&self) -> impl Iterator<Item = &Responder> {
+        self.sockets.values().flatten().filter(|responder| !matches!(responder, Responder::None(_)))
+    }
+
+    fn is_complete(&self) -> bool {
+        !self.sockets.is_empty() && self.sockets.values().all(Option::is_some)
+    }
+
+    /// Returns the responder of the whole name, if `latest` is evidence for it.
+    fn combine(&self, latest: Responder) -> Option<Responder> {
+        let mut responders = self.responders();
+        let Some(first) = responders.next() else {
+            return self.is_complete().then_some(latest);
+        };
+        let combined =
+            if responders.all(|other| other == first) { first.clone() } else { Responder::Several };
+        let is_new = self.result.as_ref().is_none_or(|result| result.responder != combined);
+        (is_new || !matches!(latest, Responder::None(_))).then_some(combined)
+    }
 }
 
 impl Peers {
@@ -79,6 +105,15 @@ impl Peers {
         due.into_iter().map(|(_, address)| address.clone()).collect()
     }
 
+    /// Returns the time at which the next of these probes is due.
+    pub(super) fn next_due(&self, intervals: &BTreeMap<String, Duration>) -> Duration {
+        let due_at = |(address, interval): (&String, &Duration)| {
+            let probe = self.probes.get(address).filter(|probe| probe.deadline.is_none())?;
+            Some(probe.sent_at? + *interval)
+        };
+        intervals.iter().filter_map(due_at).min().unwrap_or(Duration::MAX)
+    }
+
     /// Makes all addresses due. One with a probe in flight is probed again afterwards.
     pub(super) fn refresh(&mut self) {
         self.probes.values_mut().for_each(|probe| probe.sent_at = None);
@@ -91,14 +126,33 @@ impl Peers {
         }
     }
 
-    pub(super) fn record_probe(&mut self, address: &str, responder: Responder, now: Duration) {
+    /// Records that a probe has ended without a result that is of use.
+    pub(super) fn end_probe(&mut self, address: &str) {
+        if let Some(probe) = self.probes.get_mut(address) {
+            probe.deadline = None;
+        }
+    }
+
+    /// Records the responder at `socket`, which is one of the `sockets` of `address`.
+    pub(super) fn record_probe(
+        &mut self,
+        address: &str,
+        sockets: &[Option<SocketAddr>],
+        socket: Option<SocketAddr>,
+        responder: Responder,
+        now: Duration,
+    ) {
         let probe = self.probes.entry(address.to_owned()).or_default();
+        probe.deadline = None;
+        let mut earlier = std::mem::take(&mut probe.sockets);
+        probe.sockets = sockets.iter().map(|key| (*key, earlier.remove(key).flatten())).collect();
+        probe.sockets.insert(socket, Some(responder.clone()));
+        let Some(responder) = probe.combine(responder) else { return };
         let is_same = |last: &ProbeResult| match (&last.responder, &responder) {
             (Responder::None(_), Responder::None(_)) => true,
             (last, new) => last == new,
         };
         let since = probe.result.take().filter(is_same).map_or(now, |last| last.since);
-        probe.deadline = None;
         probe.result = Some(ProbeResult { responder, at: now, since });
     }
 
@@ -119,20 +173,61 @@ impl Peers {
         self.probes.get(address)?.result.as_ref()
     }
 
-    /// Returns whether the latest probe of `address` reached this instance.
+    /// Returns whether each socket address of `address` has had a result.
+    pub(super) fn is_complete(&self, address: &str) -> bool {
+        self.probes.get(address).is_some_and(Probe::is_complete)
+    }
+
+    /// Returns whether `address` is silent, or has a silent socket address that could be another
+    /// machine's.
+    pub(super) fn has_silent_socket(&self, address: &str) -> bool {
+        let Some(probe) = self.probes.get(address) else { return true };
+        let mut sockets = probe.sockets.iter();
+        probe.responders().next().is_none()
+            || sockets.any(|(socket, responder)| {
+                matches!(responder, Some(Responder::None(_)))
+                    && socket.is_none_or(|socket| !socket.ip().is_loopback())
+            })
+    }
+
+    /// Returns the socket addresses of `address` at which an instance has responded.
+    pub(super) fn answering_sockets(&self, address: &str) -> Vec<SocketAddr> {
+        let sockets = self.probes.get(address).into_iter().flat_map(|probe| &probe.sockets);
+        let is_answer = |responder: &Responder| !matches!(responder, Responder::None(_));
+        let answering = sockets.filter(|(_, responder)| responder.as_ref().is_some_and(is_answer));
+        answering.filter_map(|(socket, _)| *socket).collect()
+    }
+
+    /// Returns whether any socket address of `address` leads to this instance.
+    pub(super) fn includes_itself(&self, address: &str) -> bool {
+        let mut responders = self.probes.get(address).into_iter().flat_map(Probe::responders);
+        responders.any(|responder| *responder == Responder::Itself)
+    }
+
+    /// Returns the other instances that have responded at any socket address of `address`.
+    pub(super) fn responders(&self, address: &str) -> impl Iterator<Item = &Introduction> {
+        let responders = self.probes.get(address).into_iter().flat_map(Probe::responders);
+        responders.filter_map(|responder| self.introduction(responder))
+    }
+
+    /// Returns whether the latest probes of `address` reached only this instance.
     pub(super) fn is_itself(&self, address: &str) -> bool {
         self.result(address).is_some_and(|it| it.responder == Responder::Itself)
     }
 
-    /// Returns the other instance that responded to the latest probe of `address`.
+    /// Returns the other instance that answered the latest probes of `address`, if only one did.
     pub(super) fn responder(&self, address: &str) -> Option<&Introduction> {
-        match self.result(address)?.responder {
-            Responder::Peer(nonce) => Some(&self.contacts.get(&nonce)?.introduction),
-            Responder::Itself | Responder::None(_) => None,
+        self.introduction(&self.result(address)?.responder)
+    }
+
+    fn introduction(&self, responder: &Responder) -> Option<&Introduction> {
+        match responder {
+            Responder::Peer(nonce) => Some(&self.contacts.get(nonce)?.introduction),
+            Responder::Itself | Responder::Several | Responder::None(_) => None,
         }
     }
 
-    /// Returns whether the latest probe of `address` reached the member `id`.
+    /// Returns whether the latest probes of `address` reached only the member `id`.
     pub(super) fn leads_to(&self, address: &str, id: NodeId) -> bool {
         self.responder(address).is_some_and(|it| it.id == Some(id))
     }
@@ -156,9 +251,6 @@ impl Peers {
     }
 }
 
-/// The age up to which a response describes the present. Instances that are not members of the
-/// same cluster probe each other more often than this.
-pub(super) const RECENT: Duration = Duration::from_secs(5);
 /// Longer than the slowest probe interval.
 const CONTACT_RETENTION: Duration = Duration::from_secs(15);
 const CONTACTS_MAX: usize = 512;

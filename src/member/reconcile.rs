@@ -82,6 +82,24 @@ impl<'a> Membership<'a> {
         changes.chain(optional.into_iter().flatten()).collect()
     }
 
+    /// Returns whether the changes lead to the promotion of `learner`, if nothing else happens.
+    pub(super) fn will_promote(mut self, learner: NodeId) -> bool {
+        // Each member is promoted, demoted and removed at most once.
+        for _ in 0..4 * self.members.len() {
+            match self.changes().first().copied() {
+                None | Some(Change::Add(_)) => break,
+                Some(Change::Promote(id)) if id == learner => return true,
+                Some(Change::HandOver(id)) => self.leader = id,
+                Some(Change::Remove(id)) => self.members.retain(|member| member.id != id),
+                Some(Change::Promote(id) | Change::Demote(id)) => {
+                    let changed = self.members.iter_mut().filter(|member| member.id == id);
+                    changed.for_each(|member| member.is_voter = !member.is_voter);
+                }
+            }
+        }
+        false
+    }
+
     fn voters(&self) -> impl Iterator<Item = &MemberState<'a>> {
         self.members.iter().filter(|it| it.is_voter)
     }
@@ -268,6 +286,19 @@ mod tests {
         assert_eq!(changes(&[dead.clone(), catching_up]), []);
         assert_eq!(changes(&[dead, learner(4, "x")]), []);
         assert_eq!(changes(&[silent(voter(3, "c"), GONE / 2), learner(4, "c")]), []);
+    }
+
+    #[test]
+    fn a_learner_knows_whether_it_will_be_promoted() {
+        let will_vote = |others: &[MemberState<'static>]| cluster(others).will_promote(id(4));
+        assert!(will_vote(&[silent(voter(3, "c"), GONE), learner(4, "c")]), "after a removal");
+        assert!(will_vote(&[learner(4, "c")]));
+        assert!(will_vote(&[voter(3, "x"), learner(4, "c")]), "in place of a stand-in");
+        assert!(!will_vote(&[voter(3, "c"), learner(4, "c")]), "the voter is alive");
+        assert!(!will_vote(&[silent(voter(3, "c"), GONE), learner(4, "x")]));
+        let alone = |members| Membership { members, ..cluster(&[]) }.will_promote(id(4));
+        assert!(!alone(vec![voter(1, "a"), learner(4, "c")]), "new voters come in pairs");
+        assert!(alone(vec![voter(1, "a"), learner(2, "b"), learner(4, "c")]));
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl Runtime {
             let is_idle = self.clock.now().mono >= awake_until
                 && self.instance.controller.lock().is_idle(None);
             sleeping.store(is_idle, Ordering::Relaxed);
-            match signals.recv_timeout(if is_idle { IDLE_INTERVAL } else { INTERVAL }) {
+            match signals.recv_timeout(if is_idle { self.idle_time() } else { INTERVAL }) {
                 Ok(Signal::Wake) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(Signal::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -67,6 +67,12 @@ impl Runtime {
                 return Err(error);
             }
         }
+    }
+
+    /// Returns the time for which an idle controller sleeps.
+    fn idle_time(&self) -> Duration {
+        let next_probe_at = self.instance.controller.lock().next_probe_at();
+        next_probe_at.saturating_sub(self.clock.now().mono).clamp(INTERVAL, IDLE_INTERVAL)
     }
 
     /// Lets the node's thread watch for changes while the returned flag is set. That thread wakes

@@ -12,6 +12,9 @@ pub(crate) struct Settings {
     pub(crate) seeds: BTreeSet<String>,
     /// Whether empty founders bootstrap without first listening for an existing cluster.
     pub(crate) found_at_once: bool,
+    pub(crate) never_found: bool,
+    /// Whether only this process can reach the instance.
+    pub(crate) is_in_process: bool,
     pub(crate) advertise: Option<String>,
     /// The address that the listener is bound to.
     pub(crate) listen: SocketAddr,
@@ -30,6 +33,18 @@ impl Settings {
 
     pub(super) fn founder_ids(&self) -> BTreeSet<NodeId> {
         self.founders.iter().map(|it| self.founder_id(it)).collect()
+    }
+
+    /// Returns whether `address` is known to lead to this instance without a probe.
+    pub(super) fn is_bound_to(&self, address: &str) -> bool {
+        let is_own = |socket: SocketAddr| {
+            let listen = self.listen;
+            socket == listen
+                || socket.ip().is_loopback()
+                    && listen.ip().is_unspecified()
+                    && socket.port() == listen.port()
+        };
+        self.is_in_process || address.parse().is_ok_and(is_own)
     }
 
     /// Returns the founder addresses, followed by the seeds.

@@ -62,8 +62,14 @@ pub use crate::{
     },
     wire::{EntryKind, FrameError, HardState, LogEntry},
 };
+#[cfg(feature = "driver")]
+pub(crate) use cluster::bootstrap_check;
 pub use cluster::configured::Conflict;
+#[cfg(feature = "driver")]
+pub(crate) use cluster::founding::Findings;
 pub use cluster::identity::LocalRecordError;
+#[cfg(feature = "driver")]
+pub(crate) use cluster::numbered::is_replacement;
 pub use cluster::peers::StepError;
 pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]
@@ -93,7 +99,7 @@ use crate::{
     namespace::{Namespace, Past, Scans, View},
     node::{
         cluster::configured::ConfiguredPeers,
-        cluster::founding::ClusterDetector,
+        cluster::founding::Bootstrap,
         cluster::fragments::Fragments,
         cluster::full_disks::FullDisks,
         cluster::heard::PeerActivity,
@@ -102,6 +108,7 @@ use crate::{
         cluster::order::Order,
         cluster::peers::Refusals,
         cluster::releases::Releases,
+        cluster::strangers::Strangers,
         replication::leader::Leadership,
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
@@ -143,7 +150,8 @@ pub struct Node {
     identity: Identity,
     refusals: Refusals,
     heard: PeerActivity,
-    founding: ClusterDetector,
+    bootstrap: Bootstrap,
+    strangers: Strangers,
     configured: ConfiguredPeers,
     releases: Releases,
     full_disks: FullDisks,

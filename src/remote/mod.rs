@@ -19,7 +19,7 @@ pub(crate) mod protocol;
 
 pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
 pub(crate) use channel::{Channel, ClientChannels, Packet};
-pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
+pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, STAGGER, SocketId};
 pub(crate) use link::{Link, LinkEvent, LinkOptions};
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,

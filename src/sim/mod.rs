@@ -125,6 +125,7 @@ mod churn;
 mod clock;
 mod cluster;
 mod connections;
+mod deployments;
 mod disk;
 mod faults;
 mod inject;
@@ -153,6 +154,8 @@ mod world;
 pub use application::{Application, Instance};
 pub use builder::Builder;
 pub use cluster::Cluster;
+#[doc(hidden)]
+pub use deployments::run_deployment;
 pub use faults::{FaultEvent, FaultId, FaultIdError, FaultKind, Faults};
 #[cfg(feature = "tcp")]
 #[doc(hidden)]

@@ -1,9 +1,7 @@
-//! Outgoing connections: name resolution, connecting to each address in turn, and the handshake.
+//! The handshake of an outgoing connection, and the ways in which a dial fails.
 
 use std::{
     io::{self, Read, Write},
-    mem,
-    net::{SocketAddr, ToSocketAddrs as _},
     time::Duration,
 };
 
@@ -14,26 +12,7 @@ use super::{
     options::TcpOptions,
     secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, SUM_BYTES, Transcript},
 };
-use crate::{
-    id::NodeId,
-    net::{BlockingTask, Registration, Stream},
-};
-
-type Lookup = BlockingTask<io::Result<Vec<SocketAddr>>>;
-
-#[derive(Debug)]
-pub(crate) struct Connecting {
-    pub(crate) stream: Option<Stream>,
-    /// The socket address that was tried last.
-    pub(super) address: Option<SocketAddr>,
-    /// The DNS lookup in progress.
-    lookup: Option<Lookup>,
-    /// The untried addresses, in reverse order.
-    left: Vec<SocketAddr>,
-    until: Duration,
-    /// The error of the last address.
-    fault: DialFault,
-}
+use crate::{id::NodeId, net::Stream};
 
 /// A handshake whose hello was sent. It times out at `until`.
 #[derive(Debug)]
@@ -44,89 +23,6 @@ pub(crate) struct OutboundHandshake {
     /// The challenge and the proof, once the challenge is answered.
     transcript: Option<Transcript>,
     answer: Vec<u8>,
-}
-
-/// The time of the next step of a connection.
-pub(crate) enum Next {
-    /// Immediately.
-    Step,
-    /// At this time, or earlier if there is an event.
-    At(Duration),
-}
-
-impl Connecting {
-    /// Starts an attempt to connect to `address`. A host name is resolved for each attempt.
-    pub(crate) fn to(
-        address: &str,
-        number: usize,
-        options: &TcpOptions,
-        registration: &Registration,
-    ) -> Result<Self, DialFault> {
-        if let Some(streams) = &options.streams {
-            let mut stream = streams.dial(address)?;
-            stream.register(registration, number)?;
-            return Ok(Self { stream: Some(stream), ..Self::new(Vec::new(), None) });
-        }
-        if let Ok(address) = address.parse() {
-            return Ok(Self::to_socket(address));
-        }
-        let name = address.to_owned();
-        let look_up = move || name.to_socket_addrs().map(Iterator::collect);
-        Ok(Self::new(Vec::new(), Some(BlockingTask::start(registration.service_waker(), look_up)?)))
-    }
-
-    /// Starts an attempt to connect to one socket address.
-    pub(super) fn to_socket(address: SocketAddr) -> Self {
-        Self::new(vec![address], None)
-    }
-
-    fn new(left: Vec<SocketAddr>, lookup: Option<Lookup>) -> Self {
-        let fault = DialFault::NoAddress;
-        Self { stream: None, address: None, lookup, left, until: Duration::ZERO, fault }
-    }
-
-    /// Tries each address in turn. Returns `None` once a stream is connected.
-    pub(crate) fn step(
-        &mut self,
-        number: usize,
-        options: &TcpOptions,
-        registration: &Registration,
-        now: Duration,
-    ) -> Result<Option<Next>, DialFault> {
-        if let Some(lookup) = &mut self.lookup {
-            let Some(found) = lookup.poll(registration.service_waker()) else {
-                return Ok(Some(Next::At(Duration::MAX)));
-            };
-            self.lookup = None;
-            self.left = found.map_err(DialFault::Resolve)?;
-            self.left.truncate(ADDRESSES_MAX);
-            self.left.reverse();
-        }
-        if let Some(stream) = &self.stream {
-            match stream.is_connected() {
-                Some(Ok(())) => return Ok(None),
-                None if now < self.until => return Ok(Some(Next::At(self.until))),
-                None => self.fault = io::Error::from(io::ErrorKind::TimedOut).into(),
-                Some(Err(error)) => self.fault = error.into(),
-            }
-            self.stream = None;
-        }
-        let Some(address) = self.left.pop() else {
-            return Err(mem::replace(&mut self.fault, DialFault::NoAddress));
-        };
-        self.address = Some(address);
-        self.until = now.saturating_add(options.connect_timeout);
-        let connect = || {
-            let mut stream = Stream::connect(address)?;
-            stream.register(registration, number)?;
-            io::Result::Ok(stream)
-        };
-        match connect() {
-            Ok(stream) => self.stream = Some(stream),
-            Err(error) => self.fault = error.into(),
-        }
-        Ok(Some(Next::Step))
-    }
 }
 
 impl OutboundHandshake {
@@ -269,6 +165,3 @@ impl DialFault {
         }
     }
 }
-
-/// The maximum number of addresses to try for one host name.
-const ADDRESSES_MAX: usize = 8;

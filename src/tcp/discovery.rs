@@ -1,9 +1,13 @@
 //! Discovery requests (probes), with which members find each other before they know any ids.
 //!
-//! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`]. The
-//! response returns on the same connection. Both are opaque to this module.
+//! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`] or
+//! [`ANY_HOST`]. The response returns on the same connection. Both are opaque to this module.
 
-use std::{fmt, io, net::IpAddr, time::Duration};
+use std::{
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use bytes::BufMut;
 
@@ -16,10 +20,29 @@ use crate::{id::NodeId, net::Stream};
 #[expect(clippy::type_complexity, reason = "two functions, each with its line above")]
 /// The callbacks for discovery. They run on the event loop's thread, so they must not block.
 pub(crate) struct DiscoveryHandler {
+    /// The id to which the requests that it understands are addressed.
+    pub(crate) receiver: NodeId,
     /// Returns the response to a request from the given IP address.
     pub(crate) answer: Box<dyn Fn(IpAddr, &[u8]) -> Vec<u8> + Send + Sync>,
-    /// Receives the result of a request to the given address (`host:port`).
-    pub(crate) on_response: Box<dyn Fn(&str, Result<Answer, ProbeError>) + Send + Sync>,
+    /// Receives each result of a request to the given address (`host:port`).
+    pub(crate) on_response: Box<dyn Fn(&str, ProbeOutcome) + Send + Sync>,
+}
+
+/// The result of a probe at one of the socket addresses of a name.
+#[derive(Debug)]
+pub(crate) struct ProbeOutcome {
+    /// All socket addresses of the name. Empty if the lookup has failed, or the application dials.
+    pub(crate) sockets: Vec<SocketAddr>,
+    /// The one that was asked, if there are any. The name may have lost it since.
+    pub(crate) socket: Option<SocketAddr>,
+    pub(crate) result: Result<Answer, ProbeError>,
+}
+
+impl ProbeOutcome {
+    /// Returns each value of `socket` for which the name gets a result.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = Option<SocketAddr>> {
+        self.sockets.iter().copied().map(Some).chain(self.sockets.is_empty().then_some(None))
+    }
 }
 
 /// The response to a probe.
@@ -105,5 +128,7 @@ pub(crate) const ANY_NODE: NodeId = match NodeId::new((1 << 62) - 1) {
     Some(id) => id,
     None => panic!("the greatest node id is valid"),
 };
+/// The same for the requests between hosts that are not part of a `Member`.
+pub(super) const ANY_HOST: NodeId = NodeId::new((1 << 62) - 2).expect("it is a valid id");
 /// The maximum size of a discovery request or response.
 pub(crate) const PROBE_BYTES_MAX: usize = 64 << 10;

@@ -1,67 +1,69 @@
-//! The socket address at which a peer was last reached, for when its name is stale or unresolvable.
+//! The socket addresses with which a connection attempt continues after a failure.
 //!
-//! Each connection attempt tries the peer's configured address first. If that fails, whether in the
-//! lookup, while connecting or in the handshake, the same attempt tries the fallback address. The
-//! handshake verifies the peer's id, so an address that another process has taken over is harmless.
+//! Each attempt tries the peer's configured address first. If that leads to another member, the
+//! attempt continues with the other addresses of the name. After any failure, whether in the
+//! lookup, while connecting or in the handshake, it finally tries the address at which the peer was
+//! last reached. The handshake verifies the peer's id, so an address that another process has taken
+//! over is harmless.
 
 use std::{mem, net::SocketAddr};
 
-use super::dialing::DialFault;
+use super::{connecting::Connecting, dialing::DialFault, hello::TcpRefusal};
 
-/// The last working socket address of a peer, and its use in the current connection attempt.
+/// The last working socket address of a peer, and what is left to try in the current attempt.
 #[derive(Debug, Default)]
 pub(super) struct Fallback {
     /// The address of the last successful handshake.
     verified: Option<SocketAddr>,
-    /// The address that was dialed last.
-    dialed: Option<SocketAddr>,
-    attempt: Attempt,
-}
-
-#[derive(Debug, Default)]
-enum Attempt {
-    /// There is no fallback address left to try.
-    #[default]
-    Exhausted,
-    Untried(SocketAddr),
-    /// The fallback address is being tried, after the configured address failed with this error.
-    Trying(DialFault),
+    /// The same, until the current attempt has tried it.
+    untried: Option<SocketAddr>,
+    /// The address that has connected last.
+    connected: Option<SocketAddr>,
+    /// The other addresses of that dial.
+    others: Vec<SocketAddr>,
+    /// The error of the configured address.
+    first_fault: Option<DialFault>,
 }
 
 impl Fallback {
     /// Starts a connection attempt.
     pub(super) fn begin(&mut self) {
-        self.attempt = self.verified.map_or(Attempt::Exhausted, Attempt::Untried);
+        *self = Self { verified: self.verified, untried: self.verified, ..Self::default() };
     }
 
-    /// Records that the attempt dials `address`.
-    pub(super) fn dialing(&mut self, address: SocketAddr) {
-        self.dialed = Some(address);
-        if matches!(self.attempt, Attempt::Untried(untried) if untried == address) {
-            self.attempt = Attempt::Exhausted;
-        }
+    /// Records the addresses that a dial has tried so far.
+    pub(super) fn dialed(&mut self, connecting: &Connecting) {
+        self.untried.take_if(|untried| connecting.tried().any(|tried| tried == *untried));
     }
 
-    /// Records a successful handshake at the address that was dialed last, and returns it.
+    /// Records that a dial has connected to `address`.
+    pub(super) fn connected(&mut self, address: Option<SocketAddr>, others: Vec<SocketAddr>) {
+        self.connected = address;
+        self.others = others;
+    }
+
+    /// Records a successful handshake at the address that has connected last, and returns it.
     pub(super) fn succeeded(&mut self) -> Option<SocketAddr> {
-        self.attempt = Attempt::Exhausted;
-        self.verified = self.dialed;
+        *self = Self { verified: self.connected, ..Self::default() };
         self.verified
     }
 
-    /// Returns the address with which the attempt continues after `fault`.
+    /// Returns the addresses with which the attempt continues after `fault`.
     ///
     /// # Errors
     ///
-    /// If there is none, returns the error of the configured address.
-    pub(super) fn failed(&mut self, fault: DialFault) -> Result<SocketAddr, DialFault> {
-        match mem::take(&mut self.attempt) {
-            Attempt::Exhausted => Err(fault),
-            Attempt::Untried(address) => {
-                self.attempt = Attempt::Trying(fault);
-                Ok(address)
-            }
-            Attempt::Trying(first) => Err(first),
+    /// If there are none, returns the error of the configured address.
+    pub(super) fn failed(&mut self, fault: DialFault) -> Result<Vec<SocketAddr>, DialFault> {
+        use TcpRefusal::{OtherCluster, OtherReceiver};
+        let mut next = mem::take(&mut self.others);
+        if next.is_empty() || !matches!(fault, DialFault::Refused(OtherReceiver | OtherCluster)) {
+            next = self.untried.take().into_iter().collect();
         }
+        let first = self.first_fault.take().unwrap_or(fault);
+        if next.is_empty() {
+            return Err(first);
+        }
+        self.first_fault = Some(first);
+        Ok(next)
     }
 }

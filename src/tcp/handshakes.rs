@@ -15,6 +15,7 @@ use mio::event::Event;
 use slog::{debug, warn};
 
 use super::{
+    discovery::ANY_NODE,
     hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
     listener::{LISTENER, Listener},
     network::LocalContext,
@@ -23,7 +24,11 @@ use super::{
     responder::{Rejection, Responder},
     status::InboundStatus,
 };
-use crate::net::{DescriptorBudget, LogRateLimiter, Registration, Stream};
+use crate::{
+    config::MEMBERS_MAX,
+    id::NodeId,
+    net::{DescriptorBudget, LogRateLimiter, Registration, Stream},
+};
 
 /// The incoming connections that have not completed their handshake.
 #[derive(Debug)]
@@ -45,6 +50,8 @@ pub(super) struct Handshakes {
     next_number: usize,
     authenticated: Vec<Authenticated>,
     refused: Refused,
+    /// The sender and the intended receiver of the connections that were meant for other members.
+    pub(super) misdirected: BTreeSet<(NodeId, NodeId)>,
     log_limiter: LogRateLimiter,
     /// Only the counters of accepted and refused connections are used.
     status: InboundStatus,
@@ -98,6 +105,7 @@ impl Handshakes {
             next_number: FIRST_NUMBER,
             authenticated: Vec::new(),
             refused: Refused::default(),
+            misdirected: BTreeSet::new(),
             log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
@@ -178,11 +186,15 @@ impl Handshakes {
         &mut self,
         mut stream: Stream,
         address: SocketAddr,
-        Rejection { refusal, claimed }: Rejection,
+        Rejection { refusal, claimed, hello }: Rejection,
         local: &LocalContext,
         now: Duration,
     ) {
         *self.status.refused.entry(refusal).or_default() += 1;
+        let is_misdirected = refusal == TcpRefusal::OtherReceiver;
+        if is_misdirected && self.misdirected.len() < MEMBERS_MAX {
+            self.misdirected.extend(hello.map(|hello| (hello.from, hello.to)));
+        }
         let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
         if !claimed.is_empty() || protocol_refusals.contains(&refusal) {
             let welcome = Welcome { from: local.id, verdict: Err(refusal) };
@@ -199,7 +211,7 @@ impl Handshakes {
         if refusal == TcpRefusal::Late {
             // TCP health checks connect without sending anything.
             debug!(logger, "incoming handshake was not completed"; "address" => %address);
-        } else if refusal == TcpRefusal::OtherReceiver && local.discovery_handler.is_some() {
+        } else if is_misdirected && local.discovery_receiver() == Some(ANY_NODE) {
             // A `Member` learns addresses by itself, and has a temporary id while it starts.
             debug!(logger, "a connection was meant for another member"; "address" => %address);
         } else if self.log_limiter.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
@@ -397,13 +409,13 @@ impl Pending {
 }
 
 /// The socket number of the first connection. Lower ones belong to the listener and to peers.
-const FIRST_NUMBER: usize = 1 << 17;
+const FIRST_NUMBER: usize = 1 << 20;
 /// The bounds of the kernel's queue of connections. The upper one limits the time that a connection
 /// waits while TLS handshakes use all of the processor.
 const BACKLOG_MIN: i32 = 128;
 const BACKLOG_MAX: i32 = 1_024;
 /// Enough for a connection and a discovery request from every member at once.
-const MEMBER_HANDSHAKES_MAX: usize = 2 * crate::config::MEMBERS_MAX;
+const MEMBER_HANDSHAKES_MAX: usize = 2 * MEMBERS_MAX;
 /// The time for which a silent connection cannot be evicted. Its first bytes usually arrive just
 /// after it is accepted.
 const GRACE: Duration = Duration::from_millis(20);

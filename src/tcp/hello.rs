@@ -17,7 +17,6 @@ use std::fmt;
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use super::discovery::ANY_NODE;
 use crate::id::{ClusterId, NodeId};
 
 /// The initiator's first message.
@@ -62,12 +61,12 @@ impl Hello {
     }
 
     /// Checks that member `id` of `cluster` accepts this hello. Discovery requests are accepted
-    /// only if `answers` is set.
+    /// if they are addressed to `discovery`.
     pub(super) fn check(
         &self,
         cluster: ClusterId,
         id: NodeId,
-        answers: bool,
+        discovery: Option<NodeId>,
     ) -> Result<(), TcpRefusal> {
         if !self.serves {
             return Ok(());
@@ -75,7 +74,7 @@ impl Hello {
         if self.cluster != cluster {
             return Err(TcpRefusal::OtherCluster);
         }
-        if self.to == ANY_NODE && answers {
+        if Some(self.to) == discovery {
             return Ok(());
         }
         if self.to != id {
@@ -266,6 +265,7 @@ const WELCOME_MAGIC: &[u8; 4] = b"QRTW";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tcp::discovery::ANY_NODE;
 
     fn node(id: u64) -> NodeId {
         NodeId::new(id).expect("tests use small ids")
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn says_whom_it_listens_to() {
         let cluster = ClusterId::named("a");
-        let check = |hello: Hello, cluster, id| hello.check(cluster, id, false);
+        let check = |hello: Hello, cluster, id| hello.check(cluster, id, None);
         assert_eq!(check(hello(), cluster, node(2)), Ok(()));
         let other = ClusterId::named("b");
         assert_eq!(check(hello(), other, node(2)), Err(TcpRefusal::OtherCluster));
@@ -314,7 +314,7 @@ mod tests {
         let echo = Hello { from: node(2), ..hello() };
         assert_eq!(check(echo, cluster, node(2)), Err(TcpRefusal::Itself));
         let probe_request = Hello { to: ANY_NODE, ..echo };
-        assert_eq!(probe_request.check(cluster, node(2), true), Ok(()));
+        assert_eq!(probe_request.check(cluster, node(2), Some(ANY_NODE)), Ok(()));
         assert_eq!(check(probe_request, cluster, node(2)), Err(TcpRefusal::OtherReceiver));
     }
 

@@ -3,7 +3,7 @@
 //! Invariants: the number of connections is bounded, and each member has at most one, its newest.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, Write},
     net::SocketAddr,
     time::Duration,
@@ -15,7 +15,7 @@ use slog::info;
 use thiserror::Error;
 
 use super::{
-    discovery::{ANY_NODE, InboundProbe},
+    discovery::InboundProbe,
     frames::{FrameReader, StreamFault},
     handshakes::{Authenticated, Handshakes},
     hello::TcpRefusal,
@@ -198,6 +198,12 @@ impl Inbound {
         turn
     }
 
+    /// Takes the sender and the intended receiver of each connection that was meant for another
+    /// member.
+    pub(super) fn take_misdirected(&mut self) -> BTreeSet<(NodeId, NodeId)> {
+        std::mem::take(&mut self.handshakes.misdirected)
+    }
+
     /// Admits an authenticated connection if the limit for its kind allows it.
     fn establish(
         &mut self,
@@ -208,8 +214,9 @@ impl Inbound {
     ) {
         let Authenticated { number, stream, address, hello, welcome } = new;
         let (options, from) = (&local.options, hello.from);
+        let is_request = Some(hello.to) == local.discovery_receiver();
         let has_room = if hello.serves {
-            hello.to == ANY_NODE
+            is_request
                 || self.members.len() < options.connections_max
                 || self.members.contains_key(&from)
         } else {
@@ -223,7 +230,7 @@ impl Inbound {
         if !hello.serves {
             return self.clients.push(AcceptedClient { number, stream, address, welcome });
         }
-        let phase = if hello.to == ANY_NODE {
+        let phase = if is_request {
             self.make_room_for_request();
             let until = now.saturating_add(options.handshake_timeout);
             Phase::Discovery(Box::new(InboundProbe::new(address.ip(), welcome, until)))

@@ -26,6 +26,7 @@
 //! This module treats frames as opaque bytes, and does not depend on Raft or the znode tree.
 
 mod client;
+mod connecting;
 pub(crate) mod dialing;
 pub(crate) mod discovery;
 mod fallback;
@@ -34,15 +35,19 @@ mod handshakes;
 pub(crate) mod hello;
 mod inbound;
 mod listener;
+mod name_probes;
 mod network;
 mod options;
 mod outbound;
+mod probes;
 mod refused;
 mod remote_connections;
 mod responder;
 mod secret;
 mod status;
 mod streams;
+#[cfg(test)]
+pub(crate) mod test_names;
 #[cfg(test)]
 mod tests;
 
@@ -56,7 +61,9 @@ use std::{
 
 use parking_lot::Mutex;
 
-pub(crate) use self::discovery::{Answer, DiscoveryHandler, PROBE_BYTES_MAX, ProbeError};
+pub(crate) use self::discovery::{
+    ANY_NODE, Answer, DiscoveryHandler, PROBE_BYTES_MAX, ProbeError, ProbeOutcome,
+};
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) use self::secret::{handshake_seeds, read_handshake};
 pub use self::{
@@ -72,7 +79,7 @@ use self::{
     network::{LoopService, Network},
 };
 use crate::{
-    driver::{Inbox, MadeFor, Sockets, Transport},
+    driver::{Inbox, MadeFor, NameProbes, Sockets, Transport},
     id::{ClusterId, NodeId},
     net::{EventLoop, LoopHandle},
     node::{Message, Peer},
@@ -85,6 +92,7 @@ use crate::{
 #[derive(Debug)]
 pub struct TcpTransport {
     network: Arc<Mutex<Network>>,
+    name_probes: NameProbes,
     /// Serves the sockets until a driver does.
     thread: Option<JoinHandle<()>>,
 }
@@ -134,12 +142,14 @@ impl TcpTransport {
         let mut made = None;
         let spawned = EventLoop::spawn(format!("quorate-tcp-{id}"), |registration| {
             let network = Network::new((id, cluster), listener, inbox, options, registration)?;
-            let network = made.insert(Arc::new(Mutex::new(network)));
-            Ok(Box::new(LoopService::new(network)))
+            let network = Arc::new(Mutex::new(network));
+            let service = LoopService::new(&network);
+            made = Some((name_probes::name_probes(&network), network));
+            Ok(Box::new(service))
         });
         let (_, thread) = spawned.map_err(|source| TcpError::Thread { source })?;
-        let network = made.ok_or_else(|| refused(io::ErrorKind::Other.into()))?;
-        Ok(Self { network, thread: Some(thread) })
+        let (name_probes, network) = made.ok_or_else(|| refused(io::ErrorKind::Other.into()))?;
+        Ok(Self { network, name_probes, thread: Some(thread) })
     }
 
     /// Returns the address on which the transport listens.
@@ -222,6 +232,7 @@ impl Transport for TcpTransport {
             cluster: Some(local.cluster),
             inbox: Some(local.inbox.clone()),
             sockets: Some(sockets),
+            name_probes: Some(self.name_probes.clone()),
         }
     }
 
@@ -287,8 +298,8 @@ pub struct TcpHandle {
 impl TcpHandle {
     /// Dials `peer` at `address` (`host:port`), and keeps reconnecting to it.
     ///
-    /// A host name is resolved again for each attempt. If it does not lead to the peer, the attempt
-    /// also tries the IP address at which the peer was last reached.
+    /// A host name is resolved again for each attempt, and its addresses are tried 250 ms apart. If
+    /// none leads to the peer, the attempt also tries the one at which the peer was last reached.
     ///
     /// If the peer is already known, this changes its address: the old connection is closed, and
     /// the new address is dialed immediately.
@@ -312,6 +323,13 @@ impl TcpHandle {
         self.network.lock().relocate(peer, address)
     }
 
+    /// Sets the address under which the peers know this member, so that an empty founder can check
+    /// that no other process has it. For `quorate serve`, and exempt from semantic versioning.
+    #[doc(hidden)]
+    pub fn set_own_address(&self, address: String) {
+        self.network.lock().own_address = Some(address);
+    }
+
     /// Stops dialing `peer`, and drops the frames queued for it. Its frames are still received.
     #[doc(alias = "remove_peer")]
     pub fn disconnect(&self, peer: NodeId) {
@@ -333,7 +351,7 @@ impl TcpHandle {
         self.network.lock().receive(Arc::new(discovery_handler));
     }
 
-    /// Sends a discovery request to `address`.
+    /// Sends a discovery request to every address of `address`.
     pub(crate) fn probe(&self, address: String, probe_request: Vec<u8>) {
         self.network.lock().probe(address, probe_request.into());
     }

@@ -4,7 +4,7 @@
 //! bytes that a socket did not accept. Frames are thus sent and delivered without a thread switch.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
     sync::{
@@ -20,12 +20,14 @@ use parking_lot::Mutex;
 
 use super::{
     TcpError,
-    discovery::{ANY_NODE, DiscoveryHandler},
+    connecting::SocketNumber,
+    discovery::DiscoveryHandler,
     handshakes::Handshakes,
     inbound::Inbound,
     listener::Listener,
     options::TcpOptions,
     outbound::Peer,
+    probes::Probes,
     remote_connections::RemoteConnections,
     status::{InboundStatus, TcpStatus},
 };
@@ -54,13 +56,21 @@ pub(super) struct LocalContext {
     pub(super) discovery_handler: Option<Arc<DiscoveryHandler>>,
 }
 
+impl LocalContext {
+    /// Returns the id to which the discovery requests that this member answers are addressed.
+    pub(super) fn discovery_receiver(&self) -> Option<NodeId> {
+        self.discovery_handler.as_ref().map(|handler| handler.receiver)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Network {
     local: LocalContext,
     local_addr: SocketAddr,
     peers: BTreeMap<NodeId, Peer>,
-    /// The discovery requests in flight, by address.
-    probe_requests: BTreeMap<String, Peer>,
+    /// The address under which the peers know this member, if it has been given.
+    pub(super) own_address: Option<String>,
+    probes: Probes,
     /// `None` after the transport is closed.
     inbound: Option<Inbound>,
     clients: RemoteConnections,
@@ -109,7 +119,8 @@ impl Network {
             local,
             local_addr,
             peers: BTreeMap::new(),
-            probe_requests: BTreeMap::new(),
+            own_address: None,
+            probes: Probes::default(),
             inbound: Some(Inbound::new(handshakes)),
             clients: RemoteConnections::default(),
             moves: 0,
@@ -166,36 +177,27 @@ impl Network {
         self.local.discovery_handler = Some(discovery_handler);
     }
 
-    /// Sends a discovery request to `address`. The discovery handler receives the result.
-    pub(super) fn probe(&mut self, address: String, probe_request: Bytes) {
-        let first = self.local.options.peers_max + 1;
-        let is_free =
-            |number: &usize| self.probe_requests.values().all(|it| it.number() != *number);
-        let number = (first..first + PROBES_MAX).find(is_free);
-        let Some(number) = number.filter(|_| !self.probe_requests.contains_key(&address)) else {
-            return;
-        };
-        let mut asked = Peer::new(ANY_NODE, address.clone(), number);
-        asked.offer(probe_request, &self.local.options);
-        self.probe_requests.insert(address, asked);
-        self.local.registration.service_waker().wake();
+    /// Sends a discovery request to every address of `address`. The discovery handler receives the
+    /// results.
+    pub(super) fn probe(&mut self, address: String, request: Bytes) {
+        if self.inbound.is_some() {
+            self.probes.start(address, request, &self.local);
+            self.local.registration.service_waker().wake();
+        }
     }
 
-    /// Advances the discovery requests. Returns the time at which they next need a turn.
-    fn advance_probes(&mut self, now: Duration) -> Duration {
-        let mut next = Duration::MAX;
-        let mut ended = Vec::new();
-        for (address, asked) in &mut self.probe_requests {
-            next = next.min(asked.turn(&self.local, now));
-            ended.extend(asked.take_answer(&self.local, now).map(|it| (address.clone(), it)));
+    /// Returns the address that is configured for a member, which may be this one.
+    pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
+        if id == self.local.id {
+            return self.own_address.clone();
         }
-        for (address, answer) in ended {
-            self.probe_requests.remove(&address);
-            if let Some(discovery_handler) = &self.local.discovery_handler {
-                (discovery_handler.on_response)(&address, answer);
-            }
-        }
-        next
+        self.peers.get(&id).map(|peer| peer.status().address.clone())
+    }
+
+    /// Takes the sender and the intended receiver of each connection that was meant for another
+    /// member.
+    pub(super) fn take_misdirected(&mut self) -> BTreeSet<(NodeId, NodeId)> {
+        self.inbound.as_mut().map(Inbound::take_misdirected).unwrap_or_default()
     }
 
     pub(super) fn disconnect(&mut self, peer: NodeId) {
@@ -240,7 +242,7 @@ impl Network {
     /// Closes all sockets at once.
     pub(super) fn close(&mut self) {
         self.peers.clear();
-        self.probe_requests.clear();
+        self.probes = Probes::default();
         self.inbound = None;
         self.clients = RemoteConnections::default();
         self.local.registration.service_waker().wake();
@@ -264,7 +266,8 @@ impl Network {
             || self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone())).collect();
         let (more, look_at) = self.clients.turn(&self.local, addresses, now);
         let peers = self.peers.values_mut().map(|peer| peer.turn(&self.local, now));
-        let next = peers.fold(turn.next.min(look_at), Duration::min).min(self.advance_probes(now));
+        let next = peers.fold(turn.next.min(look_at), Duration::min);
+        let next = next.min(self.probes.turn(&self.local, now));
         #[cfg(feature = "tls-no-provider")]
         let next = self.renewal.iter_mut().fold(next, |next, renewal| {
             next.min(renewal.tick(
@@ -280,15 +283,16 @@ impl Network {
         if self.clients.notice(number, event) {
             return;
         }
-        let dialed = self.peers.values_mut().chain(self.probe_requests.values_mut());
-        match { dialed }.find(|peer| peer.number() == number) {
-            Some(peer) => peer.notice(event),
+        let dialed = self.peers.values_mut().chain(self.probes.requests());
+        let socket = SocketNumber::new(number);
+        match { dialed }.find(|peer| peer.number() == socket.dial) {
+            Some(peer) => peer.notice(socket, event),
             None => self.inbound.iter_mut().for_each(|it| it.notice(number, event)),
         }
     }
 
     fn move_to(&mut self, registration: Registration) -> io::Result<()> {
-        for peer in self.peers.values_mut().chain(self.probe_requests.values_mut()) {
+        for peer in self.peers.values_mut().chain(self.probes.requests()) {
             peer.move_to(&self.local, &registration)?;
         }
         if let Some(inbound) = &mut self.inbound {
@@ -301,9 +305,6 @@ impl Network {
         Ok(())
     }
 }
-
-/// The maximum number of discovery requests in flight.
-const PROBES_MAX: usize = 64;
 
 /// The network's service on one event loop. It ends when the network moves to another loop.
 #[derive(Debug)]

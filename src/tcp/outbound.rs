@@ -15,8 +15,9 @@ use mio::event::Event;
 use slog::{debug, info, warn};
 
 use super::{
-    dialing::{Connecting, DialFault, Next, OutboundHandshake},
-    discovery::{ANY_NODE, Answer, PROBE_BYTES_MAX, ProbeError},
+    connecting::{Connecting, Progress, SocketNumber},
+    dialing::{DialFault, OutboundHandshake},
+    discovery::{Answer, PROBE_BYTES_MAX, ProbeError},
     fallback::Fallback,
     frames::FrameBatch,
     hello::{Hello, TcpRefusal, Welcome},
@@ -30,7 +31,7 @@ use crate::{id::NodeId, net::Stream};
 /// A peer that this member dials.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// The number under which its current socket is registered.
+    /// The number of its dials, from which those of their sockets are derived.
     number: usize,
     queue: VecDeque<Bytes>,
     state: State,
@@ -48,7 +49,8 @@ pub(super) struct Peer {
     status: PeerStatus,
     /// The member that refused the last hello as addressed to another id.
     answerer: Option<NodeId>,
-    /// The response, if this is a discovery request.
+    /// The discovery request for which the connection is made, if any, and its response.
+    request: Option<Bytes>,
     answer: Option<Bytes>,
 }
 
@@ -63,6 +65,14 @@ enum State {
     Connecting(Connecting),
     OutboundHandshake(Box<OutboundHandshake>),
     Connected(Box<Connection>),
+}
+
+/// The time of the next step.
+enum Next {
+    /// Immediately.
+    Step,
+    /// At this time, or earlier if there is an event.
+    At(Duration),
 }
 
 #[derive(Debug)]
@@ -94,8 +104,19 @@ impl Peer {
             was_contacted: false,
             status: PeerStatus::new(peer, address),
             answerer: None,
+            request: None,
             answer: None,
         }
+    }
+
+    /// Creates the connection for one discovery request to `receiver`.
+    pub(super) fn for_request(
+        receiver: NodeId,
+        address: String,
+        number: usize,
+        request: Bytes,
+    ) -> Self {
+        Self { request: Some(request), ..Self::new(receiver, address, number) }
     }
 
     pub(super) fn number(&self) -> usize {
@@ -191,8 +212,10 @@ impl Peer {
     }
 
     /// Handles a readiness event for the socket.
-    pub(super) fn notice(&mut self, event: &Event) {
-        if let Some(stream) = self.state.stream() {
+    pub(super) fn notice(&mut self, number: SocketNumber, event: &Event) {
+        if let State::Connecting(connecting) = &mut self.state {
+            connecting.notice(number, event);
+        } else if let Some(stream) = self.state.stream() {
             stream.notice(event);
         }
     }
@@ -203,7 +226,10 @@ impl Peer {
         local: &LocalContext,
         registration: &crate::net::Registration,
     ) -> io::Result<()> {
-        let number = self.number;
+        if let State::Connecting(connecting) = &mut self.state {
+            return connecting.move_to(&local.registration, registration);
+        }
+        let number = SocketNumber::first_of(self.number);
         self.state.stream().map_or(Ok(()), |stream| {
             stream.deregister(&local.registration);
             stream.register(registration, number)
@@ -233,7 +259,10 @@ impl Peer {
                 Ok(Next::Step) => {}
                 Ok(Next::At(moment)) => return moment,
                 Err(fault) => match self.fallback.failed(fault) {
-                    Ok(address) => self.state = State::Connecting(Connecting::to_socket(address)),
+                    Ok(addresses) => {
+                        self.state =
+                            State::Connecting(Connecting::to_sockets(addresses, self.number));
+                    }
                     Err(fault) => self.fail(&fault, local, now),
                 },
             }
@@ -257,28 +286,23 @@ impl Peer {
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {
-                let next = connecting.step(self.number, options, &local.registration, now)?;
-                if let Some(address) = connecting.address {
-                    self.fallback.dialing(address);
-                }
-                match next {
+                let progress = connecting.step(options.connect_timeout, &local.registration, now);
+                self.fallback.dialed(connecting);
+                match progress? {
                     // The attempt is probably waiting for an address that the peer has left, but
                     // a distant peer must have had time to respond.
-                    Some(Next::At(timeout))
-                        if self.was_contacted && connecting.stream.is_some() =>
-                    {
-                        let stale_at = self.began + STALE_ATTEMPT;
+                    Progress::Waiting(timeout) if self.was_contacted && connecting.is_open() => {
+                        let stale_at = self.began + STALE_ATTEMPT + connecting.stagger();
                         if now < stale_at {
                             return Ok(Next::At(timeout.min(stale_at)));
                         }
                         self.restart(local, now);
-                        return Ok(Next::Step);
                     }
-                    Some(next) => return Ok(next),
-                    None => {}
-                }
-                if let Some(stream) = connecting.stream.take() {
-                    self.start_handshake(stream, local, now)?;
+                    Progress::Waiting(timeout) => return Ok(Next::At(timeout)),
+                    Progress::Connected(stream, address) => {
+                        self.fallback.connected(address, connecting.remaining());
+                        self.start_handshake(stream, local, now)?;
+                    }
                 }
             }
             State::OutboundHandshake(handshake) => {
@@ -289,11 +313,10 @@ impl Peer {
                 }
             }
             State::Connected(connection) => {
-                let (peer, answer) = (self.status.peer, &mut self.answer);
-                connection.read(now, |frame| match peer {
-                    ANY_NODE => *answer = Some(frame),
+                connection.read(now, |frame| match self.request {
+                    Some(_) => self.answer = Some(frame),
                     // If the inbox is full, the host repeats its request.
-                    _ => drop(local.inbox.deliver(peer, frame)),
+                    None => drop(local.inbox.deliver(self.status.peer, frame)),
                 })?;
                 let next = connection.probe(options, now)?;
                 connection.write(&mut self.queue, &mut self.status)?;
@@ -327,7 +350,7 @@ impl Peer {
             return Ok(());
         };
         let status = &mut self.status;
-        if welcome.from != status.peer && status.peer != ANY_NODE {
+        if welcome.from != status.peer && self.request.is_none() {
             return Err(DialFault::OtherMember { id: welcome.from });
         }
         status.connected = true;
@@ -335,7 +358,7 @@ impl Peer {
         status.connections += 1;
         self.away = None;
         let socket = self.fallback.succeeded();
-        if status.peer != ANY_NODE {
+        if self.request.is_none() {
             info!(local.options.logger, "connected"; "peer" => status.peer.as_u64(),
                 "address" => &status.address, "socket" => socket);
         }
@@ -348,6 +371,8 @@ impl Peer {
             sign: now,
             is_suspect: false,
         }));
+        // A failed attempt drops the queue, and a request can take two.
+        self.request.clone().into_iter().for_each(|request| self.offer(request, &local.options));
         Ok(())
     }
 
@@ -375,7 +400,7 @@ impl Peer {
             "pause_ms" => pause.as_millis() as u64);
         let (since, told) = self.away.get_or_insert((now, false));
         if !*told
-            && status.peer != ANY_NODE
+            && self.request.is_none()
             && now.saturating_sub(*since) >= UNREACHABLE_WARNING_DELAY
         {
             *told = true;
@@ -390,8 +415,7 @@ impl Peer {
 impl State {
     fn stream(&mut self) -> Option<&mut Stream> {
         match self {
-            Self::Due | Self::Pausing { .. } => None,
-            Self::Connecting(connecting) => connecting.stream.as_mut(),
+            Self::Due | Self::Pausing { .. } | Self::Connecting(_) => None,
             Self::OutboundHandshake(handshake) => Some(&mut handshake.stream),
             Self::Connected(connection) => Some(&mut connection.stream),
         }

@@ -25,6 +25,7 @@ pub(super) struct Rejection {
     pub(super) refusal: TcpRefusal,
     /// The identity that the initiator claimed, or the TLS error. Empty if there is neither.
     pub(super) claimed: String,
+    pub(super) hello: Option<Hello>,
 }
 
 impl Responder {
@@ -50,7 +51,7 @@ impl Responder {
         fill(stream, &mut self.hello, HELLO_BYTES)?;
         let Some(bytes) = self.hello.first_chunk() else { return Ok(None) };
         let hello = Hello::decode(bytes)?;
-        let checked = hello.check(local.cluster, local.id, local.discovery_handler.is_some());
+        let checked = hello.check(local.cluster, local.id, local.discovery_receiver());
         checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &local.options.certificates {
@@ -59,7 +60,7 @@ impl Responder {
             if stream.is_sealed() && hello.serves && !is_member() {
                 let subject = shown.and_then(crate::tls::subject).unwrap_or_default();
                 let claimed = format!("{hello}, as {subject}");
-                return Err(Rejection { refusal: TcpRefusal::Untrusted, claimed });
+                return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
             }
         }
         Ok(Some(hello))
@@ -129,19 +130,19 @@ fn check_unproven_client(
         return Ok(());
     }
     let claimed = format!("a client without credentials, which may connect only to {allowed:?}");
-    Err(Rejection { refusal: TcpRefusal::Unproven, claimed })
+    Err(Rejection { claimed, ..TcpRefusal::Unproven.into() })
 }
 
 impl Rejection {
     /// Refuses the sender of `hello`.
     pub(super) fn of(hello: &Hello, refusal: TcpRefusal) -> Self {
-        Self { refusal, claimed: hello.to_string() }
+        Self { refusal, claimed: hello.to_string(), hello: Some(*hello) }
     }
 }
 
 impl From<TcpRefusal> for Rejection {
     fn from(refusal: TcpRefusal) -> Self {
-        Self { refusal, claimed: String::new() }
+        Self { refusal, claimed: String::new(), hello: None }
     }
 }
 
@@ -151,7 +152,7 @@ impl From<io::Error> for Rejection {
             // This is how `Stream` reports TLS errors.
             #[cfg(feature = "tls-no-provider")]
             io::ErrorKind::InvalidData => {
-                Self { refusal: TcpRefusal::Untrusted, claimed: crate::tls::explain(error) }
+                Self { claimed: crate::tls::explain(error), ..TcpRefusal::Untrusted.into() }
             }
             _ => TcpRefusal::Late.into(),
         }

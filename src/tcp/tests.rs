@@ -186,8 +186,11 @@ impl Initiator {
 
 /// Makes `member` accept discovery requests.
 fn answer_requests(member: &Member) {
-    let discovery_handler =
-        DiscoveryHandler { answer: Box::new(|_, _| vec![1]), on_response: Box::new(|_, _| {}) };
+    let discovery_handler = DiscoveryHandler {
+        receiver: ANY_NODE,
+        answer: Box::new(|_, _| vec![1]),
+        on_response: Box::new(|_, _| {}),
+    };
     member.transport.handle().receive(discovery_handler);
 }
 

@@ -94,6 +94,10 @@ pub(crate) struct PeerProbe {
     pub(crate) is_restored: bool,
     /// Whether the sender is empty and waits to be added to a cluster.
     pub(crate) is_joining: bool,
+    /// Whether the sender is empty, and has met a cluster or is a founder that must not bootstrap.
+    pub(crate) only_joins: bool,
+    /// Whether the sender knows of no leader.
+    pub(crate) lacks_leader: bool,
 }
 
 /// A member's state digest after applying an entry (docs/design/divergence.md, "Comparing").
@@ -279,9 +283,16 @@ impl Body {
             Self::TransferAsk { to, term, number } => {
                 put(out, &proto::TransferAsk { to: to.as_u64(), term: *term, number: *number });
             }
-            &Self::PeerProbe(PeerProbe { lineage, is_response, is_restored, is_joining }) => {
-                let lineage = Bytes::copy_from_slice(lineage.as_bytes());
-                put(out, &proto::PeerProbe { lineage, is_response, is_restored, is_joining });
+            Self::PeerProbe(probe) => {
+                let record = proto::PeerProbe {
+                    lineage: Bytes::copy_from_slice(probe.lineage.as_bytes()),
+                    is_response: probe.is_response,
+                    is_restored: probe.is_restored,
+                    is_joining: probe.is_joining,
+                    only_joins: probe.only_joins,
+                    lacks_leader: probe.lacks_leader,
+                };
+                put(out, &record);
             }
             _ => {}
         }
@@ -353,10 +364,15 @@ impl Body {
             }
             20 => {
                 let record: proto::PeerProbe = parse(bytes, "peer probe")?;
-                let proto::PeerProbe { lineage, is_response, is_restored, is_joining } = record;
-                let lineage = lineage[..].try_into().map(Lineage::from_bytes);
-                let lineage = lineage.map_err(|_| FrameError::Field { field: "lineage" })?;
-                Self::PeerProbe(PeerProbe { lineage, is_response, is_restored, is_joining })
+                let lineage = record.lineage[..].try_into().map(Lineage::from_bytes);
+                Self::PeerProbe(PeerProbe {
+                    lineage: lineage.map_err(|_| FrameError::Field { field: "lineage" })?,
+                    is_response: record.is_response,
+                    is_restored: record.is_restored,
+                    is_joining: record.is_joining,
+                    only_joins: record.only_joins,
+                    lacks_leader: record.lacks_leader,
+                })
             }
             18 => {
                 let record: proto::ChangeRefused = parse(bytes, "change refused")?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::{
     mutant::Mutant,
-    sim::{FaultKind, Faults, Plan, run_instances, run_numbered, swarm::Swarm},
+    sim::{FaultKind, Faults, Plan, run_deployment, run_instances, run_numbered, swarm::Swarm},
 };
 
 use super::process::Outcome;
@@ -16,6 +16,7 @@ pub(super) enum Scenario {
     Swarm { setup: Setup, is_remote: bool },
     Instances,
     Numbered,
+    Deployments,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -46,6 +47,7 @@ impl Scenario {
             | Mutant::KeepsWorkUnfit
             | Mutant::OnePermitAtATime
             | Mutant::TrustsRestarts => return Self::Instances,
+            _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
             Mutant::ReadyWhileBehind => Setup::Progress,
             Mutant::AbandonsReadRound => Setup::Harsh,
@@ -67,6 +69,7 @@ impl Scenario {
             }
             Self::Instances => Some(failed("instances", run_instances(seed).err()?)),
             Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
+            Self::Deployments => Some(failed("deployments", run_deployment(seed).err()?)),
         });
         match failure {
             Ok(failure) => failure.unwrap_or(Outcome::Passed),

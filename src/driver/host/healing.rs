@@ -42,6 +42,7 @@ impl Healing {
             });
         }
         config.id_modulus = Some(MODULUS);
+        config.heals = true;
         if config.configured_voters == 0 {
             config.configured_voters = config.configured_members.len();
         }
@@ -128,6 +129,7 @@ impl Host {
         self.shared.published.publish(None);
         self.next_tick = Duration::ZERO;
         self.next_peers = Duration::ZERO;
+        self.next_name_probes = Duration::ZERO;
         self.deferred_ticks = 0;
         self.told = true;
         true

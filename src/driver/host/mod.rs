@@ -35,7 +35,7 @@ use crate::{
         probes::ReportMessage,
         random::RandomSource,
         server::Server,
-        transport::Sockets,
+        transport::{NameProbes, Sockets},
     },
     id::NodeId,
     net::LoopHandle,
@@ -105,6 +105,8 @@ pub struct Host {
     next_scrub: Duration,
     /// The time at which the transport is next asked for the reachability of peers.
     next_peers: Duration,
+    name_probes: Option<NameProbes>,
+    next_name_probes: Duration,
     meter: Meter,
     /// Whether this turn has notified any handle.
     told: bool,

@@ -184,6 +184,8 @@ impl Host {
             log_tasks_out: 0,
             next_scrub: Duration::ZERO,
             next_peers: Duration::ZERO,
+            name_probes: made_for.name_probes,
+            next_name_probes: Duration::ZERO,
             meter,
             told: false,
             over: false,

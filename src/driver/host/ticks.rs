@@ -3,7 +3,7 @@
 //! Invariants: missed ticks are never replayed. Deferred ticks run before any input that arrived
 //! after they were due.
 
-use std::{mem, time::Duration};
+use std::{collections::BTreeSet, mem, time::Duration};
 
 use super::Host;
 use crate::{id::NodeId, mutant::Mutant, node::Peer, task::HOST_SLEEP_MAX, time::Now};
@@ -78,6 +78,24 @@ impl Host {
             let peers = self.transport.peers().into_iter().flat_map(of_members).collect();
             self.node.set_peers(peers);
         }
+        self.probe_names(now.mono);
+    }
+
+    /// Lets the transport probe the names that are due, and passes its findings to the node.
+    fn probe_names(&mut self, now: Duration) {
+        let is_due = now >= self.next_name_probes;
+        let Some(probes) = self.name_probes.as_ref() else { return };
+        if self.node.is_blocked() || !(is_due || self.node.needs_findings()) {
+            return;
+        }
+        let mut addresses = BTreeSet::new();
+        if is_due {
+            let (members, interval) = self.node.names_to_probe();
+            addresses.extend(members.into_iter().map(|id| self.node.address_of(id)));
+            self.next_name_probes = now.saturating_add(interval);
+        }
+        let findings = probes.exchange(self.node.presence(), &addresses);
+        self.node.check_findings(findings);
     }
 
     /// Returns the time of the tick that is `ticks` intervals after the next one.

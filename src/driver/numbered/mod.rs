@@ -9,14 +9,30 @@
 //! Applications use [`HostBuilder::self_healing`](super::HostBuilder::self_healing).
 
 mod policy;
+mod start;
 
 use std::num::NonZeroU64;
 
-pub use self::policy::{Change, Controller, Peers};
-use crate::{id::NodeId, node::Ended};
+pub use self::{
+    policy::{Change, Controller, Peers},
+    start::{Deployment, Start, StartCause, StoreState, choose_start},
+};
+use crate::{
+    config::ConfigBuilder,
+    id::NodeId,
+    node::{Ended, bootstrap_check},
+};
+
+/// The tag of the log record of a bootstrap.
+pub const BOOTSTRAP_TAG: &str = bootstrap_check::BOOTSTRAP_TAG;
 
 /// Ids that are equal modulo this number belong to one server.
 pub const MODULUS: NonZeroU64 = NonZeroU64::new(1_000_000_000_000).expect("it is not 0");
+
+/// Configures a member whose owner runs a [`Controller`].
+pub fn configure(config: ConfigBuilder) -> ConfigBuilder {
+    config.id_modulus(MODULUS).healed_by_policy()
+}
 
 /// Returns the number of the server that has the member id `id`.
 pub fn server(id: NodeId) -> u64 {
@@ -43,7 +59,7 @@ pub fn replacement(id: NodeId, random: u64) -> NodeId {
 
 /// Returns whether `id` is not the first member id of its server.
 fn is_replacement(id: NodeId) -> bool {
-    id.as_u64() >= 2 * MODULUS.get()
+    crate::node::is_replacement(id, MODULUS)
 }
 
 /// Keeps ids below 2^53, so that JSON parsers do not round them.

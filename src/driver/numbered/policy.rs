@@ -125,9 +125,9 @@ fn complete(status: &Status, peers: &Peers) -> Option<Change> {
     let is_restored = !status.predecessors.is_empty();
     let is_missing = |id: &&NodeId| {
         let is_same = |other: &NodeId| is_same_server(*other, **id);
-        // A server that was removed returns under a replacement id.
-        let is_voter =
-            is_restored && !is_replacement(**id) && status.configured.iter().any(is_same);
+        let is_voter = is_restored
+            && !status.removed_applicants.contains(id)
+            && status.configured.iter().any(is_same);
         (is_voter || peers.observers.iter().any(is_same))
             && !status.members.keys().any(is_same)
             && peers.connected.contains(id)
@@ -135,8 +135,7 @@ fn complete(status: &Status, peers: &Peers) -> Option<Change> {
     if let Some(&id) = status.applicants.iter().find(is_missing) {
         return Some(Change::Add(id));
     }
-    let should_vote = |id: &&NodeId| is_restored || is_replacement(**id);
-    let mut caught_up = status.configured.intersection(&status.synced).filter(should_vote);
-    let is_learner = |id: &&NodeId| status.members.get(id).is_some_and(|member| !member.voter);
-    caught_up.find(is_learner).map(|id| Change::Promote(*id))
+    // The configuration stands for a learner only once the voter that it replaces is gone.
+    let mut caught_up = status.configured.intersection(&status.synced);
+    caught_up.find(|id| status.promotable.contains(id)).map(|id| Change::Promote(*id))
 }

@@ -18,7 +18,7 @@ pub struct Health {
     /// For a liveness probe. If this fails, restart the process.
     pub alive: Result<(), String>,
     /// For a readiness probe: the instance can read and write now, and its tree is at most 5 s
-    /// behind the leader's. See [`Status::check_ready`].
+    /// behind the leader's. One that replaces a voter also votes. See [`Status::check_ready`].
     pub ready: Result<(), String>,
     /// Problems that need an operator but do not affect the probes, such as another cluster with
     /// the same name, or voters that differ from the founders. Each is also logged.

@@ -7,9 +7,10 @@ use crate::{
     member::{
         discovery::list,
         introduction::{Introduction, Stage},
+        own_address::DNS_CACHE_MAX,
         peers::Peers,
     },
-    node::{Conflict, Status},
+    node::{Conflict, Status, bootstrap_check::Wait},
 };
 
 /// Returns a member of a cluster that has replaced this one in a rescue.
@@ -56,6 +57,9 @@ impl Controller {
             }
         }
         report.warnings.extend(self.founder_warnings(status));
+        // A balancer is probed rarely, and may lead to one instance several times in a row.
+        let shared = self.check.shared_names(now, DNS_CACHE_MAX);
+        report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
         report.warnings.sort();
         report.warnings.dedup();
         report
@@ -82,7 +86,7 @@ impl Controller {
     fn configured_address(&self, peer: &Introduction) -> Option<&String> {
         self.settings.addresses().find(|address| {
             *address == peer.location.name()
-                || self.peers.responder(address).is_some_and(|it| it.nonce == peer.nonce)
+                || self.peers.responders(address).any(|other| other.nonce == peer.nonce)
         })
     }
 

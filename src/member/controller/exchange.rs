@@ -11,13 +11,15 @@ use crate::{
     id::NodeId,
     member::{
         directory::Location,
+        discovery,
         introduction::{Introduction, LogPosition, PeerEntry, Stage},
         lifecycle::Lifecycle,
         peers::Responder,
         rescue,
     },
+    mutant::Mutant,
     node::Status,
-    tcp::{Answer, ProbeError},
+    tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
 impl Controller {
@@ -28,6 +30,12 @@ impl Controller {
             return Vec::new();
         }
         let mut response = Introduction { seen: source.to_string(), ..self.introduction() };
+        if let Lifecycle::Verifying(check) = &self.lifecycle {
+            // A copy that starts at the same time must recognize this instance as its original.
+            response.id = Some(check.id);
+            response.lineage = self.directory.lineage();
+            return response.encode();
+        }
         let request = Introduction::decode(request);
         if let Some(mut request) = request.filter(|it| it.nonce != self.settings.nonce) {
             let port = request.location.address.strip_prefix(':').and_then(|it| it.parse().ok());
@@ -40,19 +48,27 @@ impl Controller {
                 response.confirmed =
                     request.challenge.filter(|it| node.challenges.receive(*it, now));
             }
+            discovery::report(&mut self.check, &self.settings, None, &request, now);
             self.learn(request, now);
         }
         response.encode()
     }
 
-    /// Handles the result of a probe of `address`.
-    pub(crate) fn probe_finished(
-        &mut self,
-        address: &str,
-        result: Result<Answer, ProbeError>,
-        now: Duration,
-    ) {
-        let responder = match result.and_then(decode) {
+    /// Handles the result of a probe of one socket address of `address`.
+    pub(crate) fn probe_finished(&mut self, address: &str, outcome: ProbeOutcome, now: Duration) {
+        let mut sockets: Vec<Option<SocketAddr>> = outcome.addresses().collect();
+        if Mutant::AsksOneAddress.active() {
+            sockets.truncate(1);
+        }
+        // The name may have moved while the request was in flight.
+        if !sockets.contains(&outcome.socket) {
+            return self.peers.end_probe(address);
+        }
+        let result = outcome.result.and_then(decode);
+        if let Ok((response, _)) = &result {
+            discovery::report(&mut self.check, &self.settings, Some(address), response, now);
+        }
+        let responder = match result {
             Ok((response, _)) if response.nonce == self.settings.nonce => Responder::Itself,
             Ok((response, local)) => {
                 self.address.observe(address, response.seen.parse().ok(), local);
@@ -71,7 +87,7 @@ impl Controller {
                 Responder::None(unanswered)
             }
         };
-        self.peers.record_probe(address, responder, now);
+        self.peers.record_probe(address, &sockets, outcome.socket, responder, now);
         self.report.is_idle = false;
     }
 
@@ -91,6 +107,11 @@ impl Controller {
     }
 
     pub(super) fn introduction(&self) -> Introduction {
+        if self.is_verifying() {
+            // The cluster of the original must learn nothing from a copy.
+            let nonce = self.settings.nonce;
+            return Introduction { nonce, stage: Stage::Joining, ..Introduction::default() };
+        }
         let status = self.status();
         let members = status.map(|it| &it.members).filter(|it| !it.is_empty());
         let entry = |(id, location): (NodeId, &Location)| PeerEntry {
@@ -151,8 +172,11 @@ impl Controller {
     }
 
     fn stage(&self) -> Stage {
+        // An instance that is not a founder must not keep the founders from their first start.
+        let is_forbidden = self.settings.never_found && self.address.founder().is_some();
+        let may_bootstrap = !is_forbidden && !self.check.has_met_cluster();
         match self.lifecycle {
-            Lifecycle::Discovering(_) if self.may_bootstrap => Stage::Empty,
+            Lifecycle::Discovering(_) if may_bootstrap => Stage::Empty,
             Lifecycle::Bootstrapping => Stage::Bootstrapping,
             Lifecycle::Active | Lifecycle::Rescuing(_) | Lifecycle::Replacing(_) => Stage::Member,
             _ => Stage::Joining,
@@ -161,7 +185,7 @@ impl Controller {
 
     fn learn(&mut self, introduction: Introduction, now: Duration) {
         // Another cluster with the same founders has the same member ids, at other addresses.
-        if introduction.may_share(self.lineage()) {
+        if introduction.may_share(self.lineage()) && !self.is_verifying() {
             if !introduction.founders.is_empty() && introduction.id.is_some() {
                 self.learned_founders.clone_from(&introduction.founders);
             }

@@ -6,10 +6,11 @@ use super::Controller;
 use crate::{
     id::NodeId,
     member::{
+        directory::Location,
         introduction::Introduction,
         reconcile::{Change, MemberState, Membership},
     },
-    node::{Role, Status, Waiting},
+    node::{MemberEntry, Role, Status, Waiting},
     release::Release,
 };
 
@@ -68,6 +69,60 @@ impl Controller {
         let change = changes.into_iter().find(|it| !leader.delayed.contains_key(it))?;
         self.node.as_mut()?.leader.pending = Some((change, now + CHANGE_TIMEOUT));
         Some(change)
+    }
+
+    /// Returns whether this instance is a learner that the leader is going to promote by itself.
+    ///
+    /// It applies the leader's rules to its own view, in which every member that it hears from has
+    /// caught up, and every other one is gone for good.
+    pub(in crate::member) fn awaits_promotion(&self, status: &Status) -> bool {
+        let is_learner = status.members.get(&status.id).is_some_and(|member| !member.voter);
+        let Some(leader) = status.leader.filter(|_| is_learner && !self.is_leaving) else {
+            return false;
+        };
+        let is_undecided = |address: &String| self.peers.result(address).is_none();
+        if self.address.founder().is_none() && self.settings.founders.iter().any(is_undecided) {
+            return true;
+        }
+        let founders = self.contact(leader).map(|contact| &contact.founders);
+        let founders = founders.filter(|founders| !founders.is_empty()).unwrap_or(self.founders());
+        let own = self.location();
+        let member = |(&id, entry): (&NodeId, &MemberEntry)| {
+            let location = if id == status.id { Some(&own) } else { self.directory.get(id) };
+            let claim = location.map(Location::name).filter(|name| founders.contains(*name));
+            let is_alive = id == status.id || id == leader || self.contact(id).is_some();
+            MemberState {
+                id,
+                is_voter: entry.voter,
+                is_synced: is_alive,
+                silent_for: if is_alive { Duration::ZERO } else { Duration::MAX },
+                leaves: location.is_some_and(|location| location.leaves),
+                address: location.map(|location| location.address.as_str()),
+                claim: claim.map(String::as_str),
+                verified_for: if is_alive && claim.is_some() {
+                    Duration::MAX
+                } else {
+                    Duration::ZERO
+                },
+            }
+        };
+        let members: Vec<MemberState<'_>> = status.members.iter().map(member).collect();
+        let is_founder =
+            members.iter().any(|member| member.id == status.id && member.claim.is_some());
+        let mut voters = members.iter().filter(|member| member.is_voter);
+        let voters_agree = voters.all(|voter| {
+            let listed = self.contact(voter.id).map(|contact| &contact.founders);
+            listed.is_none_or(|listed| listed.is_empty() || listed == founders)
+        });
+        let membership = Membership {
+            leader,
+            members,
+            applicants: Vec::new(),
+            founders: founders.len(),
+            may_demote: voters_agree && status.release >= Release::V0_3,
+            needs_voters: false,
+        };
+        is_founder && membership.will_promote(status.id)
     }
 
     fn observe_members(&mut self, now: Duration) {

@@ -8,8 +8,12 @@ use std::{
 use super::{Action, Controller};
 use crate::{
     id::NodeId,
-    member::{directory::Location, introduction::Stage, lifecycle::Lifecycle},
-    node::{Role, Status},
+    member::{
+        directory::Location,
+        introduction::{Introduction, Stage},
+        lifecycle::Lifecycle,
+    },
+    node::{Role, Status, bootstrap_check::search_interval},
 };
 
 /// The state of the transport.
@@ -24,7 +28,7 @@ pub(crate) struct Links {
 /// A request to the transport.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum TransportAction {
-    /// Send this request to the address, and report the result with
+    /// Send this request to every address of the name, and report each result with
     /// [`Controller::probe_finished`].
     Probe(String, Vec<u8>),
     /// Use this address for new connections to the member.
@@ -61,12 +65,13 @@ impl Controller {
         }
         let intervals = self.probe_intervals();
         let due = self.peers.start_probes(&intervals, now);
+        self.next_probe_at = self.peers.next_due(&intervals);
         if !due.is_empty() {
             let request = self.introduction().encode();
             let probes = due.into_iter().map(|it| TransportAction::Probe(it, request.clone()));
             actions.extend(probes.map(Action::Transport));
         }
-        intervals.values().any(|it| *it < RETRY)
+        intervals.values().any(|interval| *interval <= SEARCH)
     }
 
     fn update_dials(&mut self, actions: &mut Vec<Action>, now: Duration) {
@@ -109,6 +114,9 @@ impl Controller {
     }
 
     fn probe_intervals(&self) -> BTreeMap<String, Duration> {
+        if let Lifecycle::Verifying(check) = &self.lifecycle {
+            return check.addresses.iter().map(|address| (address.clone(), SEARCH)).collect();
+        }
         let others = self.directory.iter().filter(|it| Some(it.0) != self.id());
         let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
         let addresses: BTreeSet<&String> =
@@ -136,21 +144,29 @@ impl Controller {
         let Some(status) = status else {
             return if is_founder { FOUNDER_SEARCH } else { SEARCH };
         };
-        if self.peers.is_itself(address) || self.settings.advertise.as_ref() == Some(address) {
-            return SETTLED;
-        }
-        let responder = self.peers.responder(address);
-        let member =
-            responder.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
-        let member = member.and_then(|it| it.id).filter(|id| self.links.connected.contains(id));
-        let Some(member) = member.filter(|_| status.leader.is_some()) else {
-            // An empty founder may start there at any time, and must hear from this member before
-            // it bootstraps a second cluster.
-            return if is_founder { FOUNDER_SEARCH } else { RETRY };
+        // A connection outlives a change of its name, so an empty founder that has taken the name
+        // over hears of this cluster only through a probe.
+        let searches = is_founder && !self.settings.found_at_once;
+        let settled = if searches && status.leader.is_none_or(|leader| leader == status.id) {
+            search_interval(self.founders().len())
+        } else {
+            SETTLED
         };
-        let is_voter = status.members.get(&member).is_some_and(|it| it.voter);
-        let may_change = !status.synced.contains(&member) || (is_founder && !is_voter);
-        if status.role == Role::Leader && may_change { RETRY } else { SETTLED }
+        // An empty founder may start there at any time, and must hear from this member before it
+        // bootstraps a second cluster.
+        let vacant = if is_founder { FOUNDER_SEARCH } else { RETRY };
+        let interval = |peer: &Introduction| {
+            let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
+            let member = peer.id.filter(|id| is_member && self.links.connected.contains(id));
+            let Some(member) = member.filter(|_| status.leader.is_some()) else { return vacant };
+            let is_voter = status.members.get(&member).is_some_and(|entry| entry.voter);
+            let may_change = !status.synced.contains(&member) || (is_founder && !is_voter);
+            if status.role == Role::Leader && may_change { RETRY } else { settled }
+        };
+        let is_own = self.peers.includes_itself(address)
+            || self.settings.advertise.as_ref() == Some(address);
+        let intervals = self.peers.responders(address).map(interval);
+        intervals.chain(is_own.then_some(settled)).min().unwrap_or(vacant)
     }
 }
 

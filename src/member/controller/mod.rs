@@ -18,8 +18,9 @@ use self::leader::LeaderState;
 pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
 use super::{
+    copy_check::{CopyCheck, Verdict},
     directory::{Directory, Location},
-    discovery::{Decision, Discovery, find_cluster},
+    discovery::{self, Decision, Discovery, find_cluster},
     introduction::Stage,
     lifecycle::{Event, Lifecycle},
     own_address::OwnAddress,
@@ -32,7 +33,10 @@ use super::{
 use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
-    node::{Conflict, Status, Waiting},
+    node::{
+        Conflict, Status, Waiting,
+        bootstrap_check::{self, BootstrapCheck, Permit, Wait},
+    },
 };
 
 /// A step that the owner of the controller must carry out.
@@ -40,7 +44,13 @@ use crate::{
 pub(super) enum Action {
     Transport(TransportAction),
     /// Start a node that bootstraps the cluster under this id.
-    Bootstrap(NodeId),
+    Bootstrap(NodeId, Permit),
+    /// Record durably that a cluster exists.
+    RememberCluster,
+    /// Start the node that has waited for the check of its store.
+    Resume,
+    /// Stop, because the store is a copy of that of the member at this address.
+    RejectCopy(String),
     /// Start a node that joins the cluster with these members.
     Join(BTreeSet<NodeId>),
     /// Stop the node with this id. Repeated until it has stopped.
@@ -81,8 +91,11 @@ pub(crate) struct Controller {
     previously_connected: BTreeSet<NodeId>,
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
-    /// `false` once the instance has been a member.
-    may_bootstrap: bool,
+    check: BootstrapCheck,
+    /// Whether the data directory shows that the instance has met its cluster.
+    remembers_cluster: bool,
+    /// The time at which the next probe is due.
+    next_probe_at: Duration,
     is_leaving: bool,
     /// The founders that another member has last listed.
     learned_founders: BTreeSet<String>,
@@ -114,6 +127,8 @@ pub(super) struct Report {
     pub(super) warnings: Vec<String>,
     /// A configured peer whose history is unrelated to this cluster's.
     pub(super) conflict: Option<Conflict>,
+    /// Whether the node must not complete the bootstrap that it has begun.
+    pub(super) suspends_bootstrap: bool,
     /// Whether nothing is due, so that turns can be skipped until something changes.
     is_idle: bool,
 }
@@ -125,6 +140,7 @@ impl Controller {
             directory.set(settings.founder_id(address), Location::at(address));
         }
         Self {
+            check: discovery::new_check(&settings),
             settings,
             lifecycle: Lifecycle::Starting,
             node: None,
@@ -135,7 +151,8 @@ impl Controller {
             links: Links::default(),
             previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
-            may_bootstrap: true,
+            remembers_cluster: false,
+            next_probe_at: Duration::MAX,
             is_leaving: false,
             learned_founders: BTreeSet::new(),
             report: Report { waiting: Some(STARTING.to_owned()), ..Report::default() },
@@ -192,9 +209,32 @@ impl Controller {
         self.report.is_idle && current.is_none_or(is_unchanged)
     }
 
+    /// Returns the time at which an idle controller needs a turn.
+    pub(super) fn next_probe_at(&self) -> Duration {
+        self.next_probe_at
+    }
+
+    /// Returns whether the instance has a member's data, and has not started its node yet.
+    pub(super) fn is_verifying(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Verifying(_))
+    }
+
+    /// Records that the store has the data of member `id`. Returns whether its node must wait for
+    /// [`Action::Resume`].
+    pub(super) fn store_found(&mut self, id: NodeId, now: Duration) -> bool {
+        if let Some(check) = CopyCheck::new(id, &self.settings, &self.directory, now) {
+            self.transition(Event::StoreFound(check));
+        }
+        self.is_verifying()
+    }
+
     /// Records that the instance has no store. It looks for its cluster from `since` on.
-    pub(super) fn store_absent(&mut self, may_bootstrap: bool, since: Duration) {
-        self.may_bootstrap = may_bootstrap || Mutant::FoundsAgain.active();
+    pub(super) fn store_absent(&mut self, has_met_cluster: bool, since: Duration) {
+        self.check = discovery::new_check(&self.settings);
+        self.remembers_cluster = has_met_cluster;
+        if has_met_cluster && !Mutant::FoundsAgain.active() {
+            self.check.remember_cluster();
+        }
         self.node = None;
         self.address.remember(None, since);
         self.transition(Event::StoreAbsent(since));
@@ -325,6 +365,7 @@ impl Controller {
 
         let mut actions = Vec::new();
         self.report = self.conflict_report(now);
+        self.update_check(&mut actions, now);
         self.report.waiting = self.act(&mut actions, now);
         if let Some(node) = &mut self.node {
             actions.extend(node.challenges.start_read(now).then_some(Action::ConfirmQuorum));
@@ -435,24 +476,57 @@ impl Controller {
         }
     }
 
+    /// Gives the bootstrap check the facts that do not come with an introduction.
+    fn update_check(&mut self, actions: &mut Vec<Action>, now: Duration) {
+        if !matches!(self.lifecycle, Lifecycle::Discovering(_) | Lifecycle::Bootstrapping) {
+            return;
+        }
+        discovery::report_silence(&mut self.check, &self.settings, &self.peers);
+        // With several founders, such connections are a normal part of the bootstrap. So are they
+        // once a sole founder has started its node.
+        let is_alone = self.settings.founders.len() == 1 && self.node.is_none();
+        if is_alone && self.links.was_mistaken_for_member {
+            let report = bootstrap_check::Report::Unknown;
+            self.check.contacted(&discovery::name("this address"), report, now);
+        }
+        if self.check.has_met_cluster() && !std::mem::replace(&mut self.remembers_cluster, true) {
+            actions.push(Action::RememberCluster);
+        }
+        // The node's own handshake waits for a silent founder.
+        let is_withdrawn = |wait: Wait| !matches!(wait, Wait::SilentFounders(_));
+        self.report.suspends_bootstrap =
+            self.node.is_some() && self.check.decide(now).is_err_and(is_withdrawn);
+    }
+
     /// Adds the actions of the current state. Returns the reason why the instance cannot serve.
     fn act(&self, actions: &mut Vec<Action>, now: Duration) -> Option<String> {
         match &self.lifecycle {
             Lifecycle::Starting => Some(STARTING.to_owned()),
+            Lifecycle::Verifying(check) => {
+                actions.extend(match check.verdict(&self.peers, &self.directory, now) {
+                    Verdict::Undecided => None,
+                    Verdict::Start => Some(Action::Resume),
+                    Verdict::Copy(address) => Some(Action::RejectCopy(address)),
+                });
+                Some(STARTING.to_owned())
+            }
             Lifecycle::Discovering(since) if now < *since => {
                 Some("waiting before rejoining the cluster with an empty store".to_owned())
             }
-            Lifecycle::Discovering(since) => {
-                actions.push(match self.discover(now - *since, now) {
+            Lifecycle::Discovering(_) => {
+                actions.push(match self.discovery(now).decide() {
                     Decision::Wait(reason) => return Some(reason),
-                    Decision::Bootstrap(id) => Action::Bootstrap(id),
+                    Decision::Bootstrap(id, permit) => Action::Bootstrap(id, permit),
                     Decision::Join(cluster) => Action::Join(cluster.members),
                 });
                 Some(STARTING.to_owned())
             }
-            Lifecycle::Bootstrapping | Lifecycle::Joining(_) | Lifecycle::Active => {
-                self.node_waiting()
-            }
+            Lifecycle::Bootstrapping => match self.check.decide(now) {
+                // The cluster that it has met is usually the one that it is bootstrapping.
+                Ok(_) | Err(Wait::SilentFounders(_) | Wait::HasMet(_)) => self.node_waiting(),
+                Err(wait) => Some(self.discovery(now).explain(&wait)),
+            },
+            Lifecycle::Joining(_) | Lifecycle::Active => self.node_waiting(),
             Lifecycle::Rescuing(rescue) => {
                 actions.extend(rescue.needs_longest_ttl().then_some(Action::MeasureLeases));
                 // A request that is going to be refused must not make a healthy member unready.
@@ -471,17 +545,8 @@ impl Controller {
         }
     }
 
-    fn discover(&self, listened: Duration, now: Duration) -> Decision {
-        let discovery = Discovery {
-            settings: &self.settings,
-            peers: &self.peers,
-            own: self.address.founder(),
-            may_bootstrap: self.may_bootstrap,
-            was_mistaken_for_member: self.links.was_mistaken_for_member,
-            listened,
-            now,
-        };
-        discovery.decide()
+    fn discovery(&self, now: Duration) -> Discovery<'_> {
+        Discovery { settings: &self.settings, peers: &self.peers, check: &self.check, now }
     }
 
     fn node_waiting(&self) -> Option<String> {

@@ -8,7 +8,7 @@ use crate::{
     id::{Boot, ClusterId, StoreId},
     member::introduction::{Introduction, LogPosition, PeerEntry},
     node::{MemberEntry, Node, Restored},
-    tcp::Answer,
+    tcp::{Answer, ProbeOutcome},
 };
 
 const OWN: Lineage = Lineage::from_bytes([1; 16]);
@@ -29,6 +29,8 @@ fn controller() -> Controller {
         founders: ["a:1", "b:1"].map(str::to_owned).into(),
         seeds: BTreeSet::new(),
         found_at_once: false,
+        never_found: false,
+        is_in_process: false,
         advertise: None,
         listen: ([0, 0, 0, 0], 1).into(),
         session_ttl: at(10),
@@ -64,7 +66,8 @@ fn member(number: u64, lineage: Lineage) -> Introduction {
 
 fn hear(controller: &mut Controller, address: &str, response: &Introduction, now: Duration) {
     let answer = Answer { bytes: response.encode(), local_ip: Some(IpAddr::from([10, 0, 0, 9])) };
-    controller.probe_finished(address, Ok(answer), now);
+    let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result: Ok(answer) };
+    controller.probe_finished(address, outcome, now);
 }
 
 /// Returns whether the controller stops its node, given this status and response from `b:1`.

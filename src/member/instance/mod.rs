@@ -12,7 +12,7 @@ use self::stores::Stores;
 use super::{
     MemberError,
     controller::{Action, Controller, Links, Report, TransportAction},
-    data_dir::{DataDir, MEMBERS},
+    data_dir::{DataDir, JOINS, MEMBERS},
     reconcile::Change,
     rescue_file::RescueFile,
     succession::Succession,
@@ -98,7 +98,7 @@ impl Instance {
         }
     }
 
-    /// Reads the data directory. Returns the node to run, if the directory has a member's data.
+    /// Reads the data directory. Returns the node to run, if it starts at once.
     pub(crate) fn start(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
         self.dir.prepare()?;
         match self.dir.read_text(MEMBERS) {
@@ -163,7 +163,12 @@ impl Instance {
         for action in actions {
             match action {
                 Action::Transport(action) => output.transport.push(action),
-                Action::Bootstrap(id) => output.host = Some(self.bootstrap(id, now)?),
+                Action::Bootstrap(id, permit) => {
+                    output.host = Some(self.bootstrap(id, &permit, now)?);
+                }
+                Action::RememberCluster => self.dir.write(JOINS, b"")?,
+                Action::Resume => output.host = self.resume_verified(now),
+                Action::RejectCopy(address) => return Err(self.reject_copy(address)),
                 Action::Join(members) => output.host = Some(self.join(&members, now)?),
                 Action::ReplaceStore => self.replace_damaged_store(now)?,
                 Action::Change(change) => self.request_change(change),
@@ -235,6 +240,9 @@ impl Instance {
         }
         if report.conflict != self.published.conflict {
             self.client.set_conflict(report.conflict.clone());
+        }
+        if report.suspends_bootstrap != self.published.suspends_bootstrap {
+            self.client.suspend_bootstrap(report.suspends_bootstrap);
         }
         self.published = report;
     }

@@ -13,9 +13,10 @@ use crate::{
         MemberError,
         controller::NodeStart,
         data_dir::{JOINS, REPAIRS, RESCUED, Store},
+        discovery,
         succession::RescuedState,
     },
-    node::{DiskFault, Ended, LocalRecordError, OpenError},
+    node::{DiskFault, Ended, LocalRecordError, OpenError, bootstrap_check::Permit},
     wal::WalError,
 };
 
@@ -23,6 +24,8 @@ use crate::{
 pub(super) struct Stores {
     /// An open store without data, which no node uses yet.
     blank: Option<Store>,
+    /// The node that waits for the check of its store, with its boot counter.
+    unverified: Option<(Host, u64)>,
     /// Whether the running node started without data.
     started_empty: bool,
     /// The error that made the store unusable, until the store is replaced.
@@ -42,12 +45,12 @@ impl Instance {
         let result = match self.dir.open_store() {
             Ok(Some(store)) if store.restored.has_state() => {
                 let config = self.config_for(&store);
-                self.start_node(store, config, NodeStart::Resume, now).map(Some)
+                self.open_node(store, config, now).map(|node| self.verify(node, now))
             }
             Ok(blank) => {
                 self.stores.blank = blank;
-                let may_bootstrap = self.dir.read(JOINS, 0)?.is_none();
-                self.controller.lock().store_absent(may_bootstrap, now);
+                let has_met_cluster = self.dir.read(JOINS, 0)?.is_some();
+                self.controller.lock().store_absent(has_met_cluster, now);
                 Ok(None)
             }
             Err(error) => Err(error.into()),
@@ -55,13 +58,43 @@ impl Instance {
         result.or_else(|error| self.await_repair(error, now).map(|()| None))
     }
 
-    pub(super) fn bootstrap(&mut self, id: NodeId, now: Duration) -> Result<Host, MemberError> {
+    /// Returns the node of a store that has turned out not to be a copy.
+    pub(super) fn resume_verified(&mut self, now: Duration) -> Option<Host> {
+        let (host, boot) = self.stores.unverified.take()?;
+        self.controller.lock().node_started(host.id(), boot, NodeStart::Resume, now);
+        Some(host)
+    }
+
+    /// Closes a store whose original runs at `address`.
+    pub(super) fn reject_copy(&mut self, address: String) -> MemberError {
+        self.stores.unverified = None;
+        MemberError::Copy { address }
+    }
+
+    /// Returns the node of an existing store, unless that must be checked first.
+    fn verify(&mut self, (host, boot): (Host, u64), now: Duration) -> Option<Host> {
+        let must_wait = self.controller.lock().store_found(host.id(), now);
+        self.stores.unverified = Some((host, boot));
+        if must_wait { None } else { self.resume_verified(now) }
+    }
+
+    pub(super) fn bootstrap(
+        &mut self,
+        id: NodeId,
+        permit: &Permit,
+        now: Duration,
+    ) -> Result<Host, MemberError> {
+        permit.log(&self.logger);
+        let controller = self.controller.lock();
+        let founders = controller.settings().founder_ids();
+        if let Some(warning) = discovery::loopback_warning(controller.settings()) {
+            warn!(self.logger, "{}", warning);
+        }
+        drop(controller);
         let blank =
             self.stores.blank.take().filter(|it| it.id == id && it.is_founders() != Some(false));
         let store = blank.map_or_else(|| self.dir.create_store(id), Ok)?;
-        let founders = self.controller.lock().settings().founder_ids();
-        // The controller has already listened for an existing cluster.
-        let config = Config::founding(self.dir.cluster, id, founders).found_at_once(true);
+        let config = Config::founding(self.dir.cluster, id, founders).checked_by_owner(true);
         self.start_node(store, config, NodeStart::Bootstrap, now)
     }
 
@@ -80,7 +113,8 @@ impl Instance {
             Some(true) => NodeStart::Bootstrap,
             _ => NodeStart::Join,
         };
-        let config = self.config_for(&store);
+        // It may adopt that bootstrap, but not complete another.
+        let config = self.config_for(&store).checked_by_owner(false);
         self.start_node(store, config, start, now)
     }
 
@@ -162,7 +196,7 @@ impl Instance {
         // The delay keeps an instance that is rejected again and again from filling its disk.
         let delay = REJOIN_DELAY * (1 << self.stores.replaced.min(REJOIN_DOUBLINGS_MAX));
         self.stores.replaced += 1;
-        self.controller.lock().store_absent(false, now + delay);
+        self.controller.lock().store_absent(true, now + delay);
         Ok(())
     }
 
@@ -212,7 +246,19 @@ impl Instance {
         start: NodeStart,
         now: Duration,
     ) -> Result<Host, MemberError> {
-        let Store { id, log, restored } = store;
+        let (host, boot) = self.open_node(store, config, now)?;
+        self.controller.lock().node_started(host.id(), boot, start, now);
+        Ok(host)
+    }
+
+    /// Returns the node for `store`, and its boot counter.
+    fn open_node(
+        &mut self,
+        store: Store,
+        config: ConfigBuilder,
+        now: Duration,
+    ) -> Result<(Host, u64), MemberError> {
+        let Store { log, restored, .. } = store;
         let boot = restored.boot.counter;
         self.stores.started_empty = !restored.has_state();
         self.stores.forgive_at = Some(now + FORGIVE_AFTER);
@@ -223,8 +269,8 @@ impl Instance {
         // The new node has not been told of these.
         self.published.conflict = None;
         self.published.warnings.clear();
-        self.controller.lock().node_started(id, boot, start, now);
-        Ok(host)
+        self.published.suspends_bootstrap = false;
+        Ok((host, boot))
     }
 }
 

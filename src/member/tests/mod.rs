@@ -1,6 +1,7 @@
 //! Tests of instances on loopback that bootstrap or join a cluster, lose their disks, and leave.
 #![expect(clippy::disallowed_methods, reason = "real instances need real time")]
 
+mod founding;
 mod readiness;
 #[cfg(target_os = "linux")]
 mod reclaiming;
@@ -61,7 +62,7 @@ fn patient(config: crate::ConfigBuilder) -> crate::ConfigBuilder {
 
 fn ready(members: &[&Member]) {
     for (at, member) in members.iter().enumerate() {
-        until(&format!("{at} is ready: {:?}", member.health()), || member.health().ready.ok());
+        until_ok(&format!("{at} is ready"), || member.health().ready);
     }
 }
 

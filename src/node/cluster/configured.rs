@@ -39,6 +39,8 @@ pub(in crate::node) struct ConfiguredPeers {
     /// The last probe from each of them. It does not expire: a peer that is down keeps its data.
     probes: BTreeMap<NodeId, PeerProbe>,
     pub(super) answers: Answers,
+    /// Whether this learner has seen a voter with another id of its own server.
+    pub(super) replaces_voter: bool,
     /// A conflict that the owner of the node has detected.
     reported: Option<Conflict>,
     /// Warnings of the owner of the node, which the status passes on.
@@ -68,6 +70,7 @@ impl Node {
 
     /// Once per election timeout, probes the configured members that are not in the cluster.
     pub(in crate::node) fn tick_configured(&mut self) {
+        self.configured.replaces_voter = self.replaces_voter(self.config.id);
         let is_due = self.clock.tick % u64::from(self.config.election_ticks) == 1;
         if !is_due || !self.identity.takes_part() {
             return;
@@ -172,18 +175,26 @@ impl Node {
         if self.identity.takes_part() {
             return None;
         }
-        let (&id, _) = self.configured.probes.iter().find(|(_, probe)| probe.is_restored)?;
+        let is_restored = |probe: &PeerProbe| {
+            probe.is_restored && probe.lineage != Lineage::NONE && !self.is_obsolete(*probe)
+        };
+        let (&id, _) = self.configured.probes.iter().find(|(_, probe)| is_restored(probe))?;
         Some(Waiting::RestoredPeer(id))
     }
 
     pub(super) fn send_probe(&mut self, to: NodeId, is_response: bool) {
-        let probe = PeerProbe {
+        self.send(to, Body::PeerProbe(self.probe(is_response)));
+    }
+
+    pub(super) fn probe(&self, is_response: bool) -> PeerProbe {
+        PeerProbe {
             lineage: self.namespace.lineage(),
             is_response,
             is_restored: self.namespace.ancestry().is_restored(),
             is_joining: self.membership.members.is_empty(),
-        };
-        self.send(to, Body::PeerProbe(probe));
+            only_joins: self.only_joins(),
+            lacks_leader: self.consensus.leader().is_none(),
+        }
     }
 
     fn log_difference(&mut self) {
@@ -203,7 +214,7 @@ impl Node {
         self.configured.compared = voters;
     }
 
-    fn is_same_server(&self, one: NodeId, other: NodeId) -> bool {
+    pub(super) fn is_same_server(&self, one: NodeId, other: NodeId) -> bool {
         self.config.id_modulus.map_or(one == other, |it| one.as_u64() % it == other.as_u64() % it)
     }
 

@@ -1,187 +1,373 @@
-//! Detection of an existing cluster to which an empty member belongs (docs/design/identity.md,
-//! "Founding alone").
+//! The node's side of the bootstrap check (docs/design/identity.md, "The bootstrap check").
 //!
-//! A sole founder has no peers to ask. If it bootstrapped a cluster earlier and then lost its disk,
-//! the other members of that cluster keep contacting it. It therefore listens first, and bootstraps
-//! only if there is no such contact.
+//! A founder that has not bootstrapped probes every member that it knows of, and passes the
+//! answers and all other contacts to the check. It agrees to a bootstrap only with a permit.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, mem, time::Duration};
 
+#[cfg(feature = "driver")]
+use bytes::Bytes;
+
+use super::bootstrap_check::{
+    BootstrapCheck, CheckOptions, Name, Permit, ProcessId, Report, Wait, listening_period,
+};
 use crate::{
-    config::{Config, MEMBERS_MAX},
-    id::{NodeId, StoreId},
-    node::{Ended, Node, StepError, reporting::waiting::Waiting},
-    wire::{Body, Frame, Hello, Refusal},
+    config::Config,
+    id::{Lineage, NodeId, StoreId},
+    mutant::Mutant,
+    node::{Node, StepError, cluster::identity::Identity, reporting::waiting::Waiting},
+    wire::{Body, Frame, PeerProbe, Refusal},
 };
 
-/// The record of contacts from other clusters with the same name.
+/// The state of a node's bootstrap check.
 #[derive(Debug)]
-pub(in crate::node) struct ClusterDetector {
-    /// The number of ticks by which a contact delays the bootstrap.
-    ticks: u64,
-    /// The earliest tick at which to bootstrap.
-    due_tick: u64,
-    contact: Option<Contact>,
-    /// Members of other clusters that treat this member as their peer.
-    pub(in crate::node) strangers: BTreeSet<NodeId>,
+pub(in crate::node) struct Bootstrap {
+    check: BootstrapCheck,
+    /// The latest decision.
+    decision: Result<Permit, Wait>,
+    /// Whether the owner of the node, which runs a check of its own, has withdrawn its permit.
+    is_suspended: bool,
+    /// The named members that have answered a probe.
+    answered: BTreeSet<NodeId>,
+    /// The members with an address that the transport is still probing for the first time.
+    pending: BTreeSet<NodeId>,
+    is_logged: bool,
 }
 
-/// A process that treats this member as its peer before this member has bootstrapped.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Contact {
-    /// A member of an existing cluster.
-    Member(NodeId),
-    /// A founder with a different list of founders.
-    Founder(NodeId),
+/// The results of a transport's own probes, which reach every address of a member's name.
+#[cfg(feature = "driver")]
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The [presence](Node::presence) of other processes. An answer has the member that was asked.
+    pub(crate) presences: Vec<(Option<NodeId>, Bytes)>,
+    /// The members with an address that has had no result yet.
+    pub(crate) pending: BTreeSet<NodeId>,
+    /// The sender and the intended receiver of each connection that was meant for another member.
+    pub(crate) misdirected: BTreeSet<(NodeId, NodeId)>,
 }
 
-impl ClusterDetector {
-    pub(in crate::node) fn new(config: &Config) -> Self {
-        let ticks = LISTEN_PERIOD.as_nanos().div_ceil(config.tick_interval.as_nanos());
-        let ticks = u64::try_from(ticks).unwrap_or(u64::MAX).max(config.election_ticks.into());
-        Self { ticks, due_tick: ticks, contact: None, strangers: BTreeSet::new() }
+impl Bootstrap {
+    pub(in crate::node) fn new(config: &Config, identity: &Identity) -> Self {
+        let founders = config.founders.iter().flatten().copied();
+        let options = CheckOptions {
+            period: listening_period(founders.clone().count()).max(config.election_timeout()),
+            found_at_once: config.found_at_once,
+            never_found: config.never_found,
+            is_restore: identity.is_of_backup(),
+        };
+        let own = process(identity.own.store);
+        let mut check = BootstrapCheck::new(own, founders.map(Name::Member), options);
+        if identity.has_met_cluster() {
+            check.remember_cluster();
+        }
+        check.answered(&Name::Member(config.id), own, Report::Empty, Duration::ZERO);
+        Self {
+            decision: check.decide(Duration::ZERO),
+            check,
+            is_suspended: config.owner_permits == Some(false),
+            answered: BTreeSet::new(),
+            pending: BTreeSet::new(),
+            is_logged: !identity.bootstraps(),
+        }
+    }
+
+    /// Returns whether the node may agree to a bootstrap, and complete it.
+    pub(in crate::node) fn is_permitted(&self) -> bool {
+        self.decision.is_ok() && !self.is_suspended
     }
 }
 
 impl Node {
-    /// Allows the bootstrap once the listening period has passed without a contact.
+    /// Withdraws or restores the permit of the node's owner.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn suspend_bootstrap(&mut self, is_suspended: bool) {
+        self.bootstrap.is_suspended = is_suspended;
+        // The next tick or frame renews the permit.
+        self.identity.set_permitted(false);
+    }
+
     pub(in crate::node) fn tick_founding(&mut self) {
-        if self.identity.listens() && self.clock.tick >= self.founding.due_tick {
-            self.founding.contact = None;
-            self.identity.listen(false);
+        if !self.identity.takes_part() {
+            let own = process(self.identity.own.store);
+            let now = self.check_time();
+            self.bootstrap.check.answered(&Name::Member(self.config.id), own, Report::Empty, now);
+            self.ask_named_members();
+            self.decide_bootstrap();
         }
-        if self.identity.takes_part() && self.membership.members.contains_key(&self.config.id) {
+        if self.belongs() {
+            self.log_bootstrap();
             self.identity.set_member_since_ms(self.clock.now.wall_ms);
         }
     }
 
-    /// Returns the reason for the wait while this member listens for an existing cluster.
-    pub(in crate::node) fn waits_for_existing_cluster(&self) -> Option<Waiting> {
-        self.identity.listens().then_some(match self.founding.contact {
-            None => Waiting::Calls,
-            Some(Contact::Member(id)) => Waiting::LivingCluster(id),
-            Some(Contact::Founder(id)) => Waiting::OtherBootstrap(id),
+    /// Returns the reason why the check keeps this founder from bootstrapping.
+    pub(in crate::node) fn waits_for_permit(&self) -> Option<Waiting> {
+        let wait =
+            self.bootstrap.decision.as_ref().err().filter(|_| !self.identity.takes_part())?;
+        Some(match wait {
+            // The handshake between the founders names them more precisely.
+            Wait::SilentFounders(_) => return None,
+            Wait::Listening(_) | Wait::Pending(_) if self.identity.lacks_greeting() => return None,
+            Wait::Listening(_) => Waiting::Calls,
+            Wait::HasMet(Some(Name::Member(id))) | Wait::Contacted(Name::Member(id)) => {
+                Waiting::LivingCluster(*id)
+            }
+            Wait::OtherFounders(Name::Member(id), _) => Waiting::OtherBootstrap(*id),
+            Wait::Shared(name) => Waiting::Cluster(format!(
+                "several processes answer as {name}, or at its address: give each founder an id \
+                 and an address of its own, and not those of a load balancer or a shared DNS name"
+            )),
+            other => Waiting::Cluster(other.to_string()),
         })
     }
 
-    /// Checks whether a frame comes from another cluster that treats this member as its peer.
-    /// Returns `Err` if the frame must not be processed further.
-    pub(in crate::node) fn check_foreign_cluster(
-        &mut self,
-        frame: &Frame,
-    ) -> Result<(), StepError> {
+    /// Passes a frame that reaches a founder before its bootstrap to the check. Returns `Err` if
+    /// the frame must not be processed further.
+    pub(super) fn check_contact(&mut self, frame: &Frame) -> Result<(), StepError> {
         let from = frame.from;
+        let store = frame.incarnation.store;
         let hello = match &frame.body {
             Body::Hello(hello) => Some(hello),
             _ => None,
         };
-        let known = hello.and_then(|it| it.receiver).filter(|it| *it != self.identity.own.store);
-        if self.identity.takes_part() {
-            let is_member = !self.membership.members.is_empty();
-            if let (Some(hello), Some(known)) = (hello.filter(|_| is_member), known) {
-                self.handle_duplicate_cluster(from, hello, known);
+        let is_empty_founder = hello.is_some_and(|hello| hello.founder && !hello.founded);
+        if self.identity.is_founder(from) {
+            if is_empty_founder {
+                self.report(Some(from), from, store, Report::Empty);
+            }
+            // A disk was lost, or the id was started twice. The first store wins while it is
+            // active.
+            let is_other = self.identity.pinned_store(from).is_some_and(|pinned| pinned != store);
+            if is_other && self.hears(from) {
+                return Err(StepError::Refused { from, why: "another store is using its id" });
             }
             return Ok(());
         }
-        if self.identity.is_founder(from) {
-            let pinned = self.identity.pinned_store(from);
-            let is_other = pinned.is_some_and(|it| it != frame.incarnation.store);
-            // A disk was lost, or the id was started twice. The first store wins while it is
-            // active.
-            return match is_other && self.hears(from) {
-                true => Err(StepError::Refused { from, why: "another store is using its id" }),
-                false => Ok(()),
-            };
-        }
-        if let Some(known) = known {
-            self.end_wiped(known);
-        }
-        let founds = hello.is_some_and(|it| it.founder && !it.founded);
-        if founds && self.is_numbered() && self.identity.is_of_backup() {
+        if is_empty_founder && self.is_numbered() && self.identity.is_of_backup() {
             // The other servers are empty, and will join this one.
             return Err(StepError::Refused { from, why: "this server is restoring a backup" });
         }
-        let contact = if founds { Contact::Founder(from) } else { Contact::Member(from) };
-        let is_new = self.founding.contact.replace(contact) != Some(contact);
-        self.founding.due_tick = self.clock.tick + self.founding.ticks;
-        self.identity.listen(true);
-        if let Some(why) = self.waits_for_existing_cluster().filter(|_| is_new) {
-            slog::warn!(self.config.logger, "bootstrap is delayed";
-                "peer" => from.as_u64(), "why" => %why);
+        if self.is_superseded(from, store) {
+            return Err(StepError::Refused { from, why: "a restore has replaced its cluster" });
         }
-        if !founds && self.refusals.asked.insert(from) {
-            // The response may name the store that the peer has recorded for this member.
+        let known = hello.and_then(|hello| hello.receiver);
+        let report = match known {
+            Some(_) => Report::Data,
+            None if is_empty_founder => Report::OtherFounders(String::new()),
+            None => Report::Unknown,
+        };
+        self.report(None, from, store, report);
+        if let Some(known) = known.filter(|known| *known != self.identity.own.store) {
+            if self.believes(from, store) {
+                self.end_wiped(known);
+            }
+        }
+        if !is_empty_founder && self.refusals.asked.insert(from) {
+            // The responses may name the store that the peer has recorded, and show its data.
             self.greet(from, true);
+            self.send_probe(from, false);
         }
         Err(self.refuse(from, frame.incarnation, Refusal::NotAMember))
     }
 
-    /// Handles a second cluster that has the same name and also contains this member's id.
-    ///
-    /// This member stops if it bootstrapped its cluster alone, is still the only voter, and the
-    /// other cluster is older. Otherwise neither is known to be the wrong one, and both continue.
-    fn handle_duplicate_cluster(&mut self, from: NodeId, hello: &Hello, known: StoreId) {
-        let (since, theirs) = (self.identity.member_since_ms(), hello.member_since_ms);
-        if self.is_alone() && 0 < theirs && theirs < since {
-            self.identity.set_second();
-            return self.end_wiped(known);
+    /// Passes a probe to the check. `asked` is the member at whose address it was the answer.
+    pub(super) fn check_probe(
+        &mut self,
+        asked: Option<NodeId>,
+        from: NodeId,
+        store: StoreId,
+        probe: PeerProbe,
+    ) {
+        if self.has_state() {
+            return;
         }
-        if self.founding.strangers.len() < MEMBERS_MAX && self.founding.strangers.insert(from) {
-            slog::warn!(self.config.logger, "rejected a member of another cluster with the same \
-                name that treats this member as its peer: rename one of the clusters, or give \
-                their members distinct addresses"; "peer" => from.as_u64(), "knows" => %known);
+        if let Some(named) = asked.or(Some(from)).filter(|id| self.named_members().contains(id)) {
+            self.bootstrap.answered.insert(named);
+        }
+        let is_restore = self.identity.is_of_backup();
+        let report = if probe.lineage != Lineage::NONE {
+            if self.is_obsolete(probe) { Report::Empty } else { Report::Data }
+        } else if is_restore {
+            Report::Empty
+        } else if probe.only_joins {
+            Report::OnlyJoins
+        } else if probe.is_joining || self.identity.is_founder(from) {
+            Report::Empty
+        } else {
+            Report::OtherFounders(String::new())
+        };
+        self.report(asked, from, store, report);
+    }
+
+    /// Records that `from` is a member of a cluster that knows this member's server.
+    pub(super) fn met_cluster(&mut self, from: NodeId, store: StoreId) {
+        if !self.has_state() {
+            self.report(None, from, store, Report::Data);
         }
     }
 
-    /// Marks the store of a sole voter whose id another cluster has removed. Its server has been
-    /// replaced there before, and has now founded a second cluster.
-    pub(super) fn note_removal(&mut self, ended: &Ended) {
-        if matches!(ended, Ended::Removed { .. }) && self.is_numbered() && self.is_alone() {
-            self.identity.set_second();
+    /// Records that `from` has addressed this server under another id, which only members know.
+    pub(super) fn note_other_id(&mut self, from: NodeId) {
+        if !self.identity.takes_part() && !self.identity.is_of_backup() {
+            self.bootstrap.check.contacted(&Name::Member(from), Report::Unknown, self.check_time());
+            self.decide_bootstrap();
         }
     }
 
-    /// Returns whether this member has bootstrapped its cluster alone, and is still its only voter.
-    fn is_alone(&self) -> bool {
-        self.identity.founded_alone()
-            && self.membership.voters().iter().all(|voter| *voter == self.config.id)
+    /// Returns whether this member has no data, and will never be part of a bootstrap.
+    pub(super) fn only_joins(&self) -> bool {
+        let is_forbidden = self.bootstrap.decision == Err(Wait::Forbidden);
+        let is_founder = !self.identity.takes_part();
+        !self.has_state() && (self.identity.has_met_cluster() || is_founder && is_forbidden)
     }
 
-    fn end_wiped(&mut self, known: StoreId) {
-        let (id, own) = (self.config.id, self.identity.own.store);
-        self.end(Ended::Wiped { id, known, own });
+    /// Returns whether this member has the state of a cluster.
+    pub(super) fn has_state(&self) -> bool {
+        self.identity.takes_part() && !self.membership.members.is_empty()
     }
 
-    /// Returns the time at which this member joined the cluster if `member` has long been
-    /// unresponsive, and otherwise 0. The process at that address may have lost its disk.
-    pub(in crate::node) fn missed_since_ms(&self, member: NodeId) -> u64 {
-        let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
-        let heard = self.heard.within(member, self.clock.tick, ticks) || self.clock.tick <= ticks;
-        if heard { 0 } else { self.identity.member_since_ms() }
+    fn report(&mut self, asked: Option<NodeId>, from: NodeId, store: StoreId, report: Report) {
+        let now = self.check_time();
+        let check = &mut self.bootstrap.check;
+        if let Some(asked) = asked {
+            check.answered(&Name::Member(asked), process(store), Report::Empty, now);
+        }
+        check.contacted(&Name::Member(from), report, now);
+        // A member that joins can become a founder again only under the policy for servers.
+        if check.has_met_cluster() && (self.config.founders.is_some() || self.config.heals) {
+            self.identity.set_met_cluster();
+        }
+        self.decide_bootstrap();
     }
 
-    /// Returns the unresponsive members to contact. Followers exchange no messages, so this is left
-    /// to the leader if there is one.
-    pub(in crate::node) fn missed(&self) -> Vec<NodeId> {
-        let calls = self.leadership.is_some() || self.following.leader.is_none();
-        let members = self.membership.members.keys().copied().filter(|_| calls);
-        members.filter(|id| !self.hears(*id)).chain(self.possible_newcomers()).collect()
+    fn decide_bootstrap(&mut self) {
+        if self.identity.takes_part() {
+            return;
+        }
+        let named = self.named_members();
+        let silent =
+            named.difference(&self.bootstrap.answered).copied().map(Name::Member).collect();
+        let pending = self.bootstrap.pending.iter().copied().map(Name::Member).collect();
+        self.bootstrap.check.set_unanswered(pending, silent);
+        let before = self.waits_for_permit();
+        self.bootstrap.decision = self.bootstrap.check.decide(self.check_time());
+        let is_objection = !matches!(
+            self.bootstrap.decision,
+            Ok(_) | Err(Wait::Listening(_) | Wait::Pending(_) | Wait::SilentFounders(_))
+        );
+        let is_new =
+            |why: &Waiting| before.as_ref().map(mem::discriminant) != Some(mem::discriminant(why));
+        if let Some(why) = self.waits_for_permit().filter(|why| is_objection && is_new(why)) {
+            slog::warn!(self.config.logger, "bootstrap is delayed"; "why" => %why);
+        }
+        if !self.config.found_at_once {
+            // A founder may have agreed long before this one has listened, and then met a cluster.
+            let founders = self.identity.unconfirmed().into_iter();
+            for founder in founders.filter(|id| !self.hears(*id)).collect::<Vec<_>>() {
+                self.identity.withdraw_confirmation(founder);
+            }
+        }
+        self.identity.set_permitted(self.bootstrap.is_permitted());
     }
 
-    /// Returns the connected peers that are not in this member's log, once it has long had no
-    /// leader. They may have replaced every member that it knows, and only they can then tell it
-    /// that it was removed.
-    fn possible_newcomers(&self) -> impl Iterator<Item = NodeId> {
-        let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
-        let is_stranded = !self.membership.members.is_empty()
-            && self.following.leader.is_none()
-            && self.clock.tick - self.following.led_tick >= ticks;
-        let connected = self.peers.iter().filter(move |(_, peer)| is_stranded && peer.connected);
-        connected.map(|(id, _)| *id).filter(|id| self.is_outsider(*id))
+    fn log_bootstrap(&mut self) {
+        if mem::replace(&mut self.bootstrap.is_logged, true) {
+            return;
+        }
+        // An owner with a check of its own has logged its permit.
+        match &self.bootstrap.decision {
+            _ if self.config.owner_permits.is_some() => {}
+            Ok(permit) => permit.log(&self.config.logger),
+            Err(_) => slog::info!(self.config.logger, #super::bootstrap_check::BOOTSTRAP_TAG,
+                "the other founders have bootstrapped a new cluster with this member"),
+        }
+    }
+
+    /// Probes the members that the configuration or the transport names, once per heartbeat.
+    fn ask_named_members(&mut self) {
+        let every = u64::from(self.config.heartbeat_ticks);
+        if self.clock.tick % every != 1 % every || Mutant::AsksOnlyFounders.active() {
+            return;
+        }
+        let founders =
+            if self.config.found_at_once { Vec::new() } else { self.identity.unconfirmed() };
+        for member in self.named_members().into_iter().chain(founders) {
+            self.send_probe(member, false);
+        }
+    }
+
+    /// Returns the other members that this one knows of, except for the founders.
+    fn named_members(&self) -> BTreeSet<NodeId> {
+        let peers = self.peers.keys().filter(|_| !self.config.found_at_once);
+        let named = self.config.configured_members.iter().chain(peers).copied();
+        named.filter(|id| *id != self.config.id && !self.identity.is_founder(*id)).collect()
+    }
+
+    fn check_time(&self) -> Duration {
+        self.config.tick_interval.saturating_mul(u32::try_from(self.clock.tick).unwrap_or(u32::MAX))
     }
 }
 
-/// The listening period of a sole founder. Peers redial a missing member at least every 3 s.
-const LISTEN_PERIOD: Duration = Duration::from_secs(5);
-/// The number of election timeouts without a frame after which a member counts as missing.
-const MISSED_ELECTIONS: u64 = 3;
+#[cfg(feature = "driver")]
+impl Node {
+    /// Returns this member's description of itself for the probes of a transport.
+    pub(crate) fn presence(&self) -> Bytes {
+        self.frame(self.config.id, Body::PeerProbe(self.probe(true))).bytes
+    }
+
+    /// Returns the members whose addresses the transport must probe, and the time until it must do
+    /// so again.
+    pub(crate) fn names_to_probe(&self) -> (BTreeSet<NodeId>, Duration) {
+        let mut names = self.configured_members();
+        let interval = super::bootstrap_check::search_interval(names.len());
+        names.insert(self.config.id);
+        if self.config.found_at_once {
+            return (BTreeSet::new(), interval);
+        }
+        if !self.identity.takes_part() {
+            names.extend(self.named_members().into_iter().chain(self.identity.unconfirmed()));
+            return (names, FOUNDER_PROBE_INTERVAL);
+        }
+        // A connection outlives a change of its name, so an empty founder that has taken the name
+        // over would otherwise never hear of this cluster.
+        let searches = self.has_state() && self.consensus.leader().is_none_or(|_| self.is_leader());
+        (if searches { names } else { BTreeSet::new() }, interval)
+    }
+
+    /// Returns whether [`check_findings`](Self::check_findings) can have an effect.
+    pub(crate) fn needs_findings(&self) -> bool {
+        !self.has_state()
+    }
+
+    /// Passes the results of a transport's probes to the check.
+    pub(crate) fn check_findings(&mut self, findings: Findings) {
+        if self.has_state() || self.ended.is_some() {
+            return;
+        }
+        self.drain.is_due = true;
+        self.bootstrap.pending = findings.pending;
+        for (asked, bytes) in findings.presences {
+            let Ok(frame) = Frame::decode(&bytes, bytes.len()) else { continue };
+            let Body::PeerProbe(probe) = frame.body else { continue };
+            // This process may have answered itself before it met a cluster.
+            let is_own = frame.incarnation.store == self.identity.own.store;
+            let probe = PeerProbe { only_joins: probe.only_joins && !is_own, ..probe };
+            self.check_probe(asked, frame.from, frame.incarnation.store, probe);
+        }
+        for (from, to) in findings.misdirected {
+            if self.is_same_server(to, self.config.id) {
+                self.note_other_id(from);
+            }
+        }
+        self.decide_bootstrap();
+    }
+}
+
+fn process(store: StoreId) -> ProcessId {
+    ProcessId(u128::from_le_bytes(*store.as_bytes()))
+}
+
+/// The interval at which an empty founder has the transport probe all names. A load balancer
+/// shows itself only over many connections.
+#[cfg(feature = "driver")]
+const FOUNDER_PROBE_INTERVAL: Duration = Duration::from_millis(200);

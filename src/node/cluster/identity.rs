@@ -41,9 +41,12 @@ pub(crate) struct Identity {
     /// The founding members, while this member is a founder.
     founders: Option<BTreeSet<NodeId>>,
     founded: bool,
-    /// Whether the bootstrap is suspended, even if all founders agree, because this member may
-    /// belong to an existing cluster.
-    listens: bool,
+    /// Whether the store of this founder had not completed its bootstrap at the start of this boot.
+    bootstraps: bool,
+    /// Whether the bootstrap check lets this founder agree to the bootstrap.
+    is_permitted: bool,
+    /// Whether the store has met a cluster while it had no data. It then never bootstraps one.
+    has_met_cluster: bool,
     /// Founders' stores that were replaced before the bootstrap completed. They are never accepted
     /// again, because they may have completed a bootstrap with other stores.
     replaced: BTreeSet<StoreId>,
@@ -164,17 +167,17 @@ impl Identity {
         bootstrap: u32,
         backup: Option<u32>,
         founders: Option<BTreeSet<NodeId>>,
-        at_once: bool,
     ) -> Self {
-        let alone = founders.as_ref().is_some_and(|founders| founders.len() == 1);
         Self {
             id,
             own,
             opening: Opening::default(),
             bootstrap,
             backup,
-            founded: founders.is_none() || (alone && at_once),
-            listens: alone && !at_once,
+            founded: founders.is_none(),
+            bootstraps: founders.is_some(),
+            is_permitted: false,
+            has_met_cluster: false,
             founders,
             replaced: BTreeSet::new(),
             unlisted_by: BTreeSet::new(),
@@ -239,7 +242,8 @@ impl Identity {
         self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
         self.pins.insert(self.id, self.own);
         self.founded |= record.founded;
-        self.listens &= !self.founded;
+        self.bootstraps &= !record.founded;
+        self.has_met_cluster = record.has_met_cluster;
         self.recovering |= record.recovering;
         self.diverged_at = record.diverged_at;
         Ok(())
@@ -304,7 +308,6 @@ impl Identity {
         self.changed = false;
         self.amended = false;
         self.records_out += 1;
-        debug_assert!(!(self.founded && self.listens), "listening ends with the bootstrap");
         let mut pins = BytesMut::new();
         for pin in pins_of(&self.pins) {
             put_delimited(&mut pins, &pin.to_record());
@@ -324,11 +327,12 @@ impl Identity {
             member_since_ms: self.member_since_ms(),
             replaced: self.replaced.iter().flat_map(StoreId::as_bytes).copied().collect(),
             second: self.second,
+            has_met_cluster: self.has_met_cluster,
         };
         Some(record.encode_to_vec().into())
     }
 
-    /// Returns the record of an empty joining member that continues this boot. It keeps only the
+    /// Returns the record of an empty joining member that continues this boot. It keeps the
     /// earlier boots, which peers may have pinned.
     #[cfg(feature = "driver")]
     pub(crate) fn record_of_joiner(&self) -> Bytes {
@@ -336,6 +340,7 @@ impl Identity {
             version: RECORD_VERSION,
             earlier: self.opening.before.to_bytes(),
             since: self.opening.before.since,
+            has_met_cluster: self.has_met_cluster,
             ..proto::LocalRecord::default()
         };
         record.encode_to_vec().into()

@@ -1,5 +1,6 @@
 //! The membership, the identity of peers, and the handling of their frames.
 
+pub(crate) mod bootstrap_check;
 pub(super) mod changes;
 pub(super) mod configured;
 pub(super) mod founding;
@@ -13,3 +14,4 @@ pub(super) mod order;
 pub(super) mod peers;
 pub(super) mod releases;
 pub(super) mod restore;
+pub(super) mod strangers;

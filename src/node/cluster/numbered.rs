@@ -4,9 +4,10 @@
 //! A frame names member ids, and travels between server numbers. A server that receives a frame for
 //! another of its ids answers with a probe, from which the leader learns the current one.
 
-#[cfg(feature = "driver")]
-use std::collections::BTreeSet;
-use std::{collections::BTreeMap, num::NonZeroU64};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU64,
+};
 
 use crate::{
     id::NodeId,
@@ -14,7 +15,7 @@ use crate::{
     wire::{Body, Promise, Refusal},
 };
 #[cfg(feature = "driver")]
-use crate::{node::Restored, proto, wire::Pin};
+use crate::{mutant::Mutant, node::Restored, wire::Pin};
 
 /// The rule by which the transport names members. By default, it uses their ids.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,8 +63,45 @@ impl Node {
 
     /// Returns whether the host replaces this node with one that has a new id, if it ends so.
     pub(crate) fn rejoins_after(&self, ended: &Ended) -> bool {
-        let has_state = self.identity.takes_part() && !self.membership.members.is_empty();
-        self.is_numbered() && !has_state && ended.rejects_id()
+        self.is_numbered() && !self.has_state() && ended.rejects_id()
+    }
+
+    /// Returns the learners that the policy for servers promotes once they have caught up.
+    pub(in crate::node) fn promotable(&self) -> BTreeSet<NodeId> {
+        let Some(modulus) = self.config.id_modulus.filter(|_| self.config.heals) else {
+            return BTreeSet::new();
+        };
+        let is_restored = !self.namespace.ancestry().predecessors.is_empty();
+        let should_vote = |id: NodeId| {
+            let mut configured = self.config.configured_members.iter();
+            (is_restored || is_replacement(id, modulus))
+                && configured.any(|other| self.is_same_server(*other, id))
+        };
+        let learners = self.membership.members.iter().filter(|(_, member)| !member.voter);
+        learners
+            .map(|(id, _)| *id)
+            .filter(|id| self.replaces_voter(*id) || should_vote(*id))
+            .collect()
+    }
+
+    /// Returns whether `id` is a learner in place of a voter of its server. This member remembers
+    /// that of itself, because the voter is removed before the learner is promoted.
+    pub(super) fn replaces_voter(&self, id: NodeId) -> bool {
+        let members = &self.membership.members;
+        if !self.config.heals || members.get(&id).is_none_or(|member| member.voter) {
+            return false;
+        }
+        let mut voters = members.iter().filter(|(_, member)| member.voter);
+        voters.any(|(voter, _)| self.is_same_server(*voter, id))
+            || id == self.config.id && self.configured.replaces_voter
+    }
+
+    /// Returns the applicants whose servers have been removed from this cluster.
+    pub(in crate::node) fn removed_applicants(&self) -> BTreeSet<NodeId> {
+        let mut applicants = self.applicants();
+        let removed = &self.membership.removed;
+        applicants.retain(|id| removed.iter().any(|old| self.is_same_server(*old, *id)));
+        applicants
     }
 
     /// Answers a frame that was meant for another id of this server.
@@ -113,13 +151,18 @@ impl Node {
         self.fragments.addressing.own = Some(self.address_of(self.config.id));
     }
 
-    /// Returns the ids that have recently answered at their addresses. A probe does not show that
-    /// its sender has the store of a member, so a member must also have sent another frame.
+    /// Returns the ids that have recently answered at their addresses.
+    ///
+    /// A probe does not show that its sender has the store of a member, and any frame may be a late
+    /// copy. A member must therefore also have acknowledged the latest change of the membership,
+    /// which it cannot have done if that has added its successor.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
         let ticks = u64::from(self.config.election_ticks) * ANSWER_ELECTIONS;
         let answers = self.configured.answers.values();
         let recent = answers.filter(|(_, tick)| self.clock.tick - tick <= ticks).map(|(id, _)| *id);
-        recent.filter(|id| self.is_outsider(*id) || self.hears(*id)).collect()
+        let is_current =
+            |id: NodeId| self.consensus.has_latest_change(id) || Mutant::LateCopyBelieved.active();
+        recent.filter(|id| self.is_outsider(*id) || self.hears(*id) && is_current(*id)).collect()
     }
 
     /// Returns each unresponsive member whose server answers with another id, with that id.
@@ -153,12 +196,22 @@ impl Node {
 
 #[cfg(feature = "driver")]
 impl Restored {
+    /// Returns whether the store has met a cluster while it had no data.
+    pub(crate) fn has_met_cluster(&self) -> bool {
+        self.record().is_some_and(|record| record.has_met_cluster)
+    }
+
     /// Returns the id under which the store has last been that of a joining member.
     pub(crate) fn joined_as(&self) -> Option<NodeId> {
-        let record: proto::LocalRecord = prost::Message::decode(self.local.clone()?).ok()?;
+        let record = self.record()?;
         let pins = Pin::decode_all(record.pins).ok().filter(|_| !record.founder)?;
         pins.into_iter().find(|pin| pin.incarnation.store == self.store).map(|pin| pin.node)
     }
+}
+
+/// Returns whether `id` is not the first member id of its server. That of server 0 is `modulus`.
+pub(crate) fn is_replacement(id: NodeId, modulus: NonZeroU64) -> bool {
+    id.as_u64() / modulus >= 2
 }
 
 /// The number of election timeouts for which an answer counts. The leader greets an unresponsive

@@ -129,6 +129,7 @@ impl Node {
         }
         if to != here {
             self.answer_for_other_id(from);
+            self.note_other_id(from);
             return Ok(());
         }
         let frame = self.hold_if_early(peer, frame, bytes.len());
@@ -137,19 +138,21 @@ impl Node {
 
     fn handle_frame(&mut self, frame: Frame) -> Result<(), StepError> {
         let from = frame.from;
+        let store = frame.incarnation.store;
         if let Body::PeerProbe(probe) = frame.body {
             // The sender need not be a member, so its store is neither checked nor pinned.
+            self.note_history(from, store, probe);
+            self.check_probe(None, from, store, probe);
             self.handle_probe(from, probe);
             return Ok(());
         }
         if let Body::Refused { reason, known, promise } = frame.body {
-            let pinned = self.identity.pinned_store(from);
-            let stranger = pinned.is_some_and(|pinned| pinned != frame.incarnation.store);
             if reason == Refusal::NotAMember {
                 self.identity.set_unlisted_by(from);
             }
             let ended = self.identity.refused(reason, known, promise);
-            if let Some(ended) = ended.filter(|_| !stranger) {
+            if let Some(ended) = ended.filter(|_| self.believes(from, store)) {
+                self.met_cluster(from, store);
                 self.note_removal(&ended);
                 self.end_rolled_back(ended);
             }

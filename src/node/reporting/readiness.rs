@@ -59,6 +59,15 @@ pub enum NotReady {
         /// The time that a ready member may go without either.
         limit: Duration,
     },
+    /// The member takes the place of a voter, and does not vote yet. It serves requests, but the
+    /// cluster could lose its quorum if another voter stopped now. Wait for the leader to promote
+    /// it. If that does not happen, start the voters that are down, and give all members the same
+    /// configuration.
+    #[error(
+        "this member replaces a voter, and does not vote yet: if this persists, start the voters \
+         that are down, and check that all members list the same voters and can resolve them"
+    )]
+    AwaitingPromotion,
 }
 
 /// A member's failure to show that it has kept up within `limit`.
@@ -94,11 +103,15 @@ struct Facts<'a> {
     has_leader: bool,
     is_disk_full: bool,
     lag: Option<Lag>,
+    awaits_promotion: bool,
 }
 
 impl Status {
     /// Checks that the member is ready: it can read and write now, and its tree is at most ten
     /// election timeouts (5 s by default) behind the leader's.
+    ///
+    /// A [self-healing](crate::driver::HostBuilder::self_healing) server that replaces a voter must
+    /// also vote.
     ///
     /// A member of a release before 0.4 does not measure how far it is behind.
     ///
@@ -113,6 +126,7 @@ impl Status {
             has_leader: self.leader.is_some(),
             is_disk_full: self.disk.is_full,
             lag: self.lag,
+            awaits_promotion: self.promotable.contains(&self.id),
         };
         facts.check()
     }
@@ -129,6 +143,7 @@ impl Node {
             has_leader: self.consensus.leader().is_some(),
             is_disk_full: self.disk.usage.is_full,
             lag: self.lag(),
+            awaits_promotion: self.promotable().contains(&self.config.id),
         };
         facts.check().is_ok()
     }
@@ -175,6 +190,9 @@ impl Facts<'_> {
             return Err(NotReady::DiskFull);
         }
         match self.lag {
+            None if self.awaits_promotion && !Mutant::ReadyBeforeVote.active() => {
+                Err(NotReady::AwaitingPromotion)
+            }
             None => Ok(()),
             Some(Lag { entries: 0, limit }) => Err(NotReady::Unconfirmed { limit }),
             Some(Lag { entries, limit }) => Err(NotReady::Lagging { entries, limit }),

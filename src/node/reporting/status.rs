@@ -102,6 +102,10 @@ pub struct Status {
     /// The pending upgrade, if this member supports later rules than those of `release`.
     pub upgrade: Option<Upgrade>,
     pub(crate) lag: Option<Lag>,
+    /// The learners that the policy for servers promotes by itself.
+    pub(crate) promotable: BTreeSet<NodeId>,
+    /// The applicants whose servers have been removed.
+    pub(crate) removed_applicants: BTreeSet<NodeId>,
 }
 
 /// The state of the connection to another member.
@@ -422,7 +426,7 @@ impl Node {
             peers: self.peers.clone(),
             belongs: self.belongs(),
             waiting: self.waiting(),
-            strangers: self.founding.strangers.iter().copied().chain(unrelated).collect(),
+            strangers: self.strangers.ids.iter().copied().chain(unrelated).collect(),
             ended: self.ended.clone(),
             divergence: self.integrity.divergence(),
             refused_frames: self.refusals.frames,
@@ -441,6 +445,8 @@ impl Node {
             release: self.namespace.release(),
             upgrade: self.upgrade(),
             lag: self.lag(),
+            promotable: self.promotable(),
+            removed_applicants: self.removed_applicants(),
         }
     }
 
@@ -458,9 +464,12 @@ impl Node {
                 Some(self.consensus.leader().map_or(Waiting::Admission, Waiting::Tree))
             }
             Some(Waiting::CatchUp) if self.is_stuck() => Some(Waiting::CutTail),
+            Some(waiting @ (Waiting::OtherBootstrap(_) | Waiting::Unlisted(_))) => {
+                self.waits_to_join_restored().or(Some(waiting))
+            }
             waiting => self
                 .waits_to_join_restored()
-                .or_else(|| self.waits_for_existing_cluster())
+                .or_else(|| self.waits_for_permit())
                 .or(waiting)
                 .or_else(|| self.waits_for_voters())
                 .or_else(|| self.waits_to_serve()),

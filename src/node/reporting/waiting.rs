@@ -10,8 +10,8 @@ use crate::{id::NodeId, node::Conflict, request::listed};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Waiting {
-    /// The member has discovered neither its cluster nor all of the founders. The text names the
-    /// missing members and the remedy.
+    /// The member has not found its cluster, and may not bootstrap one. The text gives the reason
+    /// and the remedy.
     Cluster(String),
     /// These founders have not yet confirmed every founder's store. Start them, and check the
     /// addresses and firewalls.
@@ -22,11 +22,11 @@ pub enum Waiting {
     /// These founders do not list this member as a founder. Use the same list everywhere, or join
     /// their cluster if it is already running.
     Unlisted(Vec<NodeId>),
-    /// This member is the only founder, and listens for members of an existing cluster before it
-    /// bootstraps. See [`found_at_once`](crate::ConfigBuilder::found_at_once).
+    /// This founder listens for members of an existing cluster before it bootstraps. See
+    /// [`found_at_once`](crate::ConfigBuilder::found_at_once).
     Calls,
-    /// This founder does not bootstrap, because the given member of an existing cluster treats it
-    /// as a peer. Join that cluster, with an empty directory.
+    /// This founder does not bootstrap, because the given member belongs to an existing cluster.
+    /// Join that cluster. To give it up instead, stop its members and empty all directories.
     LivingCluster(NodeId),
     /// There is no leader, and no quorum without these unresponsive voters. Start them. If they are
     /// running, check the network and the addresses that each member knows.
@@ -112,12 +112,13 @@ impl Waiting {
             ),
             Self::Calls => f.write_str(
                 "listening for an existing cluster for a few seconds before bootstrapping a new \
-                 one as its only founder",
+                 one",
             ),
             Self::LivingCluster(id) => write!(
                 f,
-                "not bootstrapping, because {} of an existing cluster treats this member as its \
-                 peer: join that cluster with an empty data directory",
+                "not bootstrapping, because {} belongs to an existing cluster: join that cluster \
+                 with an empty data directory. To give it up instead, stop its members, and empty \
+                 their data directories and this one",
                 name(&[*id])
             ),
             Self::Voters(ids) => write!(

@@ -160,6 +160,8 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         applicants: nodes(&it.applicants),
         warnings: it.warnings.clone(),
         mistakes: Vec::new(),
+        promotable: BTreeSet::new(),
+        removed_applicants: BTreeSet::new(),
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,
         belongs: it.belongs,

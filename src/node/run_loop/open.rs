@@ -19,13 +19,14 @@ use crate::{
         cluster::order::Order,
         cluster::{
             configured::ConfiguredPeers,
-            founding::ClusterDetector,
+            founding::Bootstrap,
             full_disks::FullDisks,
             heard::PeerActivity,
             identity::{Identity, LocalRecordError},
             membership::Membership,
             peers::Refusals,
             releases::Releases,
+            strangers::Strangers,
         },
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
@@ -158,10 +159,12 @@ impl Node {
         let founding = config.founders.as_ref().map(begin).transpose()?;
         let bootstrap = founding.as_ref().map_or(0, |it| it.crc);
         let founders = config.founders.clone();
-        let at_once = config.found_at_once;
-        let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders, at_once);
+        let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders);
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
+        }
+        if Bootstrap::new(&config, &identity).is_permitted() {
+            identity.found_alone();
         }
         if identity.repeats_nonce() {
             return Err(OpenError::RepeatedNonce { nonce: own.boot.nonce });
@@ -244,7 +247,8 @@ impl Node {
             mistakes: Mistakes::default(),
             refusals: Refusals::default(),
             heard: PeerActivity::default(),
-            founding: ClusterDetector::new(&config),
+            bootstrap: Bootstrap::new(&config, &identity),
+            strangers: Strangers::default(),
             configured: ConfiguredPeers::default(),
             releases: Releases::default(),
             full_disks: FullDisks::default(),

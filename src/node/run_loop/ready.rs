@@ -271,7 +271,7 @@ impl Restored {
         self.local = Some(prost::Message::encode_to_vec(&record).into());
     }
 
-    fn record(&self) -> Option<crate::proto::LocalRecord> {
+    pub(in crate::node) fn record(&self) -> Option<crate::proto::LocalRecord> {
         prost::Message::decode(self.local.clone()?).ok()
     }
 }

@@ -298,3 +298,39 @@ fn a_waiting_founder_names_only_the_founder_that_is_down() {
     cluster.run(20);
     assert_eq!(cluster.node(id(1)).status().waiting, Some(Waiting::Founders(vec![id(3)])));
 }
+
+#[test]
+fn empty_founders_remember_a_cluster_that_has_gone_silent() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = vec![id(9)];
+    cluster.join(9);
+    cluster.elect();
+    cluster.found_at_once = false;
+    cluster.configure = |_, config| config.configured_members([1, 2, 9].map(id));
+    cluster.founders = vec![id(1), id(2)];
+    cluster.join(1);
+    cluster.run(10);
+    cluster.kill(id(9));
+    cluster.restart(id(1));
+    cluster.join(2);
+    cluster.run(400);
+    assert_eq!(cluster.leader(), None);
+    let waiting = cluster.nodes[&id(1)].status().waiting.unwrap().to_string();
+    assert!(waiting.contains("which it has met earlier"), "{waiting}");
+}
+
+#[test]
+fn one_founder_that_may_not_found_keeps_all_from_it() {
+    let mut cluster = Cluster::new(0);
+    cluster.configure = |member, config| config.never_found(member == id(2));
+    cluster.founders = (1..=3).map(id).collect();
+    (1..=3).for_each(|member| cluster.join(member));
+    cluster.run(400);
+    assert!(cluster.nodes.values().all(|node| !node.status().belongs));
+    cluster.configure = |_, config| config;
+    cluster.restart(id(2));
+    cluster.elect();
+    cluster.configure = |_, config| config.never_found(true);
+    (1..=3).for_each(|member| cluster.restart(id(member)));
+    cluster.elect();
+}

@@ -254,16 +254,17 @@ impl Dialer {
     }
 }
 
-/// Small enough for a token of the event loop on a 32-bit platform.
-const SOCKET_ID_MAX: usize = 1 << 24;
+/// Small enough for the tokens of its attempts in the event loop, on a 32-bit platform.
+const SOCKET_ID_MAX: usize = 1 << 22;
 /// The time that a handshake gets. The kernel of a paused process still accepts connections.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of an address's first connection. It is short because the IP addresses of a host
-/// name are tried in turn.
+/// The timeout of an address's first connection. It is short because the kernel repeats a lost
+/// SYN only after a second.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The time for which a dial runs alone before the next one starts.
-const STAGGER: Duration = Duration::from_millis(250);
+/// The time for which a dial, or an attempt at one address of a name, runs alone before the next
+/// one starts.
+pub(crate) const STAGGER: Duration = Duration::from_millis(250);
 /// The time between dials after a failure, or when none has been answered for a while.
 const STAGGER_MIN: Duration = Duration::from_millis(25);
 /// The limits of that while, which is otherwise twice the time of the last successful dial.

@@ -30,6 +30,8 @@ pub(super) struct Machine {
     pub(super) name: String,
     pub(super) ip: Ipv4Addr,
     pub(super) founders: BTreeSet<String>,
+    pub(super) seeds: BTreeSet<String>,
+    pub(super) never_found: bool,
     /// Whether it is configured to advertise its IP address.
     pub(super) advertises: bool,
     seed: u64,
@@ -58,6 +60,8 @@ impl Machine {
             name: name(number),
             ip,
             founders: (0..founders).map(name).collect(),
+            seeds: BTreeSet::new(),
+            never_found: false,
             advertises: false,
             seed,
             starts: 0,
@@ -93,8 +97,10 @@ impl Machine {
         let settings = Settings {
             cluster: CLUSTER.to_owned(),
             founders: self.founders.clone(),
-            seeds: BTreeSet::new(),
+            seeds: self.seeds.clone(),
             found_at_once: false,
+            never_found: self.never_found,
+            is_in_process: false,
             advertise: self.advertises.then(|| format!("{}:{PORT}", self.ip)),
             listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             session_ttl: Duration::from_secs(4),
@@ -197,4 +203,4 @@ impl Machine {
 
 pub(super) const DATA: &str = "/data";
 const CLUSTER: &str = "instances";
-const PORT: u16 = 7001;
+pub(super) const PORT: u16 = 7001;

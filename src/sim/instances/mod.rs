@@ -1,6 +1,7 @@
 //! A simulation of whole instances, which discover, bootstrap and repair their cluster themselves.
 
 mod checks;
+mod deployments;
 mod machine;
 mod network;
 mod operator;
@@ -17,6 +18,7 @@ mod workload;
 
 use std::{collections::BTreeSet, time::Duration};
 
+pub(super) use self::deployments::families;
 pub use self::run::{InstancesReport, run_instances};
 use self::{
     checks::Checks, machine::Machine, network::Network, progress::Progress, recipes::Recipes,

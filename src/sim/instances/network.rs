@@ -9,13 +9,14 @@ use std::{
 
 use super::{
     Conditions, World,
+    machine::PORT,
     process::{Connection, Outgoing},
 };
 use crate::{
     id::NodeId,
     node::Message,
     sim::Rng,
-    tcp::{Answer, ProbeError},
+    tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
 pub(super) struct Network {
@@ -45,9 +46,31 @@ pub(super) struct Network {
     pub(super) stale_name: Option<(usize, Ipv4Addr)>,
     /// The address and its expiry, by the resolving machine and the resolved one.
     dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
+    /// The names that are not those of one machine.
+    pub(super) names: BTreeMap<String, Record>,
     /// Whether incoming connections appear to come from a sidecar proxy.
     has_sidecars: bool,
     next_ip: u32,
+}
+
+/// The target of a name that is not that of one machine.
+#[derive(Clone, Debug)]
+pub(super) enum Record {
+    /// The addresses of these machines, after this delay. The resolving machine's own comes first,
+    /// as RFC 6724 has it.
+    Machines(Vec<usize>, Duration),
+    /// One address, at which each connection goes to any of these machines that runs.
+    Balancer(Vec<usize>),
+}
+
+/// A probe of one socket address of a name.
+#[derive(Clone)]
+struct Probe {
+    name: String,
+    sockets: Vec<SocketAddr>,
+    socket: SocketAddr,
+    /// The start number of the process that has sent it.
+    start: u64,
 }
 
 struct Packet {
@@ -58,9 +81,8 @@ struct Packet {
 
 enum Payload {
     Frame(NodeId, Message),
-    /// A probe of this address, by the process with this start number.
-    Request(String, u64, Vec<u8>),
-    Response(String, u64, Result<Vec<u8>, &'static str>),
+    Request(Probe, Vec<u8>),
+    Response(Probe, Result<Vec<u8>, &'static str>),
 }
 
 impl Network {
@@ -80,6 +102,7 @@ impl Network {
             dns_delay: Duration::from_millis([0, 0, 100][rng.below(3) as usize]),
             stale_name: None,
             dns_cache: BTreeMap::new(),
+            names: BTreeMap::new(),
             has_sidecars: rng.below(4) == 0,
             next_ip: Ipv4Addr::new(10, 0, 0, 0).to_bits(),
             rng,
@@ -196,8 +219,28 @@ impl World {
         }
     }
 
-    /// Returns the machine that `address` leads to for `from`.
-    fn resolve(&mut self, from: usize, address: &str) -> Option<usize> {
+    /// Returns the socket addresses of `address` for `from`, each with the machine it leads to.
+    fn resolve(&mut self, from: usize, address: &str) -> Vec<(SocketAddr, Option<usize>)> {
+        let socket = |ip: Ipv4Addr| SocketAddr::from((ip, PORT));
+        match self.network.names.get(address).cloned() {
+            Some(Record::Machines(mut machines, _)) => {
+                machines.sort_by_key(|at| *at != from);
+                machines.into_iter().map(|at| (socket(self.machines[at].ip), Some(at))).collect()
+            }
+            Some(Record::Balancer(mut machines)) => {
+                machines.retain(|at| self.machines[*at].process.is_some());
+                vec![(socket(BALANCER), self.network.rng.pick(&machines))]
+            }
+            None => {
+                let ip = self.resolve_one(from, address).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+                let owner = self.machines.iter().position(|machine| machine.ip == ip);
+                vec![(SocketAddr::new(ip, PORT), if ip.is_loopback() { Some(from) } else { owner })]
+            }
+        }
+    }
+
+    /// Returns the IP address of a machine's name, or that in a socket address.
+    fn resolve_one(&mut self, from: usize, address: &str) -> Option<IpAddr> {
         let ip = match self.machines.iter().position(|it| it.name == address) {
             Some(named) => {
                 let stale = self.network.stale_name.filter(|it| it.0 == named);
@@ -211,7 +254,7 @@ impl World {
             }
             None => address.parse::<SocketAddr>().ok()?.ip(),
         };
-        if ip.is_loopback() { Some(from) } else { self.machines.iter().position(|it| it.ip == ip) }
+        Some(ip)
     }
 
     /// Returns the connection to member `id`, dialing if necessary.
@@ -225,11 +268,15 @@ impl World {
             return (self.network.cannot_dial != Some(from)).then_some(*connection);
         }
         let address = process.dials.get(&id)?.clone();
-        let to = self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to))?;
-        if self.machines[to].id() != Some(id) {
-            self.machines[to].process.as_mut()?.links.was_mistaken_for_member = true;
-            return None;
-        }
+        let machines = self.resolve(from, &address).into_iter().filter_map(|(_, to)| to);
+        let to = machines.filter(|to| self.network.can_connect(from, *to)).find(|to| {
+            let machine = &mut self.machines[*to];
+            let is_member = machine.id() == Some(id);
+            if let Some(process) = &mut machine.process {
+                process.links.was_mistaken_for_member |= !is_member;
+            }
+            is_member
+        })?;
         let connection = Connection {
             machine: to,
             start: self.machines[to].starts,
@@ -253,25 +300,35 @@ impl World {
         (message.bytes.len() <= 4 << 10).then_some((to, next_probe))
     }
 
-    fn send_probe(&mut self, from: usize, address: String, request: Vec<u8>) {
-        let start = self.machines[from].starts;
-        let is_name = address.parse::<SocketAddr>().is_err();
-        let sent = self.now + if is_name { self.network.dns_delay } else { Duration::ZERO };
-        match self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to)) {
-            Some(to) => {
-                // A refusal needs no handshake.
-                let is_up = self.machines[to].process.is_some();
-                let handshake = self.network.handshake_time(from, to) * u32::from(is_up);
-                let at = sent + handshake + self.network.latency(from, to);
-                self.network.post(
-                    Packet { from, to, payload: Payload::Request(address, start, request) },
-                    at,
-                );
+    /// Sends the request to each socket address of a name that has none in flight.
+    fn send_probe(&mut self, from: usize, name: String, request: Vec<u8>) {
+        let delay = match self.network.names.get(&name) {
+            Some(Record::Machines(_, delay)) => *delay,
+            _ if name.parse::<SocketAddr>().is_ok() => Duration::ZERO,
+            _ => self.network.dns_delay,
+        };
+        let sent = self.now + delay;
+        let targets = self.resolve(from, &name);
+        let sockets: Vec<SocketAddr> = targets.iter().map(|(socket, _)| *socket).collect();
+        for (socket, to) in targets {
+            let machine = &mut self.machines[from];
+            let Some(process) = &mut machine.process else { return };
+            if !process.probes.insert((name.clone(), socket)) {
+                continue;
             }
-            None => {
-                let payload = Payload::Response(address, start, Err("connection timed out"));
+            let start = machine.starts;
+            let probe = Probe { name: name.clone(), sockets: sockets.clone(), socket, start };
+            let Some(to) = to.filter(|to| self.network.can_connect(from, *to)) else {
+                let payload = Payload::Response(probe, Err("connection timed out"));
                 self.network.post(Packet { from, to: from, payload }, sent + CONNECT_TIMEOUT);
-            }
+                continue;
+            };
+            // A refusal needs no handshake.
+            let is_up = self.machines[to].process.is_some();
+            let handshake = self.network.handshake_time(from, to) * u32::from(is_up);
+            let at = sent + handshake + self.network.latency(from, to);
+            let payload = Payload::Request(probe, request.clone());
+            self.network.post(Packet { from, to, payload }, at);
         }
     }
 
@@ -290,20 +347,22 @@ impl World {
                     process.deliver(now, own, message);
                 }
             }
-            Payload::Request(address, start, request) => {
+            Payload::Request(probe, request) => {
                 let response = machine.controller().ok_or("connection refused");
                 let response = response.map(|it| it.lock().respond(source.into(), &request, mono));
                 let at = now + self.network.latency(to, from);
-                let payload = Payload::Response(address, start, response);
+                let payload = Payload::Response(probe, response);
                 self.network.post(Packet { from: to, to: from, payload }, at);
             }
-            Payload::Response(address, start, response) => {
+            Payload::Response(Probe { name, sockets, socket, start }, response) => {
                 let local_ip = Some(machine.ip.into());
                 let is_current = machine.starts == start;
                 let Some(process) = machine.process.as_mut().filter(|_| is_current) else { return };
                 let result = response.map(|bytes| Answer { bytes, local_ip });
                 let result = result.map_err(|why| ProbeError { why: why.into(), member: None });
-                process.instance.controller.lock().probe_finished(&address, result, mono);
+                let outcome = ProbeOutcome { sockets, socket: Some(socket), result };
+                process.instance.controller.lock().probe_finished(&name, outcome, mono);
+                process.probes.remove(&(name, socket));
                 // A real thread handles several results in one turn as well.
                 process.wake_controller(now + Duration::from_millis(10));
             }
@@ -314,4 +373,5 @@ impl World {
 /// The largest frame that reaches a lagging machine.
 pub(super) const SMALL_FRAME_BYTES: usize = 512;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
 const SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);

@@ -1,6 +1,12 @@
 //! The process of an instance: its controller, its node, its disk thread and its transport.
 
-use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -30,6 +36,8 @@ pub(super) struct Process {
     pub(super) dials: BTreeMap<NodeId, String>,
     pub(super) connections: BTreeMap<NodeId, Connection>,
     pub(super) links: Links,
+    /// The names and socket addresses of the probes in flight.
+    pub(super) probes: BTreeSet<(String, SocketAddr)>,
     /// The index up to which its log has been checked.
     pub(super) checked: u64,
     host_due: Duration,
@@ -88,6 +96,7 @@ impl Process {
             dials: BTreeMap::new(),
             connections: BTreeMap::new(),
             links: Links::default(),
+            probes: BTreeSet::new(),
             checked: 0,
             host_due: now,
             controller_due: now,

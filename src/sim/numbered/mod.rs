@@ -4,6 +4,7 @@
 //! It uses only the API that an application has. Its operator starts processes and restores a
 //! backup, but never changes the membership.
 
+mod deployments;
 mod scenarios;
 mod server;
 #[cfg(test)]
@@ -12,6 +13,7 @@ mod workload;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     pin::Pin,
     sync::Arc,
     task::{Context, Waker},
@@ -21,6 +23,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub(super) use self::deployments::families;
 pub use self::scenarios::run_numbered;
 use self::{server::Server, workload::Workload};
 use crate::{
@@ -51,9 +54,22 @@ struct World {
 #[derive(Clone, Debug)]
 struct Environment {
     cluster: ClusterId,
+    layout: Layout,
     conditions: Conditions,
     now: Arc<Mutex<Duration>>,
     entropy: Arc<Mutex<Rng>>,
+}
+
+/// The configuration with which servers start.
+#[derive(Clone, Debug)]
+struct Layout {
+    /// The servers up to this number are founders, and the others join.
+    founders: u64,
+    /// The configured members of a founder, and of any other server.
+    listed_by_founders: RangeInclusive<u64>,
+    listed_by_others: RangeInclusive<u64>,
+    found_at_once: bool,
+    never_found: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +92,13 @@ impl World {
         let mut rng = Rng::stream(seed, STREAM);
         let environment = Environment {
             cluster: ClusterId::named("numbered"),
+            layout: Layout {
+                founders: conditions.servers,
+                listed_by_founders: 1..=conditions.servers,
+                listed_by_others: 1..=conditions.servers,
+                found_at_once: false,
+                never_found: false,
+            },
             conditions,
             now: Arc::new(Mutex::new(START)),
             entropy: Arc::new(Mutex::new(Rng::new(rng.next()))),

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{Conditions, Server, World};
-use crate::{id::ClusterId, sim::Rng};
+use crate::{id::ClusterId, node::bootstrap_check::listening_period, sim::Rng};
 
 /// Simulates self-healing hosts through lost disks, crashes, partitions and a restore. Returns the
 /// number of messages that were sent, which is the same in every run of a seed.
@@ -46,8 +46,9 @@ impl World {
     fn run(&mut self) -> Result<(), String> {
         self.start_all()?;
         if self.rng.below(4) == 0 {
-            // The bootstrap takes a few round trips and commits.
+            // The bootstrap takes the listening period, and a few round trips and commits.
             let Conditions { delay, commit_latency, .. } = self.environment.conditions;
+            self.run_for(listening_period(self.servers.len()) - SECOND / 8)?;
             self.run_up_to(SECOND / 4 + 6 * (delay + commit_latency))?;
             let at = self.any_server();
             self.replace_disk(at)?;

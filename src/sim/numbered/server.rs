@@ -40,17 +40,26 @@ impl Server {
         Self { number, store: MemoryStore::new(), files: MemoryFs::new(), process: None }
     }
 
-    /// Starts the process, with the configuration that all servers share.
+    /// Starts the process, with the configuration of the environment.
     pub(super) fn start(
         &mut self,
         environment: &Environment,
         backup: Option<Vec<Bytes>>,
     ) -> Result<(), String> {
         let cluster = environment.cluster;
+        let layout = &environment.layout;
+        let founders = (1..=layout.founders).filter_map(NodeId::new);
+        let is_founder = self.number.as_u64() <= layout.founders;
         let config = match backup {
-            Some(backup) => Config::restoring(cluster, self.number, environment.numbers(), backup),
-            None => Config::founding(cluster, self.number, environment.numbers()),
+            Some(backup) => Config::restoring(cluster, self.number, founders, backup),
+            None if is_founder => Config::founding(cluster, self.number, founders),
+            None => Config::joining(cluster, self.number),
         };
+        let listed = if is_founder { &layout.listed_by_founders } else { &layout.listed_by_others };
+        let config = config
+            .configured_members(listed.clone().filter_map(NodeId::new))
+            .found_at_once(layout.found_at_once)
+            .never_found(layout.never_found);
         let limits = Limits {
             snapshot_log_bytes: 16 << 10,
             log_tail_bytes_max: 4 << 10,

@@ -209,7 +209,7 @@ fn a_server_that_is_being_healed_needs_the_permission_to_stop() {
 fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
     let mut world = World::new(0, NEAR);
     world.start_all().unwrap();
-    world.run_for(3 * SECOND).unwrap();
+    world.run_for(6 * SECOND).unwrap();
     let at = follower(&world);
     // The first ready probe sends the release, which is lost and repeated later.
     world.isolated = Some(world.servers[at].number);

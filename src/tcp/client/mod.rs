@@ -21,7 +21,7 @@ use crate::{
     driver::{HostContext, RemoteHost},
     id::ClusterId,
     net::{EventLoop, NextTurn, Service},
-    remote::{Dialer, LinkOptions, SocketId},
+    remote::{Dialer, LinkOptions},
     tcp::{ClusterSecret, Streams, TcpError, TcpOptions, client::sockets::Sockets, is_address},
 };
 
@@ -214,7 +214,7 @@ struct LoopService(Arc<Shared>);
 
 impl Service for LoopService {
     fn notice(&mut self, number: usize, event: &Event) {
-        self.0.sockets.lock().notice(SocketId(number), event);
+        self.0.sockets.lock().notice(number, event);
         self.0.noticed.store(true, Ordering::Release);
     }
 

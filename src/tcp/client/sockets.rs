@@ -10,7 +10,8 @@ use crate::{
     remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
     tcp::{
         TcpOptions,
-        dialing::{Connecting, DialFault, Next, OutboundHandshake},
+        connecting::{Connecting, Progress, SocketNumber},
+        dialing::{DialFault, OutboundHandshake},
         discovery::ANY_NODE,
         frames::{FrameBatch, FrameReader},
         hello::Hello,
@@ -60,10 +61,14 @@ impl Sockets {
     }
 
     /// Handles a readiness event.
-    pub(super) fn notice(&mut self, id: SocketId, event: &Event) {
+    pub(super) fn notice(&mut self, number: usize, event: &Event) {
+        let number = SocketNumber::new(number);
+        let id = SocketId(number.dial);
         let stream = match (&mut self.connection, self.dials.get_mut(&id)) {
             (Some(connection), _) if connection.id == id => Some(&mut connection.stream),
-            (_, Some(Dial::Connecting { connecting, .. })) => connecting.stream.as_mut(),
+            (_, Some(Dial::Connecting { connecting, .. })) => {
+                return connecting.notice(number, event);
+            }
             (_, Some(Dial::Handshake(handshake) | Dial::Established(handshake))) => {
                 Some(&mut handshake.stream)
             }
@@ -170,13 +175,11 @@ impl Sockets {
         mut dial: Dial,
         now: Duration,
     ) -> Result<(Dial, Duration), DialFault> {
-        while let Dial::Connecting { connecting, timeout } = &mut dial {
+        if let Dial::Connecting { connecting, timeout } = &mut dial {
             self.options.connect_timeout = *timeout;
-            match connecting.step(id.0, &self.options, &self.registration, now)? {
-                Some(Next::Step) => {}
-                Some(Next::At(timeout_at)) => return Ok((dial, timeout_at)),
-                None => {
-                    let stream = connecting.stream.take().expect("it is connected");
+            match connecting.step(*timeout, &self.registration, now)? {
+                Progress::Waiting(timeout_at) => return Ok((dial, timeout_at)),
+                Progress::Connected(stream, _) => {
                     let hello = client_hello(self.options.secret.is_some());
                     let handshake =
                         OutboundHandshake::new(stream, &hello, &self.options, false, now)?;

@@ -188,6 +188,22 @@ mod certificates {
     }
 
     #[test]
+    fn a_discovery_request_is_repeated_without_tls_during_the_change() {
+        let certificates = Certificates::sample(&Authority::new(), &["member.tests"], "new", 2040);
+        let new = member(1, changing(with(certificates)));
+        let old = member(2, patient());
+        answer_requests(&old);
+        let (results, received) = std::sync::mpsc::channel();
+        new.transport.handle().receive(DiscoveryHandler {
+            receiver: ANY_NODE,
+            answer: Box::new(|_, _| Vec::new()),
+            on_response: Box::new(move |_, outcome| drop(results.send(outcome.result))),
+        });
+        new.transport.handle().probe(old.transport.local_addr().to_string(), vec![7]);
+        assert_eq!(received.recv_timeout(testkit::wait::DEADLINE).unwrap().unwrap().bytes, [1]);
+    }
+
+    #[test]
     fn a_cluster_changes_over_to_certificates_one_by_one() {
         let authority = Authority::new();
         let member = |n: &str| with(Certificates::sample(&authority, &["member.tests"], n, 2040));

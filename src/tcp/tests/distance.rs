@@ -85,8 +85,9 @@ fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
     answer_requests(&far);
     let (sender, responses) = mpsc::channel();
     near.transport.handle().receive(DiscoveryHandler {
+        receiver: ANY_NODE,
         answer: Box::new(|_, _| Vec::new()),
-        on_response: Box::new(move |_, response| drop(sender.send(response))),
+        on_response: Box::new(move |_, outcome| drop(sender.send(outcome.result))),
     });
 
     let link = Link { delay: Duration::from_millis(150), pause: Duration::ZERO };

@@ -80,15 +80,22 @@ impl Identity {
             // Release 0.1 sends no confirmation, but it never replaces a pinned store.
             if hello.agrees || hello.release == Release::FIRST {
                 self.confirmed.insert(from);
+            } else {
+                self.withdraw_confirmation(from);
             }
         }
         self.try_complete_bootstrap();
         Ok(())
     }
 
-    /// Returns `true` if `founder` has reported the same stores as this member reports.
+    /// Returns `true` if this member has a permit, and `founder` has reported the same stores.
     pub(crate) fn agrees(&self, founder: NodeId) -> bool {
-        !self.changed && self.agreeing.contains(&founder)
+        self.is_permitted && !self.changed && self.agreeing.contains(&founder)
+    }
+
+    /// Forgets the agreement of a founder that may have lost its permit since.
+    pub(crate) fn withdraw_confirmation(&mut self, founder: NodeId) {
+        self.confirmed.remove(&founder);
     }
 
     /// Adopts the pins of a founder that has completed the bootstrap. All of those stores have
@@ -106,7 +113,7 @@ impl Identity {
 
     /// Completes the bootstrap if every founder has durably pinned every store.
     pub(super) fn try_complete_bootstrap(&mut self) {
-        let Some(founders) = self.founders.as_ref().filter(|_| !self.founded && !self.listens)
+        let Some(founders) = self.founders.as_ref().filter(|_| !self.founded && self.is_permitted)
         else {
             return;
         };
@@ -121,21 +128,44 @@ impl Identity {
     }
 
     fn found(&mut self) {
-        (self.founded, self.listens, self.changed) = (true, false, true);
+        self.founded = true;
+        self.changed = true;
         self.replaced.clear();
         self.unlisted_by.clear();
     }
 
-    /// Returns `true` if the bootstrap is suspended, even if all founders agree.
-    pub(crate) fn listens(&self) -> bool {
-        self.listens
+    /// Completes the bootstrap of a sole founder, which needs no agreement.
+    pub(crate) fn found_alone(&mut self) {
+        if !self.founded && self.unconfirmed().is_empty() {
+            self.found();
+        }
     }
 
-    /// Suspends or resumes the bootstrap, depending on whether this member may belong to an
-    /// existing cluster.
-    pub(crate) fn listen(&mut self, listens: bool) {
-        self.listens = listens && !self.founded;
+    /// Sets the result of the bootstrap check. Without a permit, a founder can still adopt a
+    /// bootstrap that the others have completed with its store.
+    pub(crate) fn set_permitted(&mut self, is_permitted: bool) {
+        self.is_permitted = is_permitted;
         self.try_complete_bootstrap();
+    }
+
+    /// Records durably that a cluster exists.
+    pub(crate) fn set_met_cluster(&mut self) {
+        self.changed |= !self.has_met_cluster;
+        self.has_met_cluster = true;
+    }
+
+    pub(crate) fn has_met_cluster(&self) -> bool {
+        self.has_met_cluster
+    }
+
+    /// Returns `true` if this boot has started as that of a founder without a cluster.
+    pub(crate) fn bootstraps(&self) -> bool {
+        self.bootstraps
+    }
+
+    /// Returns `true` if another founder has not greeted this boot.
+    pub(crate) fn lacks_greeting(&self) -> bool {
+        self.unconfirmed().iter().any(|founder| !self.greeted.contains(founder))
     }
 
     /// Sets the new checksum after a founder was reconfigured before the bootstrap completed.

@@ -1,0 +1,125 @@
+//! The way in which a server starts on its store.
+//!
+//! This only chooses the kind of member. Whether a founder then bootstraps is up to the bootstrap
+//! check of its node.
+
+use crate::{id::NodeId, node::Restored};
+
+/// The contents of a server's store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreState {
+    /// It is new, or its member is a founder that has not bootstrapped.
+    Empty,
+    /// Its member has waited to join, and has never met a cluster.
+    Waiting,
+    /// It has no data, and its member has met the cluster that it waits to join.
+    Expected,
+    /// It has the data of a founder, which may be a restored backup or an import.
+    Founded,
+    /// It has the data of a member that has joined.
+    Joined,
+}
+
+/// The reason why a server opens its store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StartCause {
+    /// The process has started.
+    Process,
+    /// Another server has restored or imported the cluster's data.
+    RestoredPeer,
+    /// The cluster has rejected the member's id.
+    Rejected,
+}
+
+/// The facts of a server's configuration that matter for its start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Deployment {
+    /// Whether the server listens for other servers.
+    pub has_peer_address: bool,
+    /// Whether it must not be a founder: it is told to join, is an observer, or has data of
+    /// ZooKeeper that an empty cluster would hide.
+    pub joins: bool,
+}
+
+/// The step that a server takes with its store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Start {
+    /// It opens the store as a founder.
+    Found,
+    /// It opens the store as a member that joins or has joined.
+    Join,
+    /// It discards the store, which holds nothing, and starts as a founder under its number.
+    DiscardAndFound,
+    /// It discards the store, which holds nothing, and joins under a new id.
+    DiscardAndJoin,
+    /// It stops, because only an operator may give up data that the cluster has rejected.
+    KeepRejectedData,
+    /// It stops, because it has met a cluster that cannot reach it.
+    KeepWaitingStore,
+}
+
+impl StoreState {
+    /// Classifies the store of the server `number`, which belongs to the member `id`.
+    pub fn of(restored: &Restored, id: NodeId, number: NodeId) -> Self {
+        let is_joiner = restored.is_joiner();
+        if restored.has_state() {
+            return if is_joiner { Self::Joined } else { Self::Founded };
+        }
+        // Only a cluster's rejection makes a server take another id.
+        if id != number || is_joiner && restored.has_met_cluster() {
+            return Self::Expected;
+        }
+        if is_joiner { Self::Waiting } else { Self::Empty }
+    }
+}
+
+/// Returns the step that a server takes with its store.
+pub fn choose_start(store: StoreState, cause: StartCause, deployment: Deployment) -> Start {
+    use StoreState::{Empty, Expected, Founded, Joined, Waiting};
+    let Deployment { has_peer_address, joins } = deployment;
+    match (store, cause) {
+        (Founded | Joined, StartCause::Rejected) => Start::KeepRejectedData,
+        (Joined, _) if has_peer_address => Start::Join,
+        // Without peers, the node refuses a store that has joined, and says why.
+        (Founded | Joined, _) => Start::Found,
+        (Empty | Waiting | Expected, StartCause::Rejected) => Start::DiscardAndJoin,
+        (Expected, _) if !has_peer_address => Start::KeepWaitingStore,
+        (Expected, _) | (Empty | Waiting, StartCause::RestoredPeer) => Start::Join,
+        (Empty | Waiting, StartCause::Process) if joins => Start::Join,
+        (Waiting, StartCause::Process) => Start::DiscardAndFound,
+        (Empty, StartCause::Process) => Start::Found,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Start::*, StartCause::*, StoreState::*, *};
+
+    #[test]
+    fn each_store_and_cause_has_its_start() {
+        let founder = Deployment { has_peer_address: true, joins: false };
+        let joiner = Deployment { has_peer_address: true, joins: true };
+        let standalone = Deployment { has_peer_address: false, joins: false };
+        let table = [
+            (Empty, Process, [Found, Join, Found]),
+            (Waiting, Process, [DiscardAndFound, Join, DiscardAndFound]),
+            (Expected, Process, [Join, Join, KeepWaitingStore]),
+            (Founded, Process, [Found, Found, Found]),
+            (Joined, Process, [Join, Join, Found]),
+            (Empty, RestoredPeer, [Join; 3]),
+            (Waiting, RestoredPeer, [Join; 3]),
+            (Expected, RestoredPeer, [Join, Join, KeepWaitingStore]),
+            (Founded, RestoredPeer, [Found; 3]),
+            (Joined, RestoredPeer, [Join, Join, Found]),
+            (Empty, Rejected, [DiscardAndJoin; 3]),
+            (Waiting, Rejected, [DiscardAndJoin; 3]),
+            (Expected, Rejected, [DiscardAndJoin; 3]),
+            (Founded, Rejected, [KeepRejectedData; 3]),
+            (Joined, Rejected, [KeepRejectedData; 3]),
+        ];
+        for (store, cause, expected) in table {
+            let chosen = [founder, joiner, standalone].map(|it| choose_start(store, cause, it));
+            assert_eq!(chosen, expected, "{store:?}, {cause:?}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The bootstrap check over real sockets, for instances and for hosts on a `TcpTransport`.
+
+use std::fs;
+
+use super::*;
+use crate::{
+    ConfigBuilder,
+    driver::Driver,
+    net::log_capture::LogCapture,
+    store::MemoryStore,
+    tcp::{
+        TcpTransport,
+        test_names::{name_of, point},
+    },
+};
+
+fn listening(founders: &[String]) -> World {
+    World { is_new: false, ..World::new(founders) }
+}
+
+fn wait_for_cause(member: &Member, cause: &str) {
+    until_ok(cause, || {
+        let waiting = member.waiting().unwrap_or_default();
+        if waiting.contains(cause) { Ok(()) } else { Err(waiting) }
+    });
+}
+
+/// Starts a host that dials `peers`, by id.
+fn host(config: ConfigBuilder, listen: &str, peers: &[(u64, &str)]) -> Driver {
+    let config = patient(config).build().unwrap();
+    let inbox = Inbox::new();
+    let tcp = TcpTransport::bind(config.id(), config.cluster(), listen, inbox.clone()).unwrap();
+    for (peer, address) in peers {
+        tcp.connect(NodeId::new(*peer).unwrap(), address).unwrap();
+    }
+    let host = Host::builder(config).transport(tcp, inbox).open(MemoryStore::new());
+    Driver::spawn(host.unwrap()).unwrap()
+}
+
+fn founder(id: u64, founders: &[u64]) -> ConfigBuilder {
+    let ids = founders.iter().copied().filter_map(NodeId::new);
+    Config::founding(ClusterId::named("tests"), NodeId::new(id).unwrap(), ids)
+}
+
+fn wait_for_cause_of_host(host: &Driver, cause: &str) {
+    until_ok(cause, || {
+        let waiting = host.client().status().wait().unwrap().waiting;
+        let waiting = waiting.map(|waiting| waiting.to_string()).unwrap_or_default();
+        let is_final = !waiting.contains("listening");
+        if waiting.contains(cause) && is_final { Ok(()) } else { Err(waiting) }
+    });
+}
+
+#[test]
+fn one_name_for_all_founders_starts_no_cluster_and_names_the_remedy() {
+    let at: [String; 3] = addresses();
+    let world = listening(&[name_of(&at)]);
+    let all = at.each_ref().map(|address| world.start(address, address));
+    all.iter().for_each(|member| wait_for_cause(member, "only in `seeds`"));
+}
+
+#[test]
+fn a_founders_name_may_have_addresses_that_are_unused() {
+    let at: [String; 2] = addresses();
+    let world = listening(&[name_of(&at)]);
+    ready(&[&world.start("data", &at[1])]);
+}
+
+#[test]
+fn a_seed_is_asked_at_every_address() {
+    let at: [String; 2] = addresses();
+    let old_world = World::new(&at[1..]);
+    let old = old_world.start("data", &at[1]);
+    until_ok("a write", || old.put("/data", "kept").wait());
+    let world = listening(&at[..1]);
+    let new = world.builder("data", &at[0]).seeds([name_of(&at)]).start().unwrap();
+    assert_eq!(until_ok("a read", || new.get("/data").wait()).unwrap(), "kept");
+}
+
+#[test]
+fn never_found_waits_for_the_cluster_and_then_joins_it() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let start = |dir: &str, n: usize| world.builder(dir, &at[n]).never_found(true).start().unwrap();
+    let first = start("0", 0);
+    wait_for_cause(&first, "`never_found` forbids");
+    drop(first);
+    let all = [0, 1, 2].map(|n| world.start(&n.to_string(), &at[n]));
+    until_ok("a write", || all[0].put("/data", "kept").wait());
+    ready(&all.each_ref());
+    drop(all);
+    let all = [start("0", 0), start("1", 1), start("empty", 2)];
+    assert_eq!(until_ok("a read", || all[2].get("/data").wait()).unwrap(), "kept");
+}
+
+#[test]
+fn a_bootstrap_beside_a_silent_seed_is_a_warning_that_names_it() {
+    let at: [String; 2] = addresses();
+    let log = LogCapture::default();
+    let world = listening(&at[..1]);
+    let builder = world.builder("data", &at[0]).seeds([&at[1]]).logger(log.logger());
+    ready(&[&builder.start().unwrap()]);
+    let text = log.text();
+    let mut lines = text.lines().filter(|line| line.contains("bootstrapping a new cluster"));
+    let line = lines.next().unwrap();
+    assert!(line.contains("have not answered") && line.contains(&at[1]), "{text}");
+    assert_eq!(lines.next(), None);
+}
+
+#[test]
+fn a_copy_stops_beside_its_original_and_starts_once_that_is_gone() {
+    let at: [String; 2] = addresses();
+    let world = World::new(&at[..1]);
+    let original = world.start("original", &at[0]);
+    until_ok("a write", || original.put("/data", "kept").wait());
+    drop(original);
+    let [from, to] = ["original", "copy"].map(|dir| world.data.path().join(dir));
+    fs::create_dir(&to).unwrap();
+    for entry in fs::read_dir(&from).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+    let original = world.start("original", &at[0]);
+    ready(&[&original]);
+
+    let start_copy = || World::new(&at[1..]).builder("", &at[1]).data(&to).start().unwrap();
+    let copy = start_copy();
+    wait_for_cause(&copy, "is a copy");
+    assert!(matches!(copy.stop(), Err(MemberError::Copy { address }) if address == at[0]));
+    drop((copy, original));
+    let moved = start_copy();
+    assert_eq!(until_ok("a read", || moved.get("/data").wait()).unwrap(), "kept");
+}
+
+#[test]
+fn a_host_asks_every_address_of_a_configured_member() {
+    let at: [String; 3] = addresses();
+    let joiner = Config::joining(ClusterId::named("tests"), NodeId::new(2).unwrap());
+    let _empty = host(joiner, &at[1], &[]);
+    let old = host(founder(3, &[3]).found_at_once(true), &at[2], &[]);
+    until_ok("it is ready", || old.client().status().wait().unwrap().check_ready());
+    let new = host(founder(1, &[1]), &at[0], &[(2, &name_of(&at[1..]))]);
+    wait_for_cause_of_host(&new, "member 3 belongs to an existing cluster");
+}
+
+#[test]
+fn hosts_do_not_found_if_the_name_of_a_founder_leads_to_two() {
+    let at: [String; 3] = addresses();
+    let first = host(founder(1, &[1, 2]), &at[0], &[(2, &name_of(&at[1..]))]);
+    let _twins = [1, 2].map(|n| host(founder(2, &[1, 2]), &at[n], &[(1, &at[0])]));
+    wait_for_cause_of_host(&first, "several processes answer as member 2");
+}
+
+#[test]
+fn connected_hosts_find_empty_founders_that_have_taken_their_names() {
+    let at: [String; 4] = addresses();
+    let names = [name_of(&at[..1]), name_of(&at[1..2])];
+    let start = |id: u64, listen: &str| {
+        host(founder(id, &[1, 2]), listen, &[(3 - id, &names[2 - id as usize])])
+    };
+    let old = [start(1, &at[0]), start(2, &at[1])];
+    until_ok("it is ready", || old[0].client().status().wait().unwrap().check_ready());
+    point(&names[0], &at[2..3]);
+    point(&names[1], &at[3..]);
+    let new = [start(1, &at[2]), start(2, &at[3])];
+    new.iter().for_each(|host| wait_for_cause_of_host(host, "an existing cluster"));
+}

@@ -1,0 +1,402 @@
+//! The rule for starting a cluster (docs/design/identity.md, "The bootstrap check").
+//!
+//! Invariant: there is no permit until every founder has answered as exactly one empty process, and
+//! none while a known process reports a cluster's data or other founders.
+//!
+//! The owner asks every process that its configuration names, and reports each answer and each
+//! contact. A node does that with frames, and a `Member` with introductions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
+
+use slog::{Logger, info, warn};
+
+use crate::{id::NodeId, mutant::Mutant};
+
+/// The evidence from which an empty process decides whether it may bootstrap a cluster.
+#[derive(Debug)]
+pub(crate) struct BootstrapCheck {
+    own: ProcessId,
+    options: CheckOptions,
+    founders: BTreeMap<Name, Founder>,
+    /// The names with an address that has neither answered, refused nor timed out yet.
+    pending: BTreeSet<Name>,
+    /// The names with an address that has not answered.
+    silent: BTreeSet<Name>,
+    /// The start of the listening period. `None` until a founder's name has led to this process,
+    /// because members cannot find it before that.
+    listens_since: Option<Duration>,
+    /// The latest objection and its time. It stands for one listening period.
+    objection: Option<(Wait, Duration)>,
+    /// Set for good once a cluster's data has been reported.
+    met: Option<Wait>,
+}
+
+/// The settings that the decision depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CheckOptions {
+    /// The time for which nothing may object. See [`listening_period`].
+    pub(crate) period: Duration,
+    /// Whether to wait only for the founders, unless something objects.
+    pub(crate) found_at_once: bool,
+    pub(crate) never_found: bool,
+    /// Whether the new cluster starts from a backup. That is an operator's decision, which only a
+    /// process that keeps objecting can delay.
+    pub(crate) is_restore: bool,
+}
+
+/// The name under which a configuration lists a process.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Name {
+    Member(NodeId),
+    /// The `host:port` of a `Member`.
+    #[cfg_attr(not(feature = "tcp"), allow(dead_code, reason = "there is no `Member`"))]
+    Address(String),
+}
+
+/// A value that differs between any two processes that could answer under one name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ProcessId(pub(crate) u128);
+
+/// The state that a process reports.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Report {
+    /// It has no data, and lists the same founders or none.
+    Empty,
+    /// It has no data, and lists other founders. The text names them, if it is not empty.
+    OtherFounders(String),
+    /// It runs without data, but waits for an existing cluster.
+    OnlyJoins,
+    /// It treats this process as its peer, and its state is unknown.
+    Unknown,
+    Data,
+}
+
+/// The permission to bootstrap a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Permit {
+    /// The founder that this process is.
+    pub(crate) founder: Name,
+    silent: Vec<Name>,
+}
+
+/// The reason why there is no permit. It displays with its remedy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Wait {
+    /// This process has met a cluster, there or before a restart. It can only join.
+    HasMet(Option<Name>),
+    Forbidden,
+    OtherFounders(Name, String),
+    OnlyJoins(Name),
+    Contacted(Name),
+    /// This founder's name leads to several processes.
+    Shared(Name),
+    /// The names of these two founders lead to one process.
+    SameProcess(Name, Name),
+    SilentFounders(Vec<Name>),
+    NotAFounder,
+    Pending(Name),
+    Listening(Duration),
+}
+
+#[derive(Debug, Default)]
+struct Founder {
+    /// The process that has last answered under its name, and when.
+    answer: Option<(ProcessId, Duration)>,
+    /// The processes that have held the name, the latest last.
+    holders: Vec<ProcessId>,
+    /// The last time at which an earlier holder has returned. A restart never looks like that.
+    shared_at: Option<Duration>,
+}
+
+/// Returns the time for which empty founders listen for an existing cluster. A sole founder has no
+/// second opinion, and its period also covers the slower probes of 0.2 members.
+pub(crate) fn listening_period(founders: usize) -> Duration {
+    Duration::from_secs(if founders == 1 { 5 } else { 3 })
+}
+
+/// Returns the longest interval at which a leader may probe the founders' names, so that an empty
+/// founder hears of its cluster within the listening period.
+#[cfg(feature = "driver")]
+pub(crate) fn search_interval(founders: usize) -> Duration {
+    let factor = if Mutant::SearchesRarely.active() { 8 } else { 1 };
+    (listening_period(founders) - PROBE_TIME) * factor
+}
+
+impl BootstrapCheck {
+    pub(crate) fn new(
+        own: ProcessId,
+        founders: impl IntoIterator<Item = Name>,
+        options: CheckOptions,
+    ) -> Self {
+        Self {
+            own,
+            options,
+            founders: founders.into_iter().map(|name| (name, Founder::default())).collect(),
+            pending: BTreeSet::new(),
+            silent: BTreeSet::new(),
+            listens_since: None,
+            objection: None,
+            met: None,
+        }
+    }
+
+    /// Records that this process has met a cluster before its restart.
+    pub(crate) fn remember_cluster(&mut self) {
+        if !Mutant::ForgetsCluster.active() {
+            self.met = Some(Wait::HasMet(None));
+        }
+    }
+
+    /// Records the answer of `process` at one of the addresses of `name`.
+    pub(crate) fn answered(
+        &mut self,
+        name: &Name,
+        process: ProcessId,
+        report: Report,
+        now: Duration,
+    ) {
+        self.claimed(name, process, now);
+        if let Some(founder) = self.founders.get_mut(name) {
+            founder.answer = Some((process, now));
+            if process == self.own {
+                self.listens_since.get_or_insert(now);
+            }
+        }
+        self.contacted(name, report, now);
+    }
+
+    /// Records that `process` takes itself for the founder `name`.
+    pub(crate) fn claimed(&mut self, name: &Name, process: ProcessId, now: Duration) {
+        let Some(founder) = self.founders.get_mut(name) else { return };
+        if founder.holders.last() == Some(&process) || Mutant::SharedNameFounds.active() {
+            return;
+        }
+        if !founder.holders.is_empty() {
+            self.listens_since = self.listens_since.map(|_| now);
+        }
+        if let Some(position) = founder.holders.iter().position(|holder| *holder == process) {
+            founder.holders.remove(position);
+            founder.shared_at = Some(now);
+        } else if founder.holders.len() == HOLDERS_MAX {
+            founder.holders.remove(0);
+        }
+        founder.holders.push(process);
+    }
+
+    /// Records the report of any process, whether or not the configuration names it.
+    pub(crate) fn contacted(&mut self, name: &Name, report: Report, now: Duration) {
+        let objection = match report {
+            Report::Empty => return,
+            Report::OtherFounders(_) if Mutant::OtherFoundersIgnored.active() => return,
+            Report::Data if !self.options.is_restore => {
+                self.met = Some(Wait::HasMet(Some(name.clone())));
+                return;
+            }
+            Report::OtherFounders(list) => Wait::OtherFounders(name.clone(), list),
+            Report::OnlyJoins => Wait::OnlyJoins(name.clone()),
+            Report::Unknown | Report::Data => Wait::Contacted(name.clone()),
+        };
+        // Of several objectors, the message keeps naming one.
+        let is_other = self.standing_objection(now).is_some_and(|last| *last != objection);
+        if is_other {
+            self.listens_since = self.listens_since.map(|_| now);
+        }
+        self.objection = match self.objection.take() {
+            Some((last, at)) if is_other && now < at + self.options.period / 2 => Some((last, at)),
+            _ => Some((objection, now)),
+        };
+    }
+
+    /// Replaces the names that have an address without any result, and those that have one without
+    /// an answer.
+    pub(crate) fn set_unanswered(&mut self, pending: BTreeSet<Name>, silent: BTreeSet<Name>) {
+        self.pending = pending;
+        self.silent = silent;
+    }
+
+    /// Returns the permit to bootstrap now, or the reason to wait.
+    pub(crate) fn decide(&self, now: Duration) -> Result<Permit, Wait> {
+        let CheckOptions { period, found_at_once, never_found, is_restore } = self.options;
+        if let Some(wait) = &self.met {
+            return Err(wait.clone());
+        }
+        if never_found && !is_restore && !Mutant::FoundsThoughForbidden.active() {
+            return Err(Wait::Forbidden);
+        }
+        if let Some(wait) = self.standing_objection(now) {
+            return Err(wait.clone());
+        }
+        if let Some(name) = self.shared_names(now, RECENT).next() {
+            return Err(Wait::Shared(name.clone()));
+        }
+        let founder = self.own_founder(now)?.clone();
+        if !found_at_once {
+            if let Some(name) = self.pending.first().filter(|_| !Mutant::SkipsSlowSeed.active()) {
+                return Err(Wait::Pending(name.clone()));
+            }
+            let has_listened = self.listens_since.is_some_and(|since| now >= since + period);
+            if !has_listened && !Mutant::SkipsListening.active() {
+                return Err(Wait::Listening(period));
+            }
+        }
+        Ok(Permit { founder, silent: self.silent.iter().cloned().collect() })
+    }
+
+    /// Returns whether a cluster's data has ever been reported. The owner must record that durably.
+    pub(crate) fn has_met_cluster(&self) -> bool {
+        self.met.is_some()
+    }
+
+    /// Returns the founders whose names have led to several processes within `time`.
+    pub(crate) fn shared_names(
+        &self,
+        now: Duration,
+        time: Duration,
+    ) -> impl Iterator<Item = &Name> {
+        let is_shared =
+            move |founder: &Founder| founder.shared_at.is_some_and(|at| now <= at + time);
+        self.founders.iter().filter(move |(_, founder)| is_shared(founder)).map(|(name, _)| name)
+    }
+
+    fn standing_objection(&self, now: Duration) -> Option<&Wait> {
+        let (wait, at) = self.objection.as_ref()?;
+        (now < *at + self.options.period).then_some(wait)
+    }
+
+    /// Checks that each founder is a different process that answers, and returns this one's name.
+    fn own_founder(&self, now: Duration) -> Result<&Name, Wait> {
+        let mut silent = Vec::new();
+        let mut answers: Vec<(&Name, ProcessId)> = Vec::new();
+        for (name, founder) in &self.founders {
+            let Some((process, _)) = founder.answer.filter(|(_, at)| now <= *at + RECENT) else {
+                silent.push(name.clone());
+                continue;
+            };
+            if let Some((alias, _)) = answers.iter().find(|(_, other)| *other == process) {
+                return Err(Wait::SameProcess((*alias).clone(), name.clone()));
+            }
+            answers.push((name, process));
+        }
+        if !silent.is_empty() {
+            return Err(Wait::SilentFounders(silent));
+        }
+        let own = answers.into_iter().find(|(_, process)| *process == self.own);
+        own.map(|(name, _)| name).ok_or(Wait::NotAFounder)
+    }
+}
+
+impl Permit {
+    /// Logs the bootstrap, as a warning if an address was silent.
+    pub(crate) fn log(&self, logger: &Logger) {
+        if self.silent.is_empty() {
+            info!(logger, #BOOTSTRAP_TAG, "bootstrapping a new cluster";
+                "founder" => %self.founder);
+            return;
+        }
+        warn!(logger, #BOOTSTRAP_TAG, "bootstrapping a new cluster, although some addresses have \
+            not answered: if one of them has this cluster's data, stop now. Set `never_found` \
+            after the first start"; "founder" => %self.founder, "silent" => list(&self.silent));
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(id) => write!(f, "member {id}"),
+            Self::Address(address) => f.write_str(address),
+        }
+    }
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::HasMet(name) => write!(
+                f,
+                "this instance is waiting for an existing cluster, which it has met {}, so no new \
+                 one is bootstrapped: start that cluster's members, or restart this instance with \
+                 an empty directory to give that cluster up",
+                name.as_ref().map_or("earlier".to_owned(), |name| format!("at {name}"))
+            ),
+            Self::Forbidden => f.write_str(
+                "this instance has no data, and `never_found` forbids a new cluster: start the \
+                 members that have data, check that the right volume is mounted, or restore a \
+                 backup. For the first start of a cluster, unset the option",
+            ),
+            Self::OtherFounders(name, founders) if founders.is_empty() => write!(
+                f,
+                "{name} lists different founders than this instance: start all instances with the \
+                 same list"
+            ),
+            Self::OtherFounders(name, founders) => write!(
+                f,
+                "{name} lists different founders ({founders}) than this instance: start all \
+                 instances with the same list"
+            ),
+            Self::OnlyJoins(name) => write!(
+                f,
+                "the instance at {name} is waiting for an existing cluster, so no new one is \
+                 bootstrapped: start that cluster's members. To give that cluster up, restart the \
+                 instance with an empty directory, and without `never_found`"
+            ),
+            Self::Contacted(name) => write!(
+                f,
+                "members of an existing cluster are connecting to {name}, so no new cluster is \
+                 bootstrapped: list one of them in `seeds` to join it"
+            ),
+            Self::Shared(name) => write!(
+                f,
+                "the address of the founder {name} leads to several instances, as that of a load \
+                 balancer or a shared DNS name does: give each founder an address of its own, as \
+                 in `founders([\"a-0:7001\", \"a-1:7001\", \"a-2:7001\"])`, and list a shared \
+                 name only in `seeds`"
+            ),
+            Self::SameProcess(one, other) => write!(
+                f,
+                "the founders {one} and {other} are the same instance: list each founder once, or \
+                 wait for stale DNS entries to expire"
+            ),
+            Self::SilentFounders(names) => write!(
+                f,
+                "waiting for the founders {}: start the ones that are down, and check that all \
+                 founders can reach each other",
+                list(names)
+            ),
+            Self::NotAFounder => f.write_str(
+                "waiting for the founders to bootstrap the cluster; this instance is not one of \
+                 them",
+            ),
+            Self::Pending(name) => write!(
+                f,
+                "waiting for {name} to answer or time out before bootstrapping a new cluster: if \
+                 this persists, check DNS"
+            ),
+            Self::Listening(period) => write!(
+                f,
+                "listening for an existing cluster for {period:?} before bootstrapping a new one"
+            ),
+        }
+    }
+}
+
+fn list(names: &[Name]) -> String {
+    names.iter().map(Name::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// The age up to which an answer describes the present. Processes that are not members of the same
+/// cluster probe each other more often than this.
+pub(crate) const RECENT: Duration = Duration::from_secs(5);
+/// The tag of the log record of a bootstrap, which `quorate serve` prints at any level.
+pub(crate) const BOOTSTRAP_TAG: &str = "bootstrap";
+/// The longest probe: five round trips of 300 ms, for TCP, TLS, the secret and the request.
+#[cfg(feature = "driver")]
+const PROBE_TIME: Duration = Duration::from_millis(1_500);
+/// More than the instances behind a load balancer that could all take themselves for a founder.
+const HOLDERS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests;

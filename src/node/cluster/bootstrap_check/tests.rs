@@ -1,0 +1,115 @@
+use super::*;
+
+const OWN: ProcessId = ProcessId(1);
+const OPTIONS: CheckOptions = CheckOptions {
+    period: seconds(3),
+    found_at_once: false,
+    never_found: false,
+    is_restore: false,
+};
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn name(text: &str) -> Name {
+    Name::Address(text.to_owned())
+}
+
+fn check(options: CheckOptions) -> BootstrapCheck {
+    BootstrapCheck::new(OWN, [name("a"), name("b")], options)
+}
+
+/// Lets both founders answer as empty, and decides.
+fn decide(check: &mut BootstrapCheck, second: u64) -> Result<Permit, Wait> {
+    check.answered(&name("a"), OWN, Report::Empty, seconds(second));
+    check.answered(&name("b"), ProcessId(2), Report::Empty, seconds(second));
+    check.decide(seconds(second))
+}
+
+#[test]
+fn the_period_starts_when_the_own_name_leads_here() {
+    let mut check = check(OPTIONS);
+    check.answered(&name("b"), ProcessId(2), Report::Empty, seconds(0));
+    assert_eq!(check.decide(seconds(4)), Err(Wait::SilentFounders(vec![name("a")])));
+    assert_eq!(decide(&mut check, 10), Err(Wait::Listening(OPTIONS.period)));
+    assert_eq!(decide(&mut check, 12), Err(Wait::Listening(OPTIONS.period)));
+    assert_eq!(decide(&mut check, 13).unwrap().founder, name("a"));
+    assert_eq!(check.decide(seconds(19)), Err(Wait::SilentFounders(vec![name("a"), name("b")])));
+}
+
+#[test]
+fn a_seed_is_waited_for_until_it_has_one_result() {
+    let mut check = check(OPTIONS);
+    let seed = BTreeSet::from([name("seed")]);
+    check.set_unanswered(seed.clone(), seed.clone());
+    decide(&mut check, 0).unwrap_err();
+    assert_eq!(decide(&mut check, 60), Err(Wait::Pending(name("seed"))));
+    check.set_unanswered(BTreeSet::new(), seed);
+    assert_eq!(decide(&mut check, 60).unwrap().silent, [name("seed")]);
+}
+
+#[test]
+fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
+    let other = name("other");
+    for (report, wait) in [
+        (Report::Data, Wait::HasMet(Some(other.clone()))),
+        (Report::OnlyJoins, Wait::OnlyJoins(other.clone())),
+        (Report::Unknown, Wait::Contacted(other.clone())),
+        (Report::OtherFounders("c".into()), Wait::OtherFounders(other.clone(), "c".into())),
+    ] {
+        for found_at_once in [false, true] {
+            let mut check = check(CheckOptions { found_at_once, ..OPTIONS });
+            drop(decide(&mut check, 0));
+            check.contacted(&other, report.clone(), seconds(10));
+            assert_eq!(decide(&mut check, 12), Err(wait.clone()));
+            assert_eq!(check.has_met_cluster(), report == Report::Data);
+            assert_eq!(decide(&mut check, 13).is_err(), report == Report::Data);
+        }
+    }
+}
+
+#[test]
+fn a_second_objector_is_heard_for_a_whole_period() {
+    let mut check = check(OPTIONS);
+    decide(&mut check, 0).unwrap_err();
+    check.contacted(&name("first"), Report::Unknown, seconds(10));
+    check.contacted(&name("second"), Report::Unknown, seconds(11));
+    decide(&mut check, 13).unwrap_err();
+    decide(&mut check, 14).unwrap();
+}
+
+#[test]
+fn a_founder_that_restarts_is_not_taken_for_a_shared_name() {
+    let mut check = check(OPTIONS);
+    check.answered(&name("a"), OWN, Report::Empty, seconds(0));
+    check.answered(&name("b"), ProcessId(9), Report::Empty, seconds(0));
+    assert_eq!(decide(&mut check, 4), Err(Wait::Listening(OPTIONS.period)));
+    decide(&mut check, 7).unwrap();
+    check.claimed(&name("b"), ProcessId(9), seconds(8));
+    assert_eq!(decide(&mut check, 12), Err(Wait::Shared(name("b"))));
+}
+
+#[test]
+fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
+    let answer = |processes: [u128; 2]| {
+        let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
+        for (founder, process) in ["a", "b"].into_iter().zip(processes) {
+            check.answered(&name(founder), ProcessId(process), Report::Empty, seconds(0));
+        }
+        check.decide(seconds(0)).map(|permit| permit.founder)
+    };
+    assert_eq!(answer([2, 1]), Ok(name("b")));
+    assert_eq!(answer([1, 1]), Err(Wait::SameProcess(name("a"), name("b"))));
+    assert_eq!(answer([2, 3]), Err(Wait::NotAFounder));
+}
+
+#[test]
+fn never_found_outranks_found_at_once_but_not_a_restore() {
+    let options = CheckOptions { never_found: true, found_at_once: true, ..OPTIONS };
+    assert_eq!(decide(&mut check(options), 0), Err(Wait::Forbidden));
+    let mut restore = check(CheckOptions { is_restore: true, ..options });
+    restore.contacted(&name("survivor"), Report::Data, seconds(0));
+    assert_eq!(decide(&mut restore, 2), Err(Wait::Contacted(name("survivor"))));
+    decide(&mut restore, 3).unwrap();
+}

@@ -1,0 +1,167 @@
+//! Contact with other clusters of the same name (docs/design/identity.md, "Two clusters with one
+//! name").
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    config::MEMBERS_MAX,
+    id::{NodeId, StoreId},
+    mutant::Mutant,
+    node::{Ended, Node, StepError},
+    wire::{Body, Frame, Hello, PeerProbe},
+};
+
+/// The processes outside the cluster that have made contact.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Strangers {
+    /// Members of other clusters that treat this member as their peer.
+    pub(in crate::node) ids: BTreeSet<NodeId>,
+    /// In a restored cluster, the latest probe of each sender, with the store that sent it.
+    probes: BTreeMap<NodeId, (StoreId, PeerProbe)>,
+}
+
+impl Node {
+    /// Checks whether a frame comes from another cluster that treats this member as its peer.
+    /// Returns `Err` if the frame must not be processed further.
+    pub(in crate::node) fn check_foreign_cluster(
+        &mut self,
+        frame: &Frame,
+    ) -> Result<(), StepError> {
+        if !self.identity.takes_part() {
+            return self.check_contact(frame);
+        }
+        let Body::Hello(hello) = &frame.body else { return Ok(()) };
+        let Some(known) = hello.receiver else { return Ok(()) };
+        self.met_cluster(frame.from, frame.incarnation.store);
+        if self.has_state() && known != self.identity.own.store {
+            self.handle_duplicate_cluster(frame, hello, known);
+        }
+        Ok(())
+    }
+
+    /// Records the history of a process that may be a survivor of this cluster's predecessor.
+    pub(super) fn note_history(&mut self, from: NodeId, store: StoreId, probe: PeerProbe) {
+        if self.namespace.ancestry().is_restored() {
+            let probes = &mut self.strangers.probes;
+            if probes.len() >= MEMBERS_MAX && !probes.contains_key(&from) {
+                probes.pop_first();
+            }
+            probes.insert(from, (store, probe));
+        }
+    }
+
+    /// Returns whether this member stops if `from` rejects it.
+    ///
+    /// A restore may keep the cluster's name and ids. A rejection does not name its cluster, so a
+    /// restored member first asks a sender that it does not know. Rejections are repeated.
+    pub(super) fn believes(&mut self, from: NodeId, store: StoreId) -> bool {
+        if self.identity.pinned_store(from).is_some_and(|pinned| pinned != store) {
+            return false;
+        }
+        let is_member = self.membership.store(from) == Some(store);
+        let is_restored = self.namespace.ancestry().is_restored();
+        if is_member || !is_restored || Mutant::TrustsPredecessor.active() {
+            return true;
+        }
+        if self.refusals.asked.insert(from) {
+            self.send_probe(from, false);
+        }
+        let Some(probe) = self.history(from, store) else { return false };
+        let may_yield = !self.identity.takes_part() || self.is_alone();
+        probe.lineage == self.namespace.lineage() || may_yield && !self.is_obsolete(probe)
+    }
+
+    /// Returns whether `from` is known to be a survivor of a cluster that this one replaces.
+    pub(super) fn is_superseded(&mut self, from: NodeId, store: StoreId) -> bool {
+        let is_superseded = self.history(from, store).is_some_and(|probe| self.is_obsolete(probe));
+        if is_superseded && self.refusals.asked.insert(from) {
+            // It may only have been in an election.
+            self.send_probe(from, false);
+        }
+        is_superseded
+    }
+
+    /// Returns whether the sender has the history that this cluster was restored from, and no
+    /// quorum.
+    pub(super) fn is_obsolete(&self, probe: PeerProbe) -> bool {
+        probe.lacks_leader
+            && self.namespace.ancestry().predecessors.contains(&probe.lineage)
+            && !Mutant::TrustsPredecessor.active()
+    }
+
+    /// Marks the store of a sole voter whose id another cluster has removed. Its server has been
+    /// replaced there before, and has now founded a second cluster.
+    pub(super) fn note_removal(&mut self, ended: &Ended) {
+        if matches!(ended, Ended::Removed { .. }) && self.is_numbered() && self.is_alone() {
+            self.identity.set_second();
+        }
+    }
+
+    pub(super) fn end_wiped(&mut self, known: StoreId) {
+        self.end(Ended::Wiped { id: self.config.id, known, own: self.identity.own.store });
+    }
+
+    /// Returns the time at which this member joined the cluster if `member` has long been
+    /// unresponsive, and otherwise 0. The process at that address may have lost its disk.
+    pub(in crate::node) fn missed_since_ms(&self, member: NodeId) -> u64 {
+        let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
+        let heard = self.heard.within(member, self.clock.tick, ticks) || self.clock.tick <= ticks;
+        if heard { 0 } else { self.identity.member_since_ms() }
+    }
+
+    /// Returns the unresponsive members to contact. Followers exchange no messages, so this is left
+    /// to the leader if there is one.
+    pub(in crate::node) fn missed(&self) -> Vec<NodeId> {
+        let calls = self.leadership.is_some() || self.following.leader.is_none();
+        let members = self.membership.members.keys().copied().filter(|_| calls);
+        members.filter(|id| !self.hears(*id)).chain(self.possible_newcomers()).collect()
+    }
+
+    /// Handles a second cluster that has the same name and also contains this member's id.
+    ///
+    /// This member stops if it bootstrapped its cluster alone, is still the only voter, and the
+    /// other cluster is older. Otherwise neither is known to be the wrong one, and both continue.
+    fn handle_duplicate_cluster(&mut self, frame: &Frame, hello: &Hello, known: StoreId) {
+        let from = frame.from;
+        let is_older = (1..self.identity.member_since_ms()).contains(&hello.member_since_ms);
+        let is_restored = self.namespace.ancestry().is_restored();
+        if self.is_alone()
+            && is_older
+            && (!is_restored || self.believes(from, frame.incarnation.store))
+        {
+            self.identity.set_second();
+            return self.end_wiped(known);
+        }
+        if self.strangers.ids.len() < MEMBERS_MAX && self.strangers.ids.insert(from) {
+            slog::warn!(self.config.logger, "rejected a member of another cluster with the same \
+                name that treats this member as its peer: rename one of the clusters, or give \
+                their members distinct addresses"; "peer" => from.as_u64(), "knows" => %known);
+        }
+    }
+
+    fn history(&self, from: NodeId, store: StoreId) -> Option<PeerProbe> {
+        let (sender, probe) = self.strangers.probes.get(&from)?;
+        (*sender == store).then_some(*probe)
+    }
+
+    /// Returns whether this member has bootstrapped its cluster alone, and is still its only voter.
+    fn is_alone(&self) -> bool {
+        self.identity.founded_alone()
+            && self.membership.voters().iter().all(|voter| *voter == self.config.id)
+    }
+
+    /// Returns the connected peers that are not in this member's log, once it has long had no
+    /// leader. They may have replaced every member that it knows, and only they can then tell it
+    /// that it was removed.
+    fn possible_newcomers(&self) -> impl Iterator<Item = NodeId> {
+        let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
+        let is_stranded = !self.membership.members.is_empty()
+            && self.following.leader.is_none()
+            && self.clock.tick - self.following.led_tick >= ticks;
+        let connected = self.peers.iter().filter(move |(_, peer)| is_stranded && peer.connected);
+        connected.map(|(id, _)| *id).filter(|id| self.is_outsider(*id))
+    }
+}
+
+/// The number of election timeouts without a frame after which a member counts as missing.
+const MISSED_ELECTIONS: u64 = 3;

@@ -1,0 +1,185 @@
+//! All small deployments, on a perfect network (docs/design/testing.md, "Deployments").
+//!
+//! Each case fails on a second history, unless docs/split-brain.md lists its cause.
+
+use std::fmt::Debug;
+
+use super::rng::mix;
+
+/// A cause of a second history that no process can detect. Each is a row in docs/split-brain.md.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Listed {
+    /// All founders are empty, and all data is lost or on processes that are down.
+    DataIsDown,
+    /// The processes with data run, but neither side names the other.
+    NobodyIsNamed,
+    /// A copy of a store starts while its original is down.
+    #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "there is no `Member`"))]
+    OriginalIsDown,
+}
+
+/// The cause of the second history of a case, if it has one.
+pub(super) type Outcome = Result<Option<Listed>, String>;
+
+/// The cases that share a procedure.
+pub(super) struct Family {
+    name: &'static str,
+    cases: Vec<Case>,
+}
+
+struct Case {
+    description: String,
+    run: Box<dyn Fn() -> Outcome>,
+}
+
+/// The state of a process after the disaster that a case describes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fate {
+    Kept,
+    /// It keeps its disk, and returns in the end.
+    Down,
+    Empty,
+}
+
+/// The order in which the processes start after the disaster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Order {
+    /// The empty ones start at once, beside those that are kept.
+    Together,
+    /// They start two seconds apart.
+    Staggered,
+    /// Those that are kept restart two seconds after the empty ones.
+    EmptyFirst,
+    /// The empty ones run beside those that are kept. Then all stop, and only they restart.
+    Restarted,
+}
+
+impl Family {
+    pub(super) fn new<T: Debug + 'static>(
+        name: &'static str,
+        cases: impl IntoIterator<Item = T>,
+        run: fn(&T) -> Outcome,
+    ) -> Self {
+        let case =
+            |case: T| Case { description: format!("{case:?}"), run: Box::new(move || run(&case)) };
+        Self { name, cases: cases.into_iter().map(case).collect() }
+    }
+
+    fn run(&self, index: usize) -> Outcome {
+        let case = &self.cases[index];
+        (case.run)().map_err(|why| format!("{}, {}: {why}", self.name, case.description))
+    }
+}
+
+impl Fate {
+    /// Returns the fates of `count` interchangeable processes, each combination in one order.
+    pub(super) fn combinations(count: usize) -> Vec<Vec<Self>> {
+        let mut all = Vec::new();
+        for kept in 0..=count {
+            for down in 0..=count - kept {
+                let empty = count - kept - down;
+                all.push(
+                    [vec![Self::Empty; empty], vec![Self::Down; down], vec![Self::Kept; kept]]
+                        .concat(),
+                );
+            }
+        }
+        all
+    }
+
+    /// Returns the cause for which a second cluster may start, given that the founders may found
+    /// one, and that they and the processes with data know of each other.
+    pub(super) fn excuse(fates: &[Self], founders: usize) -> Option<Listed> {
+        let are_empty = fates[..founders].iter().all(|fate| *fate == Self::Empty);
+        (are_empty && !fates.contains(&Self::Kept)).then_some(Listed::DataIsDown)
+    }
+}
+
+impl Order {
+    pub(super) const ALL: [Self; 4] =
+        [Self::Together, Self::Staggered, Self::EmptyFirst, Self::Restarted];
+}
+
+/// Runs the deployment that `seed` selects.
+///
+/// This is public only for `examples/swarm`, and is exempt from semantic versioning.
+///
+/// # Errors
+///
+/// Returns the case, and the guarantee that it violates.
+#[doc(hidden)]
+pub fn run_deployment(seed: u64) -> Result<(), String> {
+    let families = families();
+    let family = &families[(seed % families.len() as u64) as usize];
+    family.run((mix(seed) % family.cases.len() as u64) as usize).map(drop)
+}
+
+fn families() -> Vec<Family> {
+    let families = super::numbered::families().into_iter();
+    #[cfg(feature = "tcp")]
+    let families = families.chain(super::instances::families());
+    families.collect()
+}
+
+#[cfg(all(test, feature = "tcp"))]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use testkit::length;
+
+    use super::{Listed::*, *};
+
+    /// Runs all cases of a family at full length, and otherwise an even sample of them.
+    fn check(name: &str, cases: usize, second_histories: &[(Listed, usize)]) {
+        let samples = if name.starts_with("hosts") { 4 } else { 2 };
+        let family = families().into_iter().find(|family| family.name == name).unwrap();
+        let stride = length::pick(family.cases.len().div_ceil(samples) | 1, 1);
+        let mut counts = BTreeMap::new();
+        let mut failures = Vec::new();
+        for index in (0..family.cases.len()).rev().step_by(stride) {
+            match family.run(index) {
+                Ok(None) => {}
+                Ok(Some(cause)) => *counts.entry(cause).or_insert(0) += 1,
+                Err(why) => failures.push(why),
+            }
+        }
+        let shown = failures.iter().take(4).cloned().collect::<Vec<_>>().join("\n");
+        assert!(failures.is_empty(), "{} cases fail:\n{shown}", failures.len());
+        if length::is_full() {
+            assert_eq!(
+                (family.cases.len(), Vec::from_iter(counts)),
+                (cases, second_histories.into())
+            );
+        }
+    }
+
+    macro_rules! families {
+        ($($name:ident: $cases:literal, $second_histories:expr;)*) => {
+            $(#[test]
+            fn $name() {
+                check(stringify!($name), $cases, &$second_histories);
+            })*
+
+            #[test]
+            fn every_family_has_a_test() {
+                let names: Vec<_> = families().iter().map(|family| family.name).collect();
+                assert_eq!(names, [$(stringify!($name)),*]);
+            }
+        };
+    }
+
+    families! {
+        hosts_lose_disks: 0, [(DataIsDown, 0), (NobodyIsNamed, 0)];
+        hosts_start: 0, [];
+        hosts_replace_disks: 0, [];
+        hosts_get_late_copies: 0, [];
+        hosts_restore: 0, [];
+        members_lose_disks: 0, [(DataIsDown, 0)];
+        members_start: 0, [(NobodyIsNamed, 0)];
+        members_get_new_founders: 0, [(NobodyIsNamed, 0)];
+        members_lose_their_names: 0, [];
+        members_are_copied: 0, [(OriginalIsDown, 0)];
+        members_replace_disks: 0, [];
+        members_restore: 0, [];
+    }
+}

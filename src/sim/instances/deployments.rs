@@ -1,0 +1,455 @@
+//! The small deployments of `Member` instances (docs/design/testing.md, "Deployments").
+
+use std::{collections::BTreeSet, ops::Range, time::Duration};
+
+use super::{Conditions, World, network::Record, run::Run};
+use crate::{
+    id::Lineage,
+    sim::deployments::{Family, Fate, Listed, Order, Outcome},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Seeds {
+    None,
+    /// The name of each machine.
+    List,
+    /// One name for all machines.
+    Name,
+    /// The same, with a lookup that takes longer than the listening period.
+    SlowName,
+}
+
+/// The founders that each instance lists.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Names {
+    /// The first so many machines, by their own names.
+    Separate(usize),
+    /// One name with the addresses of all machines.
+    Shared,
+    Balancer,
+    /// Only the instance itself.
+    Own,
+}
+
+#[derive(Debug)]
+struct Disaster {
+    founders: usize,
+    fates: Vec<Fate>,
+    seeds: Seeds,
+    never_found: bool,
+    order: Order,
+}
+
+#[derive(Debug)]
+struct FirstStart {
+    machines: usize,
+    names: Names,
+    seeds: Seeds,
+    pause: Duration,
+}
+
+/// Empty machines start as founders, beside a cluster that does not list them.
+#[derive(Debug)]
+struct NewFounders {
+    founders: usize,
+    seeds: Seeds,
+}
+
+/// An event for each founder of a cluster, after a time that shifts it against the probes.
+#[derive(Debug)]
+struct Phased {
+    founders: usize,
+    phase: Duration,
+}
+
+#[derive(Debug)]
+struct Copies {
+    founders: usize,
+    /// The number of instances that are copied, of the founders and one learner.
+    copies: usize,
+    /// Whether the copies list themselves as the founders.
+    have_own_list: bool,
+    are_originals_down: bool,
+}
+
+#[derive(Debug)]
+struct Restore {
+    founders: usize,
+    /// Whether the instance that returns with its old disk was a founder.
+    is_founder: bool,
+}
+
+pub(in crate::sim) fn families() -> Vec<Family> {
+    let all_seeds = [Seeds::None, Seeds::List, Seeds::Name, Seeds::SlowName];
+    let new_founders =
+        (1..=3).flat_map(|founders| all_seeds.map(|seeds| NewFounders { founders, seeds }));
+    let phased = |sizes: &[usize], step: Duration| -> Vec<Phased> {
+        let phases = |&founders| (0..5).map(move |at| Phased { founders, phase: step * at });
+        sizes.iter().flat_map(phases).collect()
+    };
+    let mut copies = Vec::new();
+    for founders in 1..=3 {
+        for have_own_list in [false, true] {
+            let case = |copies, are_originals_down| Copies {
+                founders,
+                copies,
+                have_own_list,
+                are_originals_down,
+            };
+            copies.extend((1..=founders + 1).map(|count| case(count, false)));
+            copies.extend(have_own_list.then(|| case(founders, true)));
+        }
+    }
+    let restores = [(1, false), (3, false), (3, true)];
+    let restores = restores.map(|(founders, is_founder)| Restore { founders, is_founder });
+    vec![
+        Family::new("members_lose_disks", disasters(), |case| {
+            run(case.founders, case.fates.len(), case, lose_disks)
+        }),
+        Family::new("members_start", first_starts(), |case| run(1, case.machines, case, start)),
+        Family::new("members_get_new_founders", new_founders, |case| {
+            run(1, case.founders + 1, case, add_founders)
+        }),
+        Family::new("members_lose_their_names", phased(&[1, 2, 3], 2 * SECOND), |case| {
+            run(case.founders, 2 * case.founders, case, move_names)
+        }),
+        Family::new("members_are_copied", copies, |case| {
+            run(case.founders, case.founders + 1 + case.copies, case, copy)
+        }),
+        Family::new("members_replace_disks", phased(&[3, 5], SECOND / 2), |case| {
+            run(case.founders, case.founders, case, replace)
+        }),
+        Family::new("members_restore", restores, |case| {
+            run(case.founders, case.founders + 1, case, restore)
+        }),
+    ]
+}
+
+fn disasters() -> Vec<Disaster> {
+    let mut all = Vec::new();
+    for founders in 1..=3 {
+        for learners in 0..=4 - founders {
+            for first in Fate::combinations(founders) {
+                for rest in Fate::combinations(learners) {
+                    let fates = [first.clone(), rest].concat();
+                    let case = |seeds, never_found, order| Disaster {
+                        founders,
+                        fates: fates.clone(),
+                        seeds,
+                        never_found,
+                        order,
+                    };
+                    // The configuration and the order matter only if all founders are empty.
+                    if first.iter().any(|fate| *fate != Fate::Empty) {
+                        all.push(case(Seeds::None, false, Order::Together));
+                        continue;
+                    }
+                    for seeds in [Seeds::None, Seeds::List, Seeds::Name] {
+                        all.extend(Order::ALL.map(|order| case(seeds, false, order)));
+                        all.push(case(seeds, true, Order::Together));
+                    }
+                }
+            }
+        }
+    }
+    all
+}
+
+fn first_starts() -> Vec<FirstStart> {
+    let mut all = Vec::new();
+    for machines in 1..=4 {
+        let separate = (1..=machines.min(3)).map(Names::Separate);
+        for names in separate.chain([Names::Shared, Names::Balancer, Names::Own]) {
+            for seeds in [Seeds::None, Seeds::List, Seeds::Name] {
+                let pauses = [Duration::ZERO, SECOND, LISTENED];
+                all.extend(pauses.map(|pause| FirstStart { machines, names, seeds, pause }));
+            }
+        }
+    }
+    all
+}
+
+/// Runs a procedure on machines that are all down.
+fn run<T: std::fmt::Debug>(
+    founders: usize,
+    machines: usize,
+    case: &T,
+    procedure: fn(&mut Run, &T) -> Outcome,
+) -> Outcome {
+    let seed = crc32c::crc32c(format!("{case:?}").as_bytes());
+    let mut run = Run::new(founders, machines, Conditions::IDEAL, seed.into());
+    run.world.network.dns_ttl = Duration::ZERO;
+    run.world.checks.is_quiet = true;
+    run.world.checks.voters = 0;
+    (0..machines).for_each(|at| run.shut_down(at));
+    procedure(&mut run, case).map_err(|why| format!("{why}\n{}", run.world.describe()))
+}
+
+fn lose_disks(run: &mut Run, case: &Disaster) -> Outcome {
+    let Disaster { founders, ref fates, seeds, never_found, order } = *case;
+    let machines = fates.len();
+    run.world.set_seeds(seeds);
+    let old = run.bootstrap(machines)?;
+    run.world.machines.iter_mut().for_each(|machine| machine.never_found = never_found);
+
+    let excuse = Fate::excuse(fates, founders).filter(|_| !never_found);
+    match (run.strike(fates, order, old)?, excuse) {
+        (true, Some(cause)) => return Ok(Some(cause)),
+        (true, None) => return Err("a second cluster has started".to_owned()),
+        (false, Some(_)) => return Err("founders that know of no cluster do not start".to_owned()),
+        (false, None) => run.world.check_waits("")?,
+    }
+    run.start(0..machines);
+    let intact = fates[..founders].iter().filter(|fate| **fate != Fate::Empty).count();
+    if intact * 2 > founders {
+        run.wait_until_ready(0..machines)?;
+    }
+    run.expect_only(SECOND, old)
+}
+
+fn start(run: &mut Run, case: &FirstStart) -> Outcome {
+    let FirstStart { machines, names, seeds, pause } = *case;
+    let world = &mut run.world;
+    world.set_seeds(seeds);
+    let all = Vec::from_iter(0..machines);
+    let record = if names == Names::Balancer {
+        Record::Balancer(all)
+    } else {
+        Record::Machines(all, Duration::ZERO)
+    };
+    world.network.names.insert(FOUNDER_NAME.to_owned(), record);
+    for at in 0..machines {
+        world.machines[at].founders = match names {
+            Names::Separate(founders) => world.names(0..founders),
+            Names::Shared | Names::Balancer => [FOUNDER_NAME.to_owned()].into(),
+            Names::Own => world.names(at..at + 1),
+        };
+        world.machines[at].starts_at = pause * at as u32;
+    }
+    let mut lineages = BTreeSet::new();
+    world.run_until(pause * machines as u32 + 3 * LISTENED, |world| {
+        lineages.extend(world.served());
+        (lineages.len() > 1 || (0..machines).all(|at| world.is_ready(at)) && lineages.len() == 1)
+            .then_some(())
+    })?;
+    let is_unnamed = names == Names::Own && seeds == Seeds::None;
+    // An instance that runs alone for long enough is a correct sole founder.
+    let is_correct = matches!(names, Names::Separate(_)) || machines == 1 || pause == LISTENED;
+    let cause = if names == Names::Own { "different founders" } else { "several instances" };
+    match lineages.len() {
+        2.. if is_unnamed => Ok(Some(Listed::NobodyIsNamed)),
+        1 if is_correct => run.wait_until_ready(0..machines).map(|()| None),
+        0 if !is_correct => run.world.check_waits(cause).map(|()| None),
+        count => Err(format!("{count} clusters have started")),
+    }
+}
+
+fn add_founders(run: &mut Run, case: &NewFounders) -> Outcome {
+    let new = 1..=case.founders;
+    let old = run.bootstrap(1)?;
+    run.world.set_seeds(case.seeds);
+    for at in new {
+        run.world.machines[at].founders = run.world.names(1..case.founders + 1);
+    }
+    run.start(1..case.founders + 1);
+    if case.seeds == Seeds::None && run.watch(2 * LISTENED, old)? {
+        return Ok(Some(Listed::NobodyIsNamed));
+    }
+    run.wait_until_ready(0..case.founders + 1)?;
+    run.expect_only(SECOND, old)
+}
+
+/// Points the founders' names at empty machines, while the old ones run.
+fn move_names(run: &mut Run, case: &Phased) -> Outcome {
+    let founders = case.founders;
+    let old = run.bootstrap(founders)?;
+    run.world.run_for(case.phase)?;
+    for at in 0..founders {
+        let record = Record::Machines(vec![founders + at], Duration::ZERO);
+        run.world.network.names.insert(run.world.machines[at].name.clone(), record);
+    }
+    run.start(founders..2 * founders);
+    run.expect_only(LISTENED, old)?;
+    run.wait_until_ready(0..2 * founders).map(|()| None)
+}
+
+fn copy(run: &mut Run, case: &Copies) -> Outcome {
+    let originals = case.founders + 1;
+    let copies = originals..originals + case.copies;
+    run.bootstrap(originals)?;
+    for at in copies.clone() {
+        let image = run.world.machines[at - originals].disk.image();
+        run.world.machines[at].disk.replace(image);
+        if case.have_own_list {
+            let founders = originals..originals + case.founders.min(case.copies);
+            run.world.machines[at].founders = run.world.names(founders);
+        }
+    }
+    if case.are_originals_down {
+        (0..originals).for_each(|at| run.shut_down(at));
+        run.start(copies.clone());
+        return run.wait_until_ready(copies).map(|()| Some(Listed::OriginalIsDown));
+    }
+    run.write(0, "/after-the-copy")?;
+    run.start(copies.clone());
+    let is_disturbed = run.world.run_until(LISTENED, |world| {
+        let has_copy = copies.clone().any(|at| world.machines[at].node().is_some());
+        (has_copy || !(0..originals).all(|at| world.is_ready(at))).then_some(())
+    })?;
+    if is_disturbed.is_some() {
+        return Err("a copy has started, or has disturbed its original".to_owned());
+    }
+    run.world.check_waits("is a copy").map(|()| None)
+}
+
+/// Replaces each disk as soon as the previous instance is ready.
+fn replace(run: &mut Run, case: &Phased) -> Outcome {
+    run.bootstrap(case.founders)?;
+    for at in 0..case.founders {
+        run.empty(at);
+        run.world.run_for(case.phase)?;
+        run.start(at..at + 1);
+        run.wait_until_ready(at..at + 1)?;
+        let status = run.world.status(at).ok_or("the instance is down")?;
+        if !status.members.get(&status.id).is_some_and(|member| member.voter) {
+            return Err("a replacement is ready before it votes".to_owned());
+        }
+    }
+    run.heal("all founders vote").map(|_| None)
+}
+
+/// Restores a backup under the same name. One instance of the old cluster then returns.
+fn restore(run: &mut Run, case: &Restore) -> Outcome {
+    let machines = case.founders + 1;
+    run.bootstrap(machines)?;
+    let backup: Vec<_> =
+        run.world.machines[0].node().ok_or("it is down")?.image().chunks().collect();
+    let survivor = if case.is_founder { case.founders - 1 } else { case.founders };
+    run.shut_down(survivor);
+    let others = (0..machines).filter(|at| *at != survivor);
+    for at in others.clone() {
+        run.empty(at);
+        run.world.machines[at].never_found = true;
+    }
+    run.world.machines[0].restore(&backup, run.world.now).map_err(|error| error.to_string())?;
+    others.clone().for_each(|at| run.start(at..at + 1));
+    others.clone().try_for_each(|at| run.wait_until_ready(at..at + 1))?;
+    let new = run.world.status(0).ok_or("it is down")?.lineage;
+
+    run.start(survivor..survivor + 1);
+    run.expect_only(2 * LISTENED, new)?;
+    others.clone().try_for_each(|at| run.write(at, "/beside-the-survivor"))?;
+    run.empty(survivor);
+    run.heal("the survivor joins with an empty disk").map(|_| None)
+}
+
+impl Run {
+    /// Starts the first machines, and returns the lineage of their cluster.
+    fn bootstrap(&mut self, machines: usize) -> Result<Lineage, String> {
+        self.start(0..machines);
+        self.wait_until_ready(0..machines)?;
+        self.world.settle()?;
+        self.world.served().next().ok_or_else(|| "no instance is ready".to_owned())
+    }
+
+    /// Starts those of `machines` that are down.
+    fn start(&mut self, machines: Range<usize>) {
+        let now = self.world.now;
+        self.world.machines[machines].iter_mut().for_each(|machine| machine.starts_at = now);
+    }
+
+    fn empty(&mut self, at: usize) {
+        self.shut_down(at);
+        self.world.machines[at].take_disk();
+    }
+
+    /// Gives each machine its fate, and starts the empty ones. Returns whether they serve a cluster
+    /// that is not `old`.
+    fn strike(&mut self, fates: &[Fate], order: Order, old: Lineage) -> Result<bool, String> {
+        let with = |wanted| (0..fates.len()).filter(move |at| fates[*at] == wanted);
+        with(Fate::Down).for_each(|at| self.shut_down(at));
+        with(Fate::Empty).for_each(|at| self.empty(at));
+        // The last probes of the stopped processes would reach their successors.
+        self.world.run_for(SECOND / 4)?;
+        let now = self.world.now;
+        let pause = if order == Order::Staggered { 2 * SECOND } else { Duration::ZERO };
+        let mut last_start = Duration::ZERO;
+        for (position, at) in (0..).zip(with(Fate::Empty)) {
+            last_start = pause * position;
+            self.world.machines[at].starts_at = now + last_start;
+        }
+        if order == Order::EmptyFirst {
+            with(Fate::Kept).for_each(|at| self.world.machines[at].kill(now + 2 * SECOND));
+        }
+        if order == Order::Restarted && !self.watch(LISTENED, old)? {
+            (0..fates.len()).for_each(|at| self.shut_down(at));
+            with(Fate::Empty).for_each(|at| self.start(at..at + 1));
+        }
+        self.watch(last_start + LISTENED, old)
+    }
+
+    /// Runs for `time`, or until an instance serves a cluster that is not `old`. Returns which.
+    fn watch(&mut self, time: Duration, old: Lineage) -> Result<bool, String> {
+        let is_split = |world: &mut World| world.served().any(|new| new != old).then_some(());
+        Ok(self.world.run_until(time, is_split)?.is_some())
+    }
+
+    fn expect_only(&mut self, time: Duration, old: Lineage) -> Outcome {
+        if self.watch(time, old)? {
+            Err("a second cluster has started".to_owned())
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn wait_until_ready(&mut self, machines: Range<usize>) -> Result<(), String> {
+        self.wait("the instances are ready", |world| {
+            machines.clone().all(|at| world.is_ready(at)).then_some(())
+        })
+    }
+}
+
+impl World {
+    fn names(&self, machines: Range<usize>) -> BTreeSet<String> {
+        self.machines[machines].iter().map(|machine| machine.name.clone()).collect()
+    }
+
+    fn set_seeds(&mut self, seeds: Seeds) {
+        let all = 0..self.machines.len();
+        let delay = if seeds == Seeds::SlowName { LISTENED } else { Duration::ZERO };
+        let record = Record::Machines(all.clone().collect(), delay);
+        self.network.names.insert(SEED_NAME.to_owned(), record);
+        let seeds = match seeds {
+            Seeds::None => BTreeSet::new(),
+            Seeds::List => self.names(all),
+            Seeds::Name | Seeds::SlowName => [SEED_NAME.to_owned()].into(),
+        };
+        self.machines.iter_mut().for_each(|machine| machine.seeds.clone_from(&seeds));
+    }
+
+    /// Returns the lineage of each node that has a leader and serves.
+    fn served(&self) -> impl Iterator<Item = Lineage> {
+        let nodes = self.machines.iter().filter_map(|machine| machine.node());
+        nodes.filter(|node| node.is_ready()).map(|node| node.namespace().lineage())
+    }
+
+    /// Checks that each running instance without a node names a cause that contains `expected`, and
+    /// outlasts the listening period.
+    fn check_waits(&self, expected: &str) -> Result<(), String> {
+        for (at, machine) in self.machines.iter().enumerate() {
+            let cause = self.waiting(at).unwrap_or_default();
+            let is_named =
+                !cause.is_empty() && cause.contains(expected) && !cause.contains("listening");
+            if machine.process.is_some() && machine.node().is_none() && !is_named {
+                return Err(format!("machine {at} waits with {cause:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+const FOUNDER_NAME: &str = "founders:7001";
+const SEED_NAME: &str = "seeds:7001";
+const SECOND: Duration = Duration::from_secs(1);
+/// The longest listening period, and an election.
+const LISTENED: Duration = Duration::from_secs(8);

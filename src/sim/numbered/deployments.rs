@@ -1,0 +1,416 @@
+//! The small deployments of self-healing hosts (docs/design/testing.md, "Deployments").
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use super::{Conditions, Server, World, voters};
+use crate::{
+    client::Completion,
+    driver::Unhealthy,
+    id::Lineage,
+    sim::deployments::{Family, Fate, Listed, Order, Outcome},
+};
+
+/// The way in which a cluster has grown since its bootstrap.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Growth {
+    Voters,
+    Learners,
+    /// The new servers vote, and the founders were removed.
+    Successors,
+}
+
+#[derive(Clone, Debug)]
+struct Disaster {
+    founders: usize,
+    growth: Growth,
+    fates: Vec<Fate>,
+    /// Whether the founders' configuration lists the later voters.
+    is_current: bool,
+    /// Whether the first founder has lost its disk before, and so has another id.
+    was_healed: bool,
+    never_found: bool,
+    order: Order,
+}
+
+#[derive(Debug)]
+struct FirstStart {
+    founders: usize,
+    servers: usize,
+    pause: Duration,
+    /// Whether the last server lists itself as a further founder, and starts first.
+    lists_differ: bool,
+}
+
+#[derive(Debug)]
+struct Replacement {
+    servers: usize,
+    first: usize,
+    /// The time from a start to the first readiness probe.
+    phase: Duration,
+}
+
+#[derive(Debug)]
+struct Restore {
+    /// The size of the new cluster. The old one had two more servers, of which one returns.
+    servers: usize,
+    was_healed: bool,
+    /// The time from the restore to that return.
+    returns_after: Duration,
+    /// Whether it returns in place of the last server of the new cluster, until that is emptied.
+    is_in_place: bool,
+}
+
+pub(in crate::sim) fn families() -> Vec<Family> {
+    let mut starts = Vec::new();
+    for founders in 1..=3 {
+        for servers in founders..=founders + 2 {
+            for pause in [0, 2, 8].map(Duration::from_secs) {
+                starts.push(FirstStart { founders, servers, pause, lists_differ: false });
+            }
+        }
+        for pause in [0, 2, 8].map(Duration::from_secs) {
+            starts.push(FirstStart { founders, servers: founders + 1, pause, lists_differ: true });
+        }
+    }
+    let replacements = || {
+        let phases = |(servers, first)| {
+            (0..4).map(move |step| Replacement { servers, first, phase: SECOND / 4 * step })
+        };
+        [(3, 0), (3, 1), (3, 2), (5, 0)].into_iter().flat_map(phases)
+    };
+    let mut restores = Vec::new();
+    for (servers, is_in_place) in [(1, false), (3, false), (3, true)] {
+        for was_healed in [false, true] {
+            for returns_after in [0, 2, 6, 12].map(Duration::from_secs) {
+                restores.push(Restore { servers, was_healed, returns_after, is_in_place });
+            }
+        }
+    }
+    vec![
+        Family::new("hosts_lose_disks", disasters(), |case| {
+            run(case.fates.len(), case, lose_disks)
+        }),
+        Family::new("hosts_start", starts, |case| run(case.servers, case, start)),
+        Family::new("hosts_replace_disks", replacements(), |case| run(case.servers, case, replace)),
+        Family::new("hosts_get_late_copies", replacements(), |case| {
+            run(case.servers, case, replay)
+        }),
+        Family::new("hosts_restore", restores, |case| run(case.servers + 2, case, restore)),
+    ]
+}
+
+fn disasters() -> Vec<Disaster> {
+    let mut all = Vec::new();
+    for founders in 1..=3 {
+        for later in 0..=5 - founders {
+            let growths = [Growth::Voters, Growth::Learners, Growth::Successors];
+            for &growth in &growths[..if later == 0 { 1 } else { 3 }] {
+                for first in Fate::combinations(founders) {
+                    for rest in Fate::combinations(later) {
+                        all.extend(variants(founders, growth, [first.clone(), rest].concat()));
+                    }
+                }
+            }
+        }
+    }
+    all
+}
+
+/// Returns the configurations and orders of one state. They matter only if all founders are empty.
+fn variants(founders: usize, growth: Growth, fates: Vec<Fate>) -> Vec<Disaster> {
+    let are_empty = fates[..founders].iter().all(|fate| *fate == Fate::Empty);
+    let voters = if growth == Growth::Voters { fates.len() } else { founders };
+    let has_later_voters = growth != Growth::Learners && fates.len() > founders;
+    let plain = Disaster {
+        founders,
+        growth,
+        fates,
+        is_current: has_later_voters,
+        was_healed: false,
+        never_found: false,
+        order: Order::Together,
+    };
+    if !are_empty {
+        // A founder that was removed has no data to keep.
+        return if growth == Growth::Successors { Vec::new() } else { vec![plain] };
+    }
+    let mut all = Vec::new();
+    for is_current in [false, true].into_iter().filter(|is_set| !is_set || has_later_voters) {
+        for was_healed in [false, true].into_iter().filter(|is_set| !is_set || voters >= 3) {
+            let case = Disaster { is_current, was_healed, ..plain.clone() };
+            all.extend(Order::ALL.map(|order| Disaster { order, ..case.clone() }));
+            all.push(Disaster { never_found: true, ..case });
+        }
+    }
+    all
+}
+
+fn run<T>(servers: usize, case: &T, procedure: fn(&mut World, &T) -> Outcome) -> Outcome {
+    let conditions = Conditions {
+        servers: servers as u64,
+        delay: Duration::from_millis(1),
+        jitter: Duration::ZERO,
+        loss_ppm: 0,
+        duplicate_ppm: 0,
+        message_bytes_max: usize::MAX,
+        commit_latency: Duration::from_millis(2),
+        uses_files: false,
+    };
+    let mut world = World::new(0, conditions);
+    world.workload.is_paused = true;
+    procedure(&mut world, case).map_err(|why| format!("{why}\n{}", world.describe()))
+}
+
+fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
+    let Disaster { founders, growth, ref fates, is_current, .. } = *case;
+    let servers = fates.len();
+    let voters = match growth {
+        Growth::Voters => 0..servers,
+        Growth::Learners => 0..founders,
+        Growth::Successors => founders..servers,
+    };
+    let layout = &mut world.environment.layout;
+    layout.listed_by_founders = 1..=if is_current { servers } else { founders } as u64;
+    layout.listed_by_others = voters.start as u64 + 1..=voters.end as u64;
+    let old = world.grow(founders, growth, case.was_healed)?;
+    world.environment.layout.never_found = case.never_found;
+
+    let is_unnamed = growth == Growth::Successors && !is_current;
+    let excuse = Fate::excuse(fates, founders).or(is_unnamed.then_some(Listed::NobodyIsNamed));
+    let excuse = excuse.filter(|_| !case.never_found);
+    let has_second_history = world.strike(fates, case.order, old)?;
+    match (has_second_history, excuse) {
+        (true, Some(cause)) => return Ok(Some(cause)),
+        (true, None) => return Err("a second cluster has started".to_owned()),
+        (false, Some(_)) => return Err("founders that know of no cluster do not start".to_owned()),
+        (false, None) => world.check_waits()?,
+    }
+
+    for at in 0..servers {
+        if world.servers[at].host().is_none() {
+            world.start(at)?;
+        }
+    }
+    let intact = fates[voters.clone()].iter().filter(|fate| **fate != Fate::Empty).count();
+    if intact * 2 > voters.len() {
+        let serving = if growth == Growth::Successors { voters } else { 0..servers };
+        world.wait_until_ready(serving)?;
+    }
+    if world.watch(SECOND, old)? {
+        Err("a second cluster has started".to_owned())
+    } else {
+        Ok(None)
+    }
+}
+
+fn start(world: &mut World, case: &FirstStart) -> Outcome {
+    let FirstStart { founders, servers, pause, lists_differ } = *case;
+    if lists_differ {
+        world.start(founders)?;
+    }
+    world.environment.layout.founders = founders as u64;
+    // The others are named, but start late.
+    for at in 0..servers - usize::from(lists_differ) {
+        world.start(at)?;
+        world.run_for(pause)?;
+    }
+    if !lists_differ {
+        return world.wait_until_ready(0..founders).map(|()| None);
+    }
+    if world.watch(LISTENED, Lineage::NONE)? {
+        return Err("founders with different lists have started a cluster".to_owned());
+    }
+    world.check_waits().map(|()| None)
+}
+
+/// Replaces each disk as soon as the previous server is ready.
+fn replace(world: &mut World, case: &Replacement) -> Outcome {
+    world.grow(case.servers, Growth::Voters, false)?;
+    for offset in 0..case.servers {
+        let at = (case.first + offset) % case.servers;
+        world.servers[at].lose_disk();
+        world.run_for(case.phase)?;
+        world.start(at)?;
+        world.wait_until_ready(at..at + 1)?;
+        let status = world.servers[at].status().ok_or("the server is down")?;
+        if !voters(&status).contains(&status.id) {
+            return Err("a replacement is ready before it votes".to_owned());
+        }
+    }
+    world.wait("all servers vote", |world| world.is_healthy().then_some(None))
+}
+
+/// A server loses its disk twice. While it is a learner again and cut off, the messages of its
+/// previous id arrive once more.
+fn replay(world: &mut World, case: &Replacement) -> Outcome {
+    world.grow(case.servers, Growth::Voters, false)?;
+    let at = case.first;
+    let number = world.servers[at].number;
+    let mut copies = BTreeMap::new();
+    world.environment.conditions.duplicate_ppm = 1_000_000;
+    world.replace_disk(at)?;
+    world.wait("it is replaced", |world| {
+        let sent = world.flying.iter().filter(|(_, (from, _))| *from == number);
+        copies.extend(sent.map(|((_, serial), (_, message))| (*serial, message.clone())));
+        world.is_healthy().then_some(())
+    })?;
+    world.environment.conditions.duplicate_ppm = 0;
+    world.flying.clear();
+    world.run_for(case.phase)?;
+    world.replace_disk(at)?;
+    while !world.servers[at].status().is_some_and(|status| status.belongs) {
+        world.step(world.now() + SECOND)?;
+    }
+    world.isolated = Some(number);
+    world.run_for(SECOND)?;
+    for _ in 0..10 {
+        for message in copies.values().filter(|message| message.to != super::WORKER) {
+            let receiver = world.servers[message.to.as_u64() as usize - 1].host();
+            receiver.into_iter().for_each(|host| host.step(number, message.bytes.clone()));
+        }
+        world.run_for(SECOND / 5)?;
+    }
+    world.isolated = None;
+    world.wait("all servers vote", |world| world.is_healthy().then_some(None))
+}
+
+/// Restores a backup under the same name, while one server of the old cluster returns.
+fn restore(world: &mut World, case: &Restore) -> Outcome {
+    let servers = case.servers;
+    let old = world.grow(servers, Growth::Voters, case.was_healed)?;
+    let backup = world.backup(0);
+    let survivor = if case.is_in_place { servers - 1 } else { servers };
+    for (at, server) in world.servers.iter_mut().enumerate() {
+        if at == survivor { server.crash() } else { server.lose_disk() }
+    }
+    world.leaders.clear();
+    let old_layout = world.environment.layout.clone();
+    world.environment.layout.listed_by_founders = 1..=servers as u64;
+    world.environment.layout.never_found = true;
+    world.servers[0].start(&world.environment, backup)?;
+    (1..servers).filter(|at| *at != survivor).try_for_each(|at| world.start(at))?;
+    world.run_for(case.returns_after)?;
+
+    let new_layout = std::mem::replace(&mut world.environment.layout, old_layout);
+    world.start(survivor)?;
+    world.environment.layout = new_layout;
+    world.run_for(LISTENED)?;
+    if case.is_in_place {
+        world.replace_disk(survivor)?;
+    }
+    world.wait_until_ready(0..servers)?;
+    let status = world.servers[0].status().ok_or("the server is down")?;
+    if status.predecessors == [old] { Ok(None) } else { Err("the backup is lost".to_owned()) }
+}
+
+impl World {
+    /// Bootstraps a cluster, and adds the other servers. Returns its lineage.
+    fn grow(&mut self, founders: usize, growth: Growth, heals: bool) -> Result<Lineage, String> {
+        let servers = self.servers.len();
+        self.environment.layout.founders = founders as u64;
+        self.environment.layout.found_at_once = true;
+        self.start_all()?;
+        self.environment.layout.found_at_once = false;
+        self.wait_until_ready(0..founders)?;
+        let client = self.servers[0].host().ok_or("the founder is down")?.client();
+        for at in founders..servers {
+            let id = self.servers[at].number;
+            self.complete(client.add_learner(id))?;
+            if growth != Growth::Learners {
+                self.complete(client.promote_when_ready(id, super::PATIENCE))?;
+            }
+        }
+        if heals {
+            self.servers[0].lose_disk();
+            self.start(0)?;
+        }
+        self.wait_until_ready(0..servers)?;
+        // Every member records the stores of the others.
+        self.run_for(SECOND)?;
+        if growth == Growth::Successors {
+            (0..founders).try_for_each(|at| self.remove(at))?;
+        }
+        Ok(self.servers[servers - 1].status().ok_or("the server is down")?.lineage)
+    }
+
+    /// Removes a founder through the last server, and stops it before it learns of that.
+    fn remove(&mut self, at: usize) -> Result<(), String> {
+        let last = self.servers.last().expect("there are servers");
+        let heir = last.number;
+        let client = last.host().ok_or("the server is down")?.client();
+        let id = self.servers[at].status().ok_or("the founder is down")?.id;
+        self.complete(client.transfer_leader(heir))?;
+        self.run_for(SECOND / 2)?;
+        self.complete(client.demote(id))?;
+        self.servers[at].crash();
+        self.complete(client.remove(id))
+    }
+
+    /// Gives each server its fate, and starts the empty ones. Returns whether they serve a cluster
+    /// that is not `old`.
+    fn strike(&mut self, fates: &[Fate], order: Order, old: Lineage) -> Result<bool, String> {
+        let with = |wanted| (0..fates.len()).filter(move |at| fates[*at] == wanted);
+        with(Fate::Down).for_each(|at| self.servers[at].crash());
+        with(Fate::Empty).for_each(|at| self.servers[at].lose_disk());
+        if order == Order::EmptyFirst {
+            self.servers.iter_mut().for_each(Server::crash);
+        }
+        // The last messages of the stopped processes would reach their successors.
+        self.run_for(SECOND / 10)?;
+        let mut is_split = false;
+        for at in with(Fate::Empty) {
+            self.start(at)?;
+            is_split |= order == Order::Staggered && self.watch(2 * SECOND, old)?;
+        }
+        if order == Order::EmptyFirst {
+            is_split |= self.watch(2 * SECOND, old)?;
+            with(Fate::Kept).try_for_each(|at| self.start(at))?;
+        }
+        if order == Order::Restarted && !self.watch(LISTENED, old)? {
+            self.servers.iter_mut().for_each(Server::crash);
+            with(Fate::Empty).try_for_each(|at| self.start(at))?;
+        }
+        Ok(is_split || self.watch(LISTENED, old)?)
+    }
+
+    /// Runs for `time`, or until a server serves a cluster that is not `old`. Returns which.
+    fn watch(&mut self, time: Duration, old: Lineage) -> Result<bool, String> {
+        let found = self.run_until(time, |world| {
+            // The terms of two clusters are unrelated.
+            world.leaders.clear();
+            let mut statuses = world.servers.iter().filter_map(Server::status);
+            statuses
+                .any(|status| status.lineage != old && status.check_ready().is_ok())
+                .then_some(())
+        });
+        Ok(found?.is_some())
+    }
+
+    fn wait_until_ready(&mut self, servers: Range<usize>) -> Result<(), String> {
+        self.wait("the servers are ready", |world| {
+            let is_ready =
+                |server: &Server| server.probes().is_some_and(|it| it.health().ready.is_ok());
+            world.servers[servers.clone()].iter().all(is_ready).then_some(())
+        })
+    }
+
+    /// Checks that each server without a cluster names a cause that outlasts the listening period.
+    fn check_waits(&self) -> Result<(), String> {
+        for server in self.servers.iter().filter(|it| it.status().is_some_and(|it| !it.belongs)) {
+            match server.probes().map(|probes| probes.health().check_ready()) {
+                Some(Err(Unhealthy::Waiting { message, .. })) if !message.contains("listening") => {
+                }
+                other => return Err(format!("server {} waits with {other:?}", server.number)),
+            }
+        }
+        Ok(())
+    }
+
+    fn complete(&mut self, mut call: Completion<()>) -> Result<(), String> {
+        self.wait("a call completes", |_| call.try_take())?.map_err(|error| error.to_string())
+    }
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The longest listening period, and an election.
+const LISTENED: Duration = Duration::from_secs(8);

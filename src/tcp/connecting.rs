@@ -1,0 +1,290 @@
+//! Name resolution, and staggered connection attempts to the addresses of a name (RFC 8305).
+
+use std::{
+    collections::VecDeque,
+    io, mem,
+    net::{SocketAddr, ToSocketAddrs as _},
+    time::Duration,
+};
+
+use mio::event::Event;
+
+use super::{dialing::DialFault, options::TcpOptions};
+use crate::{
+    net::{BlockingTask, Registration, Stream},
+    remote::STAGGER,
+};
+
+/// A DNS lookup in progress.
+pub(super) type Lookup = BlockingTask<io::Result<Vec<SocketAddr>>>;
+
+/// The attempts of one dial. The first that connects wins.
+#[derive(Debug)]
+pub(super) struct Connecting {
+    /// The number of the dial, from which those of its sockets are derived.
+    dial: usize,
+    lookup: Option<Lookup>,
+    untried: VecDeque<SocketAddr>,
+    /// The attempts in the order of their starts, including those that have failed.
+    attempts: Vec<Attempt>,
+    /// The time from which the next address is tried beside the open attempts.
+    next_at: Duration,
+    /// The error of the last attempt that has failed.
+    fault: DialFault,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// `None` for a stream of the application.
+    address: Option<SocketAddr>,
+    /// `None` once the attempt has failed.
+    stream: Option<Stream>,
+    until: Duration,
+}
+
+/// The state of a dial that has not failed.
+pub(super) enum Progress {
+    /// The next step is due at this time, or earlier if there is an event.
+    Waiting(Duration),
+    Connected(Stream, Option<SocketAddr>),
+}
+
+/// The number under which a socket is registered with the event loop.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SocketNumber {
+    pub(super) dial: usize,
+    attempt: usize,
+}
+
+impl Connecting {
+    /// Starts a dial to `address`. A host name is resolved for each dial.
+    pub(super) fn to(
+        address: &str,
+        dial: usize,
+        options: &TcpOptions,
+        registration: &Registration,
+    ) -> Result<Self, DialFault> {
+        let mut connecting = Self::to_sockets(Vec::new(), dial);
+        if let Some(streams) = &options.streams {
+            let mut stream = streams.dial(address)?;
+            stream.register(registration, SocketNumber::first_of(dial))?;
+            let attempt = Attempt { address: None, stream: Some(stream), until: Duration::MAX };
+            connecting.attempts.push(attempt);
+        } else if let Ok(address) = address.parse() {
+            connecting.untried.push_back(address);
+        } else {
+            connecting.lookup = Some(look_up(address, registration)?);
+        }
+        Ok(connecting)
+    }
+
+    /// Starts a dial to addresses that are already resolved.
+    pub(super) fn to_sockets(addresses: Vec<SocketAddr>, dial: usize) -> Self {
+        Self {
+            dial,
+            lookup: None,
+            untried: addresses.into_iter().take(ADDRESSES_MAX).collect(),
+            attempts: Vec::new(),
+            next_at: Duration::ZERO,
+            fault: DialFault::NoAddress,
+        }
+    }
+
+    /// Handles a readiness event for one of the sockets.
+    pub(super) fn notice(&mut self, number: SocketNumber, event: &Event) {
+        let attempt = self.attempts.get_mut(number.attempt);
+        attempt.and_then(|attempt| attempt.stream.as_mut()).into_iter().for_each(|stream| {
+            stream.notice(event);
+        });
+    }
+
+    /// Moves the sockets to another event loop.
+    pub(super) fn move_to(&mut self, old: &Registration, new: &Registration) -> io::Result<()> {
+        for (position, attempt) in self.attempts.iter_mut().enumerate() {
+            if let Some(stream) = &mut attempt.stream {
+                stream.deregister(old);
+                stream.register(new, SocketNumber::first_of(self.dial) + position)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the open attempts, and starts the next one if it is due.
+    pub(super) fn step(
+        &mut self,
+        timeout: Duration,
+        registration: &Registration,
+        now: Duration,
+    ) -> Result<Progress, DialFault> {
+        if let Some(lookup) = &mut self.lookup {
+            let Some(found) = lookup.poll(registration.service_waker()) else {
+                return Ok(Progress::Waiting(Duration::MAX));
+            };
+            *self = Self::to_sockets(found.map_err(DialFault::Resolve)?, self.dial);
+        }
+        loop {
+            if let Some(connected) = self.check_attempts(now) {
+                return Ok(connected);
+            }
+            if now < self.next_at {
+                break;
+            }
+            let Some(address) = self.untried.pop_front() else { break };
+            self.start(address, now.saturating_add(timeout), registration, now);
+        }
+        let timeouts = self.open().map(|attempt| attempt.until);
+        let next = timeouts.chain(self.untried.front().map(|_| self.next_at)).min();
+        next.map(Progress::Waiting)
+            .ok_or_else(|| mem::replace(&mut self.fault, DialFault::NoAddress))
+    }
+
+    /// Returns whether an attempt is waiting for its peer.
+    pub(super) fn is_open(&self) -> bool {
+        self.open().next().is_some()
+    }
+
+    /// Returns the longest time by which the last attempt starts after the first.
+    pub(super) fn stagger(&self) -> Duration {
+        let later = (self.attempts.len() + self.untried.len()).saturating_sub(1);
+        STAGGER * u32::try_from(later).expect("a dial has few addresses")
+    }
+
+    /// Returns the addresses whose attempts have ended.
+    pub(super) fn tried(&self) -> impl Iterator<Item = SocketAddr> {
+        let ended = self.attempts.iter().filter(|attempt| attempt.stream.is_none());
+        ended.filter_map(|attempt| attempt.address)
+    }
+
+    /// Returns the addresses that could still connect.
+    pub(super) fn remaining(&self) -> Vec<SocketAddr> {
+        self.open().filter_map(|attempt| attempt.address).chain(self.untried.clone()).collect()
+    }
+
+    fn open(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempts.iter().filter(|attempt| attempt.stream.is_some())
+    }
+
+    /// Ends the attempts that have failed, and returns the first that has connected.
+    fn check_attempts(&mut self, now: Duration) -> Option<Progress> {
+        for attempt in &mut self.attempts {
+            let Some(stream) = attempt.stream.take() else { continue };
+            self.fault = match stream.is_connected() {
+                Some(Ok(())) => return Some(Progress::Connected(stream, attempt.address)),
+                None if now < attempt.until => {
+                    attempt.stream = Some(stream);
+                    continue;
+                }
+                None => io::Error::from(io::ErrorKind::TimedOut).into(),
+                Some(Err(error)) => error.into(),
+            };
+            self.next_at = now;
+        }
+        None
+    }
+
+    fn start(
+        &mut self,
+        address: SocketAddr,
+        until: Duration,
+        registration: &Registration,
+        now: Duration,
+    ) {
+        let number = SocketNumber::first_of(self.dial) + self.attempts.len();
+        let connect = || {
+            let mut stream = Stream::connect(address)?;
+            stream.register(registration, number)?;
+            io::Result::Ok(stream)
+        };
+        let stream = connect().map_err(|error| self.fault = error.into()).ok();
+        self.next_at = if stream.is_some() { now.saturating_add(STAGGER) } else { now };
+        self.attempts.push(Attempt { address: Some(address), stream, until });
+    }
+}
+
+impl SocketNumber {
+    pub(super) fn new(number: usize) -> Self {
+        Self { dial: number / ADDRESSES_MAX, attempt: number % ADDRESSES_MAX }
+    }
+
+    /// Returns the number of the first socket of a dial.
+    pub(super) fn first_of(dial: usize) -> usize {
+        dial * ADDRESSES_MAX
+    }
+}
+
+/// Starts resolving `host:port` on another thread.
+pub(super) fn look_up(address: &str, registration: &Registration) -> io::Result<Lookup> {
+    let name = address.to_owned();
+    BlockingTask::start(registration.service_waker(), move || {
+        #[cfg(test)]
+        if let Some(sockets) = super::test_names::resolve(&name) {
+            return Ok(sockets);
+        }
+        name.to_socket_addrs().map(Iterator::collect)
+    })
+}
+
+/// The maximum number of addresses that one dial tries.
+const ADDRESSES_MAX: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    #![cfg(target_os = "linux")]
+
+    use std::{
+        net::{TcpListener, TcpStream},
+        sync::mpsc,
+    };
+
+    use testkit::wait::{DEADLINE, NEVER};
+
+    use super::*;
+    use crate::net::{EventLoop, NextTurn, Service};
+
+    /// Steps a dial on a clock that moves only by the stagger, and reports where it connects.
+    struct Dial {
+        connecting: Connecting,
+        registration: Registration,
+        now: Duration,
+        results: mpsc::Sender<(Option<SocketAddr>, Duration)>,
+    }
+
+    impl Service for Dial {
+        fn notice(&mut self, number: usize, event: &Event) {
+            self.connecting.notice(SocketNumber::new(number), event);
+        }
+
+        fn turn(&mut self) -> NextTurn {
+            match self.connecting.step(NEVER, &self.registration, self.now).unwrap() {
+                Progress::Connected(_, address) => {
+                    self.results.send((address, self.now)).unwrap();
+                    NextTurn::Over
+                }
+                Progress::Waiting(at) if at <= self.now + STAGGER => {
+                    self.now = at;
+                    NextTurn::Again
+                }
+                Progress::Waiting(_) => NextTurn::Within(Duration::MAX),
+            }
+        }
+    }
+
+    #[test]
+    fn each_silent_address_delays_a_dial_only_by_the_stagger() {
+        // With a full backlog, the kernel does not answer.
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        rustix::net::listen(&silent, 0).unwrap();
+        let _backlog = TcpStream::connect(silent.local_addr().unwrap()).unwrap();
+        let open = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addresses = [&silent, &silent, &open].map(|listener| listener.local_addr().unwrap());
+
+        let (results, connected) = mpsc::channel();
+        let (_, thread) = EventLoop::spawn("dial".into(), |registration| {
+            let connecting = Connecting::to_sockets(addresses.to_vec(), 1);
+            Ok(Box::new(Dial { connecting, registration, now: Duration::ZERO, results }))
+        })
+        .unwrap();
+        assert_eq!(connected.recv_timeout(DEADLINE), Ok((Some(addresses[2]), 2 * STAGGER)));
+        thread.join().unwrap();
+    }
+}

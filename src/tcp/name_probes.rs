@@ -1,0 +1,129 @@
+//! The discovery requests of a host that is not part of a `Member` (docs/design/identity.md, "The
+//! bootstrap check").
+//!
+//! A connection reaches one address of a name, and outlives a change of that name. These requests
+//! reach all of its present addresses. They carry the presence of a node in both directions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{
+    discovery::{ANY_HOST, DiscoveryHandler, ProbeOutcome},
+    network::Network,
+};
+use crate::{config::MEMBERS_MAX, driver::NameProbes, id::NodeId, node::Findings};
+
+#[derive(Debug, Default)]
+struct State {
+    presence: Bytes,
+    /// The members that are probed, with their addresses.
+    members: BTreeMap<NodeId, Member>,
+    presences: Vec<(Option<NodeId>, Bytes)>,
+}
+
+#[derive(Debug)]
+struct Member {
+    address: String,
+    /// The socket addresses that have had a result, until all of them have had one.
+    finished: Option<BTreeSet<Option<SocketAddr>>>,
+    /// Whether a release without these requests has refused the last one. It logs each refusal.
+    is_earlier_release: bool,
+    asked_at: Duration,
+}
+
+/// Makes a transport answer name probes, with an empty presence until its host has set one. Returns
+/// the host's side.
+pub(super) fn name_probes(network: &Arc<Mutex<Network>>) -> NameProbes {
+    let network = Arc::clone(network);
+    let shared = Arc::<Mutex<State>>::default();
+    network.lock().receive(Arc::new(handler(&shared)));
+    NameProbes::new(move |presence, members| {
+        // The handler takes its lock while the network is locked, so the order must be the same.
+        let mut network = network.lock();
+        let now = network.local().clock.now();
+        let mut state = shared.lock();
+        state.presence = presence.clone();
+        if !members.is_empty() {
+            state.members.retain(|id, _| members.contains(id));
+        }
+        for &id in members {
+            let address = network.address_of(id).filter(|address| state.ask(id, address, now));
+            address.into_iter().for_each(|address| network.probe(address, presence.clone()));
+        }
+        let pending = state.members.iter().filter(|(_, member)| member.finished.is_some());
+        Findings {
+            pending: pending.map(|(id, _)| *id).collect(),
+            presences: mem::take(&mut state.presences),
+            misdirected: network.take_misdirected(),
+        }
+    })
+}
+
+fn handler(state: &Arc<Mutex<State>>) -> DiscoveryHandler {
+    let responder = Arc::clone(state);
+    let prober = Arc::clone(state);
+    DiscoveryHandler {
+        receiver: ANY_HOST,
+        answer: Box::new(move |_, request| {
+            let mut state = responder.lock();
+            state.push(None, request);
+            state.presence.to_vec()
+        }),
+        on_response: Box::new(move |address, outcome| prober.lock().finish(address, &outcome)),
+    }
+}
+
+impl State {
+    /// Records that `id` is to be asked at `address`. Returns `false` if that must wait.
+    fn ask(&mut self, id: NodeId, address: &str, now: Duration) -> bool {
+        let member = self.members.entry(id).or_insert_with(|| Member {
+            address: String::new(),
+            finished: Some(BTreeSet::new()),
+            is_earlier_release: false,
+            asked_at: now,
+        });
+        let is_resting = member.is_earlier_release && now < member.asked_at + EARLIER_RELEASE_PAUSE;
+        if is_resting && member.address == address {
+            return false;
+        }
+        address.clone_into(&mut member.address);
+        member.asked_at = now;
+        true
+    }
+
+    fn finish(&mut self, address: &str, outcome: &ProbeOutcome) {
+        let mut asked = Vec::new();
+        for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
+        {
+            member.finished.take_if(|finished| {
+                finished.insert(outcome.socket);
+                outcome.addresses().all(|socket| finished.contains(&socket))
+            });
+            let is_refused = outcome.result.as_ref().is_err_and(|error| error.member.is_some());
+            member.is_earlier_release = is_refused && outcome.sockets.len() <= 1;
+            asked.push(*id);
+        }
+        if let Ok(answer) = &outcome.result {
+            asked.into_iter().for_each(|id| self.push(Some(id), &answer.bytes));
+        }
+    }
+
+    fn push(&mut self, asked: Option<NodeId>, presence: &[u8]) {
+        if self.presences.len() < 4 * MEMBERS_MAX && presence.len() <= PRESENCE_BYTES_MAX {
+            self.presences.push((asked, Bytes::copy_from_slice(presence)));
+        }
+    }
+}
+
+/// Ten times the size of a presence.
+const PRESENCE_BYTES_MAX: usize = 1 << 10;
+/// The interval between requests to a member that refuses them, and warns of each.
+const EARLIER_RELEASE_PAUSE: Duration = Duration::from_secs(60);

@@ -1,0 +1,24 @@
+//! Host names whose addresses a test chooses.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use parking_lot::Mutex;
+
+static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
+
+/// Returns a new `host:port` that resolves to `addresses`.
+pub(crate) fn name_of(addresses: &[String]) -> String {
+    let name = format!("name-{}.invalid:1", testkit::ports::port());
+    point(&name, addresses);
+    name
+}
+
+/// Replaces the addresses of a name.
+pub(crate) fn point(name: &str, addresses: &[String]) {
+    let sockets = addresses.iter().map(|address| address.parse().expect("a socket address"));
+    NAMES.lock().insert(name.to_owned(), sockets.collect());
+}
+
+pub(super) fn resolve(name: &str) -> Option<Vec<SocketAddr>> {
+    NAMES.lock().get(name).cloned()
+}
