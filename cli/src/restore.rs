@@ -29,8 +29,8 @@ use crate::{
 pub(crate) struct Restore {
     /// File written by `quorate backup`, or `-` for standard input
     backup: PathBuf,
-    /// Name of the new cluster, as configured on its members. A new name keeps members of the old
-    /// cluster out. With `serve`, it must be `zookeeper`
+    /// Name of the cluster, as configured on its members. Choose a new one only if data directories
+    /// of the old cluster may return. With `serve`, it must be `zookeeper`
     #[arg(long, default_value = CLUSTER)]
     name: String,
     /// Data directory of the first member; must be empty or not exist. With a zoo.cfg, it is the

@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         };
     let _flush = console::FlushGuard;
     let stop = server::process::prepare().map_err(server::Failure::from);
-    let Err(error) = stop.and_then(|stop| server::run(&options, &stop, &|_| {})) else {
+    let Err(error) = stop.and_then(|stop| server::run(&options, &stop, &mut |_| {})) else {
         return ExitCode::SUCCESS;
     };
     console::log(format_args!("error: {error}"));

@@ -1,5 +1,6 @@
 //! The `serve` command: a server for ZooKeeper clients that reads an existing `zoo.cfg` and `myid`.
 
+mod dynamic_config;
 mod http;
 pub(crate) mod server;
 pub(crate) mod zoo_cfg;
@@ -9,6 +10,7 @@ use std::ffi::OsString;
 use clap::Args;
 
 use crate::{cluster::Cluster, console, ended::Failure};
+use dynamic_config::DynamicConfig;
 use server::{ListenAddress, Named, Options};
 use zoo_cfg::ZooCfg;
 
@@ -45,7 +47,12 @@ impl Serve {
             options = cfg.options;
         }
         let probes = http.map(|it| http::spawn(&it, &stop)).transpose().map_err(Failure::failed)?;
-        server::run(&options, &stop, &|status| probes.iter().for_each(|it| it.observe(status)))
+        let mut dynamic_config = DynamicConfig::new(&options);
+        let mut observe = |seen: Option<server::Observation<'_>>| {
+            probes.iter().for_each(|probes| probes.observe(seen.map(|(status, _)| status)));
+            seen.into_iter().for_each(|(status, recorded)| dynamic_config.update(status, recorded));
+        };
+        server::run(&options, &stop, &mut observe)
             .map_err(|error| Failure::failed(console::line(&error.to_string())))
     }
 }

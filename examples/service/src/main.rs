@@ -14,8 +14,8 @@
 //!
 //! The environment variable `SECRET_FILE` names a file with the cluster's secret, and `PROBES` is
 //! the listen address for health probes (see docs/deploying.md). `ADVERTISE` is the `host:port`
-//! address at which the other instances reach this one. The module `credentials` lists the
-//! variables for further secrets and for the superuser.
+//! address at which the other instances reach this one. Set `NEVER_FOUND=yes` once the cluster has
+//! started. The module `credentials` lists the variables for further secrets and for the superuser.
 
 mod credentials;
 mod probes;
@@ -57,6 +57,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if let Ok(address) = env::var("ADVERTISE") {
         builder = builder.advertise(address);
     }
+    // Any other value forbids it too, so that a typing error is on the safe side.
+    builder = builder.never_found(env::var_os("NEVER_FOUND").is_some_and(|value| value != "no"));
     let member = Arc::new(builder.start()?);
     if let Ok(address) = env::var("PROBES") {
         probes::serve(&address, &member)?;

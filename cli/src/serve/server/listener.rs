@@ -1,6 +1,6 @@
 //! The options of the port for ZooKeeper clients, and the addresses that it publishes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use quorate::{
     NodeId,
@@ -10,11 +10,9 @@ use quorate::{
 use slog::Logger;
 
 use super::{
-    Failure, Options, ids,
+    Failure, Options, Recorded, ids,
     limits::{TIMEOUT_MAX, TIMEOUT_MIN},
 };
-
-type Published = BTreeMap<NodeId, ServerAddress>;
 
 impl Options {
     pub(super) fn listener(&self, logger: &Logger) -> Result<ListenerOptions, Failure> {
@@ -48,10 +46,10 @@ impl Options {
 
     /// Returns the addresses to publish in `/zookeeper/config`. A member that has replaced another
     /// inherits its addresses.
-    pub(super) fn published(&self, status: &Status, recorded: &Published) -> Published {
+    pub(super) fn published(&self, status: &Status, recorded: &Recorded) -> Recorded {
         let configured = self.configured_addresses();
         let address = |id: NodeId| {
-            let inherit = |from: &Published| {
+            let inherit = |from: &Recorded| {
                 from.iter().find(|(it, _)| ids::is_same_server(**it, id)).map(|it| it.1.clone())
             };
             let unrecorded = || inherit(recorded).filter(|_| !recorded.contains_key(&id));
@@ -60,7 +58,7 @@ impl Options {
         status.members.keys().filter_map(|&id| Some((id, address(id)?))).collect()
     }
 
-    fn configured_addresses(&self) -> Published {
+    fn configured_addresses(&self) -> Recorded {
         let servers = self.voters().into_iter().chain(self.observers.clone().unwrap_or_default());
         let address = |(id, peer)| {
             let mut address = ServerAddress::new(peer);

@@ -1,4 +1,4 @@
-//! Prints the member's warnings and errors to standard error.
+//! Prints the member's warnings, errors and bootstrap to standard error.
 
 use std::fmt::{self, Write as _};
 
@@ -21,6 +21,7 @@ impl Drain for ConsoleDrain {
         let level = match record.level() {
             Level::Critical | Level::Error => "error",
             Level::Warning => "warning",
+            _ if record.tag() == super::ids::BOOTSTRAP_TAG => "note",
             _ => return Ok(()),
         };
         let mut line = Line(format!("{level}: {}", record.msg()));

@@ -1,6 +1,7 @@
 //! Starts the member of a server: as a founder, as one that joins, or from its existing store.
 
 use std::{
+    collections::BTreeSet,
     hash::{BuildHasher as _, RandomState},
     io,
     sync::atomic::AtomicBool,
@@ -17,7 +18,7 @@ use slog::Logger;
 use super::{
     CLUSTER, Failure, Options,
     existing::{self, ZooKeeperData},
-    ids,
+    ids::{self, Deployment, StartCause, StoreState},
     listen::{listen, look_up},
     peers::Peers,
     store::{self, Store},
@@ -77,6 +78,12 @@ impl Member {
         let transport = listen(address.parts(), stop, look_up, bind)?;
         let mut given = options.servers();
         given.entry(options.id()?).or_insert_with(|| address.value.clone());
+        // An address that is only for listening leads to no other machine.
+        let own =
+            options.peers.iter().flatten().find(|(other, _)| ids::is_same_server(**other, id));
+        if let Some((_, own)) = own.filter(|(_, own)| !super::peers::is_wildcard(own)) {
+            transport.handle().set_own_address(own.clone());
+        }
         let peers = Some(Peers::new(transport.handle(), id, given));
         let driver = Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?;
         Ok(Self { driver, peers, unimported })
@@ -109,40 +116,48 @@ fn open_store(
         refuse_to_hide_data()?;
     }
     zookeeper.iter().for_each(|it| it.warn_if_newer_than(data));
-    let mut store = Store::open(data, id)?;
-    if store.restored.has_state() {
-        if let Start::Replacing(why) = &start {
-            return Err(waits::stopped(why, options).into());
-        }
-        // Without peers, a store that has joined a cluster is refused as that of a founder.
-        let has_joined = store.restored.is_joiner() && options.peer.is_some();
-        return Ok((store, if has_joined { Role::Joiner } else { Role::Founder }, None));
+    let store = Store::open(data, id)?;
+    let has_state = store.restored.has_state();
+    if !has_state {
+        refuse_to_hide_data()?;
     }
-    refuse_to_hide_data()?;
-    let role = match start {
-        Start::Replacing(_) => {
+    let state = StoreState::of(&store.restored, store.id, id);
+    let unimported = zookeeper.filter(|_| !has_state && store.id == id);
+    let deployment = Deployment {
+        has_peer_address: options.peer.is_some(),
+        joins: options.join.is_some() || options.is_observer(id) || unimported.is_some(),
+    };
+    let (cause, rejection) = match &start {
+        Start::AsConfigured => (StartCause::Process, None),
+        Start::Joining => (StartCause::RestoredPeer, None),
+        Start::Replacing(why) => (StartCause::Rejected, Some(why)),
+    };
+    match ids::choose_start(state, cause, deployment) {
+        ids::Start::Found => Ok((store, Role::Founder, unimported)),
+        ids::Start::Join => Ok((store, Role::Joiner, unimported)),
+        ids::Start::DiscardAndFound => {
+            store.discard(data)?;
+            Ok((Store::open(data, id)?, Role::Founder, unimported))
+        }
+        ids::Start::DiscardAndJoin => {
             let old = store.id;
             let new = ids::replacement(id, RandomState::new().hash_one(id));
             console::log(format_args!(
                 "the cluster has known member {old} with other data: rejoining as member {new}"
             ));
             store.discard(data)?;
-            return Ok((Store::open(data, new)?, Role::Joiner, None));
+            Ok((Store::open(data, new)?, Role::Joiner, None))
         }
-        Start::Joining => Role::Joiner,
-        Start::AsConfigured if store.id != id && options.has_other_servers() => {
-            return Ok((store, Role::Joiner, None));
+        ids::Start::KeepRejectedData => {
+            Err(waits::stopped(rejection.expect("it was rejected"), options).into())
         }
-        Start::AsConfigured => {
-            let joins = options.join.is_some() || options.is_observer(id) || zookeeper.is_some();
-            if joins { Role::Joiner } else { Role::Founder }
-        }
-    };
-    if role == Role::Founder && (store.restored.is_joiner() || store.id != id) {
-        store.discard(data)?;
-        store = Store::open(data, id)?;
+        ids::Start::KeepWaitingStore => Err(format!(
+            "the store in {} waits to join a cluster that it has met: configure that cluster's \
+             servers, or move the directory away to start a new cluster",
+            data.display()
+        )
+        .into()),
     }
-    Ok((store, role, zookeeper))
 }
 
 fn configure(
@@ -165,8 +180,24 @@ fn configure(
     };
     // A server without a peer address cannot have had other members.
     let at_once = options.peer.is_none() || options.found_at_once == Some(true);
-    let configured: Vec<NodeId> = options.peers.iter().flat_map(|it| it.keys().copied()).collect();
-    let config = config.configured_voters(configured.len()).configured_members(configured);
-    let config = config.id_modulus(ids::MODULUS).logger(logger.clone());
+    let mut configured: BTreeSet<NodeId> =
+        options.peers.iter().flatten().map(|(id, _)| *id).collect();
+    let mut voters = configured.len();
+    if role == Role::Founder && store.restored.has_state() {
+        // A restored store votes whatever its options say, and needs a majority of all who do.
+        let joined = options.join.iter().flatten().map(|(id, _)| *id);
+        configured.extend(joined.filter(|id| !options.is_observer(*id)));
+        let is_listed = configured.iter().any(|other| ids::is_same_server(*other, id));
+        voters = configured.len() + usize::from(!is_listed && !configured.is_empty());
+        configured.extend(options.join.as_ref().filter(|_| !is_listed).map(|_| id));
+    } else if role == Role::Founder && options.peer.is_some() && options.peers.is_none() {
+        console::log(
+            "warning: --peer is set without --peers, so this server starts a cluster of its own: \
+             list all voting servers in --peers, or pass --join to join a running cluster",
+        );
+    }
+    let config = config.configured_voters(voters).configured_members(configured);
+    let config = ids::configure(config).never_found(options.never_found == Some(true));
+    let config = config.logger(logger.clone());
     Ok(config.limits(options.limits()).default_history().found_at_once(at_once).build()?)
 }

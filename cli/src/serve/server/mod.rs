@@ -20,6 +20,7 @@ pub(crate) mod values;
 mod waits;
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -28,9 +29,10 @@ use std::{
 
 pub(crate) use quorate::driver::numbered as ids;
 use quorate::{
+    NodeId,
     driver::numbered::Controller,
     node::{Status, Waiting},
-    zookeeper::Listener,
+    zookeeper::{Listener, ServerAddress},
 };
 use slog::Logger;
 
@@ -42,6 +44,10 @@ pub(crate) use options::*;
 use waits::WaitReporter;
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+/// The addresses in `/zookeeper/config`.
+pub(crate) type Recorded = BTreeMap<NodeId, ServerAddress>;
+/// The state of a running member.
+pub(crate) type Observation<'a> = (&'a Status, &'a Recorded);
 
 /// The name of every cluster of servers.
 pub(crate) const CLUSTER: &str = "zookeeper";
@@ -53,9 +59,9 @@ pub(crate) const CLUSTER: &str = "zookeeper";
 pub(crate) fn run(
     options: &Options,
     stop: &AtomicBool,
-    observe: &dyn Fn(Option<&Status>),
+    observe: &mut dyn FnMut(Option<Observation<'_>>),
 ) -> Result<(), Failure> {
-    let server = Server { options, stop, observe, logger: log::logger() };
+    let mut server = Server { options, stop, observe, logger: log::logger() };
     let mut next = Some(Start::AsConfigured);
     while let Some(start) = next {
         next = server.run_member(start)?;
@@ -66,14 +72,14 @@ pub(crate) fn run(
 struct Server<'a> {
     options: &'a Options,
     stop: &'a AtomicBool,
-    observe: &'a dyn Fn(Option<&Status>),
+    observe: &'a mut dyn FnMut(Option<Observation<'_>>),
     logger: Logger,
 }
 
 impl Server<'_> {
     /// Opens the member and serves. Returns the way in which it must be reopened, if it must.
-    fn run_member(&self, start: Start) -> Result<Option<Start>, Failure> {
-        let Self { options, stop, logger, .. } = self;
+    fn run_member(&mut self, start: Start) -> Result<Option<Start>, Failure> {
+        let Self { options, stop, ref logger, .. } = *self;
         let served = options.listener(logger)?;
         let mut member = Member::start(options, start, logger, stop)?;
         let client = member.driver.client().clone();
@@ -104,7 +110,7 @@ impl Server<'_> {
     }
 
     fn serve(
-        &self,
+        &mut self,
         member: &mut Member,
         listener: &Listener,
         limits: &mut LimitUpdater<'_>,
@@ -119,7 +125,8 @@ impl Server<'_> {
             let Some(response) = request.wait_timeout(INTERVAL) else { continue };
             pending = None;
             let Ok(status) = response else { continue };
-            (self.observe)(Some(&status));
+            let recorded = listener.servers();
+            (self.observe)(Some((&status, &recorded)));
             waits.report(&status, client.now());
             limits.update(&status);
             let Some(peers) = &mut member.peers else { continue };
@@ -129,7 +136,6 @@ impl Server<'_> {
                 ));
                 return Some(Start::Joining);
             }
-            let recorded = listener.servers();
             listener.set_servers(self.options.published(&status, &recorded));
             let mut known = peers.update(&status, &recorded, client.now());
             known.observers = self.options.observers.iter().flatten().map(|(id, _)| *id).collect();

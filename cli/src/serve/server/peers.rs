@@ -158,7 +158,7 @@ fn dial(transport: &TcpHandle, id: NodeId, address: &str) {
 }
 
 /// Returns `true` if `address` is only for listening, and leads to no other machine.
-fn is_wildcard(address: &str) -> bool {
+pub(super) fn is_wildcard(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified())
 }
 

@@ -37,12 +37,14 @@ impl ZooCfg {
     /// Reads `file` without the keys in `ignored`, and fills in what `flags` leave open.
     pub(crate) fn read(file: &Path, ignored: &[String], flags: Options) -> Result<Self, Failure> {
         let mut keys = Keys::new(properties::read(file)?);
-        if let Some(dynamic) = keys.text("dynamicConfigFile") {
-            keys.extend(properties::read(Path::new(&dynamic))?);
+        let dynamic_file = keys.text("dynamicConfigFile").map(PathBuf::from);
+        if let Some(dynamic_file) = &dynamic_file {
+            keys.extend(properties::read(dynamic_file)?);
         }
         let mut cfg =
             Self::parse(keys, ignored, flags).map_err(|why| Failure::in_file(file, why))?;
         cfg.options.zoo_cfg.file = Some(file.to_owned());
+        cfg.options.zoo_cfg.dynamic_file = dynamic_file;
         Ok(cfg)
     }
 

@@ -3,6 +3,7 @@
 
 mod data;
 mod ensemble;
+mod founding;
 mod http;
 // It uses signals and `ulimit`.
 #[cfg(unix)]
