@@ -5,6 +5,8 @@ x-orders: &orders
   image: orders:1
   command: ["0.0.0.0:7001", /data, "orders-0:7001,orders-1:7001,orders-2:7001"]
   environment:
+    # After the first start, change this to "yes". Empty volumes then never start a second cluster.
+    NEVER_FOUND: "no"
     PROBES: "127.0.0.1:8080"
     SECRET_FILE: /run/secrets/orders
     CLIENT_SECRET_FILE: /run/secrets/clients

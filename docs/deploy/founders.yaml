@@ -66,6 +66,9 @@ spec:
           image: orders:1
           args: ["0.0.0.0:7001", /data, "orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001"]
           env:
+            # After the first start, change this to "yes". Empty volumes then never start a second
+            # cluster.
+            - { name: NEVER_FOUND, value: "no" }
             - { name: SECRET_FILE, value: /secret/secret }
             - { name: CLIENT_SECRET_FILE, value: /secret/client-secret }
             - { name: ADMIN_PASSWORD_FILE, value: /secret/admin.password }
