@@ -57,7 +57,8 @@ fn run() -> Outcome<()> {
 
         // Writes continue while the application is disconnected.
         let meanwhile = after(100)?;
-        let mut watcher = there.watch_with(Watch { from: Some(copy.seen), ..watch }).wait()?;
+        let resumed = Watch { from: Some(copy.seen), ..watch };
+        let mut watcher = there.watch_with(resumed).wait()?.without_view();
         println!("It resumes on another member after {:.1?}.", there.now().saturating_sub(stopped));
         copy.follow(&mut watcher, meanwhile)?;
         let through = copy.changes.len() - before;

@@ -139,6 +139,7 @@ mutants! {
     MarkTooEarly, "mark-too-early", "watches", "a lagging watch reports full progress";
     RightsOfToday, "rights-of-today", "watches", "events check only the current ACL";
     WatchHurries, "watch-hurries", "watches", "a watch does not wait for its start zxid";
+    MoveResetsVersion, "move-resets-version", "tree", "a change of lease resets the version";
     ScanSeesWrites, "scan-sees-writes", "watches", "each page of a scan reads the latest tree";
     TransferNotResumed, "transfer-not-resumed", "snapshots", "a lost chunk is never retried";
     RestoreRepeatsTokens, "restore-repeats-tokens", "snapshots", "a restore ignores the wall clock";
@@ -169,6 +170,7 @@ mutants! {
     // Services.
     ForgetsInterruption, "forgets-interruption", "service", "a job that gave up counts as complete";
     KeepsWorkUnfit, "keeps-work-unfit", "service", "an instance that cannot write keeps its work";
+    DeletionUnfenced, "deletion-unfenced", "service", "the deletions of a term have no fence";
     WritesOvertake, "writes-overtake", "service", "writes that are queued together are reversed";
     FollowsEmptyTree, "follows-empty-tree", "service", "a followed value starts from a stale tree";
     ClosesUnderJob, "closes-under-job", "service", "a service closes its session while jobs run";

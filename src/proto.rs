@@ -141,7 +141,7 @@ pub struct BranchesRecord {
 pub struct OpRecord {
     #[prost(
         oneof = "op_record::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub kind: ::core::option::Option<op_record::Kind>,
 }
@@ -193,6 +193,9 @@ pub mod op_record {
         /// Since release 0.4.
         #[prost(message, tag = "18")]
         DeleteRange(super::DeleteRangeRecord),
+        /// Since release 0.5.
+        #[prost(message, tag = "19")]
+        PutWithTtl(super::PutWithTtlRecord),
     }
 }
 /// A put that also sets the owner of the znode.
@@ -205,6 +208,16 @@ pub struct PutLeasedRecord {
     /// 0 for no owner.
     #[prost(uint64, tag = "3")]
     pub lease: u64,
+}
+/// A put that also sets the TTL of the znode.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutWithTtlRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
 }
 /// Deletes the children within the bounds, and their descendants.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -357,7 +370,7 @@ pub struct GuardRecord {
     /// Since release 0.4. The guard also holds if the znode does not exist.
     #[prost(bool, tag = "8")]
     pub or_absent: bool,
-    #[prost(oneof = "guard_record::Kind", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "guard_record::Kind", tags = "2, 3, 4, 5, 6, 7, 9")]
     pub kind: ::core::option::Option<guard_record::Kind>,
 }
 /// Nested message and enum types in `GuardRecord`.
@@ -376,6 +389,9 @@ pub mod guard_record {
         Compare(super::CompareRecord),
         #[prost(message, tag = "7")]
         Value(super::ValueRecord),
+        /// Since release 0.5. Always true.
+        #[prost(bool, tag = "9")]
+        Unwritten(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1487,7 +1503,7 @@ pub struct AskRecord {
     pub number: u64,
     #[prost(
         oneof = "ask_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub kind: ::core::option::Option<ask_record::Kind>,
 }
@@ -1533,6 +1549,9 @@ pub mod ask_record {
         /// 1 requests a StatusRecord, 2 a snapshot of the state. The response arrives in pieces.
         #[prost(uint32, tag = "17")]
         Inquiry(u32),
+        /// Since version 4: the zxid of a scan that reads no further page. Has no response.
+        #[prost(uint64, tag = "18")]
+        EndScan(u64),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1652,6 +1671,9 @@ pub struct WatchAsk {
     /// Delivers the existing znodes first.
     #[prost(bool, tag = "11")]
     pub content: bool,
+    /// Since release 0.5: the client joins the parts of a transaction's events.
+    #[prost(bool, tag = "12")]
+    pub in_parts: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAsk {
@@ -1842,6 +1864,9 @@ pub struct EventsRecord {
     /// Length-delimited EventRecord.
     #[prost(bytes = "bytes", tag = "2")]
     pub events: ::prost::bytes::Bytes,
+    /// The next record has more events of this transaction. Only if the client has set `in_parts`.
+    #[prost(bool, tag = "3")]
+    pub more: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventRecord {

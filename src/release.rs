@@ -28,8 +28,12 @@ impl Release {
     /// Adds ranges, optional reads and guards, puts under a lease, and more guards.
     pub(crate) const V0_4: Self = Self { major: 0, minor: 4 };
 
+    /// Adds puts with a TTL and the check for an unwritten container. A moved znode keeps counting
+    /// its versions.
+    pub(crate) const V0_5: Self = Self { major: 0, minor: 5 };
+
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_4;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_5;
 
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {

@@ -8,7 +8,7 @@ mod store;
 use std::{process::ExitCode, time::Duration};
 
 use futures_util::TryStreamExt;
-use quorate::{Client, Error, Path, member::TestCluster, tree::Relation};
+use quorate::{Client, Error, Path, Service, member::TestCluster, tree::Relation};
 
 use self::store::{Compare, Keys, Request, Response, Store};
 
@@ -28,7 +28,7 @@ async fn run() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 async fn catalog(client: &Client) -> Result<(), Error> {
-    let store = Store::open(client.open_session(TTL).await?, Path::new("/catalog")?).await?;
+    let store = Store::open(Service::new(client.clone()), Path::new("/catalog")?).await?;
     let table = |number: u32| format!("table/{number:04}").into_bytes();
     let put = |number| Request::Put(table(number), "v1".into(), None);
     store.txn(&[], &Vec::from_iter((0..2_000).map(put)), &[]).await?;
@@ -52,6 +52,7 @@ async fn catalog(client: &Client) -> Result<(), Error> {
 
     let unchanged = [Compare::Value(schema.clone(), Relation::Equal, "v2".into())];
     store.txn(&unchanged, &[Request::Delete(schema)], &[]).await?;
+    store.txn(&[], &[Request::PutWithTtl(b"notice".to_vec(), "migrated".into(), TTL)], &[]).await?;
     println!("deleted {} tables", store.delete_range(&Keys::Prefix("table/".into())).await?);
     Ok(())
 }
@@ -59,19 +60,23 @@ async fn catalog(client: &Client) -> Result<(), Error> {
 async fn registry(client: &Client) -> Result<(), Error> {
     // A bucket is listed and watched as a whole, so it has its own root.
     let root = Path::new("/registry/backend")?;
-    let reader = Store::open(client.open_session(TTL).await?, root.clone()).await?;
+    let reader = Store::open(Service::new(client.clone()), root.clone()).await?;
     let (_, revision) = reader.range(&Keys::Prefix(Vec::new()), u32::MAX).await?;
     let mut changes = reader.watch(revision).await?;
 
     // A process registers a key, and its successor takes that over.
     let key = b"generate/17".to_vec();
     let absent = [Compare::Version(key.clone(), Relation::Equal, 0)];
-    let first = client.open_session(TTL).await?;
-    let register = Request::Put(key.clone(), "10.0.0.1".into(), Some(first.id().lease()));
+    let first = Service::new(client.clone());
+    let first_lease = first.grant_lease(TTL).await?;
+    let register = Request::Put(key.clone(), "10.0.0.1".into(), Some(first_lease.id()));
     Store::open(first.clone(), root.clone()).await?.txn(&absent, &[register], &[]).await?;
-    let second = client.open_session(TTL).await?;
-    let take_over = Request::Put(key.clone(), "10.0.0.2".into(), Some(second.id().lease()));
-    Store::open(second.clone(), root).await?.txn(&[], &[take_over], &[]).await?;
+    let second = Service::new(client.clone());
+    let second_lease = second.grant_lease(TTL).await?;
+    let (registered, _) = reader.range(&Keys::Prefix(key.clone()), 1).await?;
+    let unchanged = [Compare::Modified(key.clone(), registered.entries[0].modified)];
+    let take_over = Request::Put(key.clone(), "10.0.0.2".into(), Some(second_lease.id()));
+    Store::open(second.clone(), root).await?.txn(&unchanged, &[take_over], &[]).await?;
     first.close().await?;
     let (_, responses) = reader.txn(&[], &[Request::Get(key)], &[]).await?;
     assert!(matches!(responses[..], [Response::Get(Some(_))]), "it has the second lease");

@@ -3,21 +3,25 @@
 //! Each key is a child of one znode, and each call is one call of quorate. docs/comparison.md lists
 //! the differences from etcd.
 
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use std::time::Duration;
+
+use futures_util::{Stream, TryStreamExt};
 use quorate::{
-    Bytes, Consistency, Error, Path, Session, Zxid,
-    node::Watch,
+    Bytes, Error, Path, Release, Service, Zxid,
+    node::{SubmitError, Watch},
     tree::{
         Check, Child, ChildRange, Content, Detail, EventKind, Field, Filter, Guard, LeaseId, List,
         Op, Outcome, Relation, Stat, Txn,
     },
 };
 
-/// The keys below one znode.
+/// The keys below one znode. As in etcd, a call that is refused affects no other.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
-    session: Session,
+    service: Service,
     root: Path,
+    /// The rules that were in force when the store was opened.
+    rules: Release,
 }
 
 pub(crate) type Key = Vec<u8>;
@@ -57,14 +61,19 @@ pub(crate) enum Compare {
     Value(Key, Relation, Bytes),
     /// The key does not exist, or its value satisfies the relation.
     AbsentOrValue(Key, Relation, Bytes),
-    /// An absent key has version 0.
+    /// An absent key has version 0. Any other number needs the rules of release 0.5.
     Version(Key, Relation, u64),
+    /// The key exists, and was last put at this revision.
+    Modified(Key, Zxid),
 }
 
 impl Compare {
     pub(crate) fn key(&self) -> &[u8] {
         match self {
-            Self::Value(key, ..) | Self::AbsentOrValue(key, ..) | Self::Version(key, ..) => key,
+            Self::Value(key, ..)
+            | Self::AbsentOrValue(key, ..)
+            | Self::Version(key, ..)
+            | Self::Modified(key, _) => key,
         }
     }
 }
@@ -75,8 +84,11 @@ pub(crate) enum Request {
     Get(Key),
     /// Reads up to this many entries, and at most one page.
     Range(Keys, u32),
-    /// The key ends with the lease, if there is one.
+    /// The key ends with the lease, if there is one. The store's service must have granted it.
     Put(Key, Bytes, Option<LeaseId>),
+    /// In etcd, a put under a new lease that nothing keeps alive. Unlike there, a later put without
+    /// a lease restarts the TTL instead of removing it.
+    PutWithTtl(Key, Bytes, Duration),
     Delete(Key),
     DeleteRange(Keys),
 }
@@ -99,27 +111,26 @@ pub(crate) struct Event {
 
 impl Store {
     /// Opens the store at `root`, which is created if necessary.
-    pub(crate) async fn open(session: Session, root: Path) -> Result<Self, Error> {
-        let absent = Guard { path: root.clone(), check: Check::Exists(false) };
-        let create = Op::Put { path: root.clone(), data: Bytes::new() };
-        session.txn(Txn::new(create).guard(absent).or_else([])).await?;
-        Ok(Self { session, root })
+    pub(crate) async fn open(service: Service, root: Path) -> Result<Self, Error> {
+        service.create(&root, "").await?;
+        let rules = service.client().status().await?.release;
+        Ok(Self { service, root, rules })
     }
 
     /// Reads up to `limit` entries from one snapshot. Also returns its revision. For all entries,
     /// pass `u32::MAX` in place of etcd's 0.
     pub(crate) async fn range(&self, keys: &Keys, limit: u32) -> Result<(Range, Zxid), Error> {
-        let scan = self.session.scan(self.list(keys, limit), Consistency::Linearizable).await?;
+        let scan = self.service.scan(self.list(keys, limit).scan_limit(limit)).await?;
         let revision = scan.zxid();
         let count = scan.total().expect("the list asks for the count");
-        let entries = scan.into_stream().take(limit as usize).map_ok(listed).try_collect().await?;
+        let entries = scan.into_stream().map_ok(listed).try_collect().await?;
         Ok((Range { entries, count }, revision))
     }
 
     /// Deletes a range of any size, in several transactions if it exceeds the limit for one.
     /// Returns the number of deleted keys.
     pub(crate) async fn delete_range(&self, keys: &Keys) -> Result<u64, Error> {
-        Ok(self.session.delete_range_in_steps(self.children(keys)).await?.nodes)
+        Ok(self.service.delete_in_steps(self.children(keys)).await?.nodes)
     }
 
     /// Atomically runs `then` if all conditions hold, and `otherwise` if not. Returns whether they
@@ -137,7 +148,7 @@ impl Store {
         for condition in conditions {
             txn = txn.guard(self.guard(condition)?);
         }
-        let Outcome::Txn { held, results } = self.session.txn(txn).await?.outcome else {
+        let Outcome::Txn { held, results } = self.service.txn(txn).await?.outcome else {
             unreachable!("a transaction with branches has this outcome");
         };
         let requests = if held { then } else { otherwise };
@@ -157,7 +168,7 @@ impl Store {
             detail: Detail::BeforeAndAfter,
             ..Watch::of(Filter::Subtree(self.root.clone()), WATCH_BUFFER)
         };
-        let watcher = self.session.watch_with(watch).await?.into_stream();
+        let watcher = self.service.client().watch_with(watch).await?.into_stream();
         Ok(watcher
             .map_ok(|changes| (changes.zxid, changes.events.into_iter().map(event).collect())))
     }
@@ -168,6 +179,9 @@ impl Store {
             Request::Range(keys, limit) => Op::List(self.list(keys, *limit)),
             Request::Put(key, value, lease) => {
                 Op::PutLeased { path: self.path(key)?, data: value.clone(), lease: *lease }
+            }
+            Request::PutWithTtl(key, value, ttl) => {
+                Op::PutWithTtl { path: self.path(key)?, data: value.clone(), ttl: *ttl }
             }
             Request::Delete(key) => Op::DeleteIfPresent { path: self.path(key)? },
             Request::DeleteRange(keys) => Op::DeleteRange(self.children(keys)),
@@ -182,11 +196,19 @@ impl Store {
             Compare::AbsentOrValue(_, is, to) => or_absent(Check::Value { is, to }),
             Compare::Version(_, Relation::Less, 0) => version(Relation::Less, 0),
             Compare::Version(_, is, 0) => Check::Exists(is != Relation::Equal),
+            // Under earlier rules, a change of lease resets the version, so every claim would win.
+            Compare::Version(..) if self.rules < VERSIONS_CONTINUE => {
+                let needed = VERSIONS_CONTINUE;
+                return Err(SubmitError::NeedsRelease { needed, held_back_by: [].into() }.into());
+            }
             // A znode's first version is 0.
             Compare::Version(_, is @ (Relation::Less | Relation::NotEqual), to) => {
                 or_absent(version(is, to - 1))
             }
             Compare::Version(_, is, to) => version(is, to - 1),
+            Compare::Modified(_, revision) => {
+                Check::Compare { field: Field::Mzxid, is: Relation::Equal, to: revision.as_u64() }
+            }
         };
         Ok(Guard { path: self.path(condition.key())?, check })
     }
@@ -261,5 +283,7 @@ fn key(name: &str) -> Key {
     Path::decode_key(name).expect("only the store writes below its root")
 }
 
+/// The rules from which a key keeps counting its versions when its lease changes.
+const VERSIONS_CONTINUE: Release = Release { major: 0, minor: 5 };
 /// The number of events that a watch buffers.
 const WATCH_BUFFER: u32 = 1_024;

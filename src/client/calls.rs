@@ -64,20 +64,35 @@ macro_rules! calls {
         }
 
         /// Deletes a range of any size: atomically if it fits into one transaction, and otherwise
-        /// in steps of 1,000 znodes. A [`limit`](crate::tree::ChildRange::limit) other than 0
-        /// sets the size of all steps instead.
+        /// in steps of 1,000 znodes. It ends when the range is empty, so znodes that are created in
+        /// it meanwhile are deleted too, or after the range's
+        /// [`limit`](crate::tree::ChildRange::limit).
         ///
-        /// **Others can see a partly deleted range**, and a failure leaves one; repeat the call to
-        /// finish it. The call ends when the range is empty, so znodes that are created in it
-        /// meanwhile are deleted too. Each step waits for at most the request timeout. Dropping the
-        /// result does not stop the deletion.
-        pub fn delete_range_in_steps(
+        /// Each step waits for at most the request timeout. Dropping the result stops the deletion
+        /// after the step that was submitted.
+        ///
+        /// **Others can see a partly deleted range**, and a failure leaves one. Repeat the call to
+        /// finish it.
+        pub fn delete_in_steps(
             &self,
             range: $crate::op::ChildRange,
         ) -> Completion<$crate::client::Deletion> {
             let handle = self.clone();
             let deletion = $crate::client::Deletion::of_range(range, move |txn| handle.txn(txn));
-            self.client().run(deletion)
+            self.client().await_write(deletion)
+        }
+
+        /// Like [`delete_in_steps`](Self::delete_in_steps), but a
+        /// [`limit`](crate::tree::ChildRange::limit) other than 0 sets the size of the steps and
+        /// **does not end the deletion**. Neither does dropping the result.
+        #[deprecated(since = "0.5.0", note = "use `delete_in_steps`, whose limit is a total")]
+        pub fn delete_range_in_steps(
+            &self,
+            range: $crate::op::ChildRange,
+        ) -> Completion<$crate::client::Deletion> {
+            let handle = self.clone();
+            let submit = move |txn| handle.txn(txn);
+            self.client().run($crate::client::Deletion::with_limit_per_step(range, submit))
         }
 
         /// Replaces a znode's ACL. If `version` is given, the ACL must have that version.
@@ -115,7 +130,8 @@ macro_rules! calls {
         }
 
         /// Reads all pages of a list from one snapshot, whatever is written meanwhile. With
-        /// [`List::recursive`], that is a whole subtree. The list's limit is the size of a page.
+        /// [`List::recursive`], that is a whole subtree. The list's limit is the size of a page,
+        /// and [`List::scan_limit`] limits the whole scan.
         ///
         /// A missing znode has no children, so there is always a zxid to watch from. A znode that
         /// the caller may not read, in the snapshot or now, has neither data nor stat, and its
@@ -133,7 +149,7 @@ macro_rules! calls {
         ///     detail: Detail::After,
         ///     ..Watch::of(Filter::Subtree(root), 1024)
         /// };
-        /// let later_changes = client.watch_with(watch).wait()?;
+        /// let later_changes = client.watch_with(watch).wait()?.without_view();
         /// for znode in scan {
         ///     let znode = znode?;
         ///     println!("{} = {:?}", znode.name, znode.data);
@@ -196,9 +212,12 @@ macro_rules! calls {
         /// Watches for changes from now on, or after the transaction `from`, without a gap. Waits
         /// for at most the request timeout until the member has applied `from` and set the watch.
         ///
-        /// In a member's process, [`Watcher::view`] has the initial tree; a remote client uses
-        /// [`scan`](Self::scan). Events contain only paths; to get data, use
-        /// [`watch_with`](Self::watch_with) and [`Detail`](crate::Detail).
+        /// Events contain only paths; to get data, use [`watch_with`](Self::watch_with) and
+        /// [`Detail`](crate::Detail).
+        ///
+        /// In a member's process, [`Watcher::view`] has the initial tree. **That keeps up to a
+        /// full copy of the tree in memory for each watch**, so call [`Watcher::without_view`] on
+        /// one that lasts. A remote client has no view, and uses [`scan`](Self::scan).
         ///
         /// If `from` is no longer in the history, the call fails with
         /// [`SubmitError::Compacted`](crate::node::SubmitError::Compacted). A watch that falls

@@ -20,24 +20,33 @@ pub struct Deletion {
     pub zxid: Zxid,
 }
 
+/// The limits of a deletion that does not fit into its first transaction.
+#[derive(Clone, Copy)]
+struct Steps {
+    /// The most znodes in one step.
+    nodes: u32,
+    total: u64,
+}
+
 impl Deletion {
-    /// Deletes a range, in one transaction if it fits. That one is submitted before this returns.
+    /// Deletes a range up to its limit, in one transaction if it fits. That one is submitted before
+    /// this returns.
     pub(crate) fn of_range<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
         range: ChildRange,
         submit: S,
     ) -> impl Future<Output = Result<Self, Error>> + Send {
-        let first = submit(Op::DeleteRange(range.clone()).into());
-        async move {
-            let mut deletion = Self::default();
-            let more = match first.await {
-                Err(error) if is_too_large(&error) => true,
-                written => deletion.add(&written?),
-            };
-            if more {
-                deletion.finish_range(range, &submit).await?;
-            }
-            Ok(deletion)
-        }
+        let steps = Steps { nodes: STEP_NODES, total: range.limit.map_or(u64::MAX, u64::from) };
+        Self::in_steps(range, steps, submit)
+    }
+
+    /// Like [`of_range`](Self::of_range), but a limit other than 0 is the size of each step.
+    pub(crate) fn with_limit_per_step<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
+        range: ChildRange,
+        submit: S,
+    ) -> impl Future<Output = Result<Self, Error>> + Send {
+        let nodes = range.limit.unwrap_or(STEP_NODES);
+        let total = if nodes == 0 { 0 } else { u64::MAX };
+        Self::in_steps(range, Steps { nodes, total }, submit)
     }
 
     /// Like [`of_range`](Self::of_range), for a znode and its descendants.
@@ -52,7 +61,8 @@ impl Deletion {
             loop {
                 match attempt.await {
                     Err(error) if is_too_large(&error) => {
-                        deletion.finish_range(ChildRange::of(path.clone()), &submit).await?;
+                        let steps = Steps { nodes: STEP_NODES, total: u64::MAX };
+                        deletion.finish_range(ChildRange::of(path.clone()), steps, &submit).await?;
                     }
                     Err(error) if error.is_no_node() => return Ok(deletion),
                     written => {
@@ -65,14 +75,38 @@ impl Deletion {
         }
     }
 
+    fn in_steps<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
+        range: ChildRange,
+        steps: Steps,
+        submit: S,
+    ) -> impl Future<Output = Result<Self, Error>> + Send {
+        let first = submit(Op::DeleteRange(range.clone()).into());
+        async move {
+            let mut deletion = Self::default();
+            let more = match first.await {
+                Err(error) if is_too_large(&error) => true,
+                written => deletion.add(&written?),
+            };
+            if more {
+                deletion.finish_range(range, steps, &submit).await?;
+            }
+            Ok(deletion)
+        }
+    }
+
     async fn finish_range(
         &mut self,
         range: ChildRange,
+        steps: Steps,
         submit: &impl Fn(Txn) -> Completion<Written>,
     ) -> Result<(), Error> {
-        let nodes = range.limit.filter(|&nodes| nodes > 0).unwrap_or(STEP_NODES);
-        let step = Txn::new(Op::DeleteRange(range.limit(nodes)));
-        while self.add(&submit(step.clone()).await?) {}
+        while self.nodes < steps.total {
+            let left = u32::try_from(steps.total - self.nodes).unwrap_or(u32::MAX);
+            let step = Op::DeleteRange(range.clone().limit(left.min(steps.nodes)));
+            if !self.add(&submit(step.into()).await?) {
+                break;
+            }
+        }
         Ok(())
     }
 

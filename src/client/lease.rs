@@ -44,7 +44,11 @@ use crate::{
 #[derive(Clone)]
 pub struct Lease {
     cell: Arc<LeaseCell>,
+    /// The queue of the service that has granted it, which takes the place of the session's.
+    queue: Option<Arc<Queue>>,
 }
+
+type Queue = dyn Fn(Txn) -> Completion<Written> + Send + Sync;
 
 /// The state of a [`Lease`], session, lock, leadership or registration, according to the client's
 /// clock.
@@ -80,7 +84,15 @@ impl LeaseState {
 
 impl Lease {
     pub(crate) fn new(cell: Arc<LeaseCell>) -> Self {
-        Self { cell }
+        Self { cell, queue: None }
+    }
+
+    /// Makes this handle and its clones submit their writes to `queue`.
+    pub(crate) fn writing_through(
+        self,
+        queue: impl Fn(Txn) -> Completion<Written> + Send + Sync + 'static,
+    ) -> Self {
+        Self { queue: Some(Arc::new(queue)), ..self }
     }
 
     /// Returns the lease's id, which is the [owner](crate::Stat::owner) of its znodes.
@@ -122,7 +134,8 @@ impl Lease {
 
     /// Creates an ephemeral znode that is deleted when the lease ends.
     pub fn create(&self, path: &Path, data: impl Into<Bytes>) -> Completion<Written> {
-        self.cell.session.create(path, data, CreateMode::Leased(self.cell.id))
+        let mode = CreateMode::Leased(self.cell.id);
+        self.submit(Op::Create { path: path.clone().into(), data: data.into(), mode, acl: None })
     }
 
     /// Creates an ephemeral sequential znode that is deleted when the lease ends.
@@ -132,7 +145,7 @@ impl Lease {
         data: impl Into<Bytes>,
     ) -> Completion<Written> {
         let mode = CreateMode::SequentialLeased(self.cell.id);
-        self.cell.session.create_sequential(prefix, data, mode)
+        self.submit(Op::Create { path: prefix, data: data.into(), mode, acl: None })
     }
 
     /// Reads the lease's remaining time from the cluster, after the session's earlier writes.
@@ -151,7 +164,14 @@ impl Lease {
     #[doc(alias = "lease_revoke")]
     pub fn revoke(self) -> Completion<Written> {
         self.cell.end();
-        self.cell.session.txn(Txn::new(Op::Revoke { lease: self.cell.id }))
+        self.submit(Op::Revoke { lease: self.cell.id })
+    }
+
+    fn submit(&self, op: Op) -> Completion<Written> {
+        match &self.queue {
+            Some(queue) => queue(op.into()),
+            None => self.cell.session.txn(op.into()),
+        }
     }
 }
 
@@ -188,7 +208,7 @@ impl LeaseCell {
 
 impl Observable for Weak<LeaseCell> {
     fn state(&self, _: &Client) -> LeaseState {
-        self.upgrade().map_or(LeaseState::Lost, |cell| Lease { cell }.state())
+        self.upgrade().map_or(LeaseState::Lost, |cell| Lease::new(cell).state())
     }
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {

@@ -26,10 +26,10 @@ use crate::{
 /// requested as they are needed, and each waits for at most the request timeout. The scan ends
 /// after an error.
 ///
-/// The member keeps the snapshot until no page was read for 60 s. All snapshots of a member hold at
-/// most about one copy of the tree plus 64 MiB; beyond that, it drops those of finished scans, and
-/// then the least recently used. A member without the snapshot, such as the next one after a
-/// failover, rebuilds it from its history.
+/// The member keeps the snapshot until the scan is dropped, or no page was read for 60 s. All
+/// snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond that, it drops
+/// those of finished scans, and then the least recently used. A member without the snapshot, such
+/// as the next one after a failover, rebuilds it from its history.
 ///
 /// The scan fails with [`OpError::ScanExpired`] if too many writes have followed for that, if it
 /// fails over to a member of an earlier release, or if the caller loses the permission to read a
@@ -37,6 +37,8 @@ use crate::{
 pub struct Scan {
     source: Arc<PageSource>,
     total: Option<u64>,
+    /// The number of znodes that may still be yielded, if there is a limit.
+    left: Option<u32>,
     /// The rest of the current page, which is decoded while the member reads the next.
     page: Option<ScanPage>,
     next_page: NextPage,
@@ -50,6 +52,8 @@ struct PageSource {
     snapshot: (Lineage, Zxid),
     /// Whether the reader is waiting for the page in flight.
     is_awaited: AtomicBool,
+    /// Whether the member keeps the snapshot for a further page.
+    is_open: AtomicBool,
 }
 
 enum NextPage {
@@ -65,9 +69,13 @@ impl Scan {
     pub(crate) fn start(
         client: &Client,
         caller: Caller,
-        list: List,
+        mut list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
+        let left = Some(list.scan_limit).filter(|limit| *limit < u32::MAX);
+        if let Some(left) = left.filter(|left| (*left as usize) < list.limit_in_force()) {
+            list.limit = left.max(1);
+        }
         let op = ReadOp::Scan { list: Box::new(list.clone()), snapshot: None };
         let read = Read { caller: caller.clone(), op, consistency };
         let handle = client.clone();
@@ -79,9 +87,13 @@ impl Scan {
                 list: List { with_count: false, ..list.clone() },
                 snapshot,
                 is_awaited: AtomicBool::new(false),
+                is_open: AtomicBool::new(false),
             });
             let next_page = source.follow(&mut page);
-            Ok(Self { source, total: page.head.count, page: Some(page), next_page })
+            let mut scan =
+                Self { source, total: page.head.count, left, page: Some(page), next_page };
+            scan.end_at_limit();
+            Ok(scan)
         };
         client.request(decode, |reply| Call::Read { read, reply })
     }
@@ -137,7 +149,19 @@ impl Scan {
             self.next_page = NextPage::None;
             return Some(Err(Error::unexpected_response(false)));
         };
+        self.left = self.left.map(|left| left - 1);
+        self.end_at_limit();
         Some(Ok(child))
+    }
+
+    fn end_at_limit(&mut self) {
+        if self.left == Some(0) {
+            self.page = None;
+            // The response to a page in flight decides whether there is anything to release.
+            if let NextPage::Deferred(_) = mem::replace(&mut self.next_page, NextPage::None) {
+                self.source.release();
+            }
+        }
     }
 
     fn request_page(&mut self) {
@@ -151,6 +175,7 @@ impl PageSource {
     /// Returns the successor of a page that has just arrived. If the reader is waiting, this
     /// requests it at once, so that the request does not wait for the reader's thread.
     fn follow(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
+        self.is_open.store(page.head.resume.is_some(), Ordering::Relaxed);
         match page.head.resume.take() {
             Some(after) if self.is_awaited.swap(false, Ordering::Relaxed) => self.request(after),
             Some(after) => NextPage::Deferred(after),
@@ -180,6 +205,19 @@ impl PageSource {
         };
         let page = self.client.request(decode, |reply| Call::Read { read, reply });
         NextPage::Requested(Box::new(page))
+    }
+
+    fn release(&self) {
+        if self.is_open.swap(false, Ordering::Relaxed) {
+            self.client.call(Call::EndScan(self.snapshot.1));
+        }
+    }
+}
+
+/// A page in flight shares the source, so the release cannot overtake it.
+impl Drop for PageSource {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 

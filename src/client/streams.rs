@@ -5,7 +5,7 @@
 /// The two traits share method names such as `next` and `map`, so a call would be ambiguous while
 /// `StreamExt` is in scope. `into_stream` selects the one, and an inherent `next` the other.
 macro_rules! impl_stream {
-    ($name:ident $(<$generic:ident>)?, $item:ty, $poll:ident) => {
+    ($name:ident $(<$generic:ident>)?, $item:ty, $poll:ident $(, $prepare:ident)?) => {
         impl$(<$generic>)? futures_core::Stream for $name$(<$generic>)? {
             type Item = $item;
 
@@ -21,7 +21,7 @@ macro_rules! impl_stream {
             /// Returns this handle as a [`Stream`](futures_core::Stream) that is not also an
             /// [`Iterator`], so that the methods of `StreamExt` are unambiguous.
             pub fn into_stream(self) -> impl futures_core::Stream<Item = $item> + Send + Unpin {
-                self
+                self$(.$prepare())?
             }
 
             /// Blocks until the next item, as [`Iterator::next`] does.

@@ -26,8 +26,8 @@ use crate::{
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::Filter;
-/// let mut watcher = client.watch(Filter::Subtree("/app".parse()?), None).wait()?;
-/// for changes in &mut watcher {
+/// let watcher = client.watch(Filter::Subtree("/app".parse()?), None).wait()?;
+/// for changes in watcher.without_view() {
 ///     for event in changes?.events {
 ///         println!("{:?} {}", event.kind, event.path);
 ///     }
@@ -97,8 +97,13 @@ impl Watcher {
         &self.view
     }
 
-    /// Drops the znodes of the view, so that a long-lived watch does not retain an old tree.
-    pub(crate) fn without_view(mut self) -> Self {
+    /// Drops the znodes of the [view](Self::view), which then has only its zxid and lineage.
+    ///
+    /// Otherwise a watch in a member's process keeps the tree of its first moment in memory, which
+    /// costs a full copy once all znodes have changed. [`into_stream`](Self::into_stream) does this
+    /// too.
+    #[must_use]
+    pub fn without_view(mut self) -> Self {
         self.view = View::absent(self.view.lineage(), self.view.zxid());
         self
     }
@@ -182,7 +187,7 @@ impl Observation {
     }
 }
 
-super::streams::impl_stream!(Watcher, Result<Changes, Error>, poll_next);
+super::streams::impl_stream!(Watcher, Result<Changes, Error>, poll_next, without_view);
 super::streams::impl_stream!(Observation, Result<Leadership, Error>, poll_next);
 
 impl Iterator for Observation {

@@ -150,6 +150,11 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
             data: data.clone(),
             lease: lease.map_or(0, LeaseId::as_u64),
         }),
+        Op::PutWithTtl { path, data, ttl } => Record::PutWithTtl(proto::PutWithTtlRecord {
+            path: text(path.as_str()),
+            data: data.clone(),
+            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+        }),
         Op::DeleteRange(range) => Record::DeleteRange(proto::DeleteRangeRecord {
             path: text(range.path.as_str()),
             prefix: text(&range.prefix),
@@ -190,6 +195,11 @@ pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandE
             path: path(&record.path)?,
             data: record.data,
             lease: (record.lease != 0).then(|| lease(record.lease)).transpose()?,
+        },
+        Record::PutWithTtl(record) => Op::PutWithTtl {
+            path: path(&record.path)?,
+            data: record.data,
+            ttl: Duration::from_millis(record.ttl_ms),
         },
         Record::DeleteRange(record) => Op::DeleteRange(ChildRange {
             path: path(&record.path)?,
@@ -251,6 +261,7 @@ pub(crate) fn list_from_record(record: proto::ListRecord) -> Result<List, Comman
         range: NameRange::new(bound(record.start)?, bound(record.end)?),
         is_recursive: record.recursive,
         with_count: record.with_count,
+        scan_limit: u32::MAX,
     })
 }
 
@@ -316,6 +327,7 @@ fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
     let kind = match guard.check.if_present() {
         Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => Record::Exists(*exists),
+        Check::Unwritten => Record::Unwritten(true),
         Check::Version(version) => Record::Version(*version),
         Check::Czxid(czxid) => Record::Czxid(czxid.as_u64()),
         Check::Owner(owner) => Record::Owner(owner.as_u64()),
@@ -336,6 +348,8 @@ fn guard_from_record(record: proto::GuardRecord) -> Result<Guard, CommandError> 
     use proto::guard_record::Kind as Record;
     let check = match record.kind.ok_or(CommandError::UnknownKind)? {
         Record::Exists(exists) => Check::Exists(exists),
+        Record::Unwritten(true) => Check::Unwritten,
+        Record::Unwritten(false) => return Err(CommandError::Field("unwritten")),
         Record::Version(version) => Check::Version(version),
         Record::Czxid(czxid) => Check::Czxid(Zxid::new(czxid)),
         Record::Owner(owner) => Check::Owner(lease(owner)?),

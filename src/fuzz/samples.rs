@@ -147,6 +147,7 @@ fn ranges(session: SessionId, path: Path) -> Bytes {
         Op::GetIfPresent { path: path.clone() },
         Op::List(List::of(Path::root()).start("a").end("b").after("a/a").recursive().with_count()),
         Op::DeleteRange(ChildRange::of(path.clone()).start("a").end("z").limit(100)),
+        Op::PutWithTtl { path: path.clone(), data: Bytes::new(), ttl: CreateMode::TTL_MAX },
         Op::PutLeased { path: path.clone(), data: Bytes::new(), lease: Some(session.lease()) },
     ]);
     let txn = txn.guard(Guard { path, check });

@@ -18,8 +18,8 @@ use crate::{
         znode::{Stamp, Write, Znode},
     },
     op::{
-        Acl, Body, Check, ChildRange, CreateMode, Field, Guard, Identities, LimitName, Op, OpError,
-        Outcome, Rights, Stat, Step, Txn, reserved,
+        Acl, Body, Check, ChildRange, CreateMode, Field, Guard, Identities, Lifetime, LimitName,
+        Op, OpError, Outcome, Rights, Stat, Step, Txn, reserved,
     },
     path::{Path, PathPrefix},
     release::Release,
@@ -39,7 +39,8 @@ impl Namespace {
                 let run = |namespace: &mut Self| {
                     Run::new(namespace, (actor, txn.is_for_zookeeper())).one(step)
                 };
-                let may_fail_midway = matches!(step.op, Op::PutLeased { .. });
+                let may_fail_midway =
+                    matches!(step.op, Op::PutLeased { .. } | Op::PutWithTtl { .. });
                 return if may_fail_midway { self.atomically(run) } else { run(self) };
             }
             Body::Many { then, otherwise } => (then, otherwise),
@@ -84,7 +85,9 @@ impl Namespace {
 enum Creation {
     Addition,
     /// It replaces one that was just deleted. Only its growth is checked against the quotas.
-    Move,
+    Move {
+        version: u64,
+    },
 }
 
 /// The execution state of one transaction.
@@ -150,7 +153,7 @@ impl<'a> Run<'a> {
         Ok(Outcome::Txn { held, results })
     }
 
-    /// Executes one operation. If it fails, it has changed nothing, unless it is a `PutLeased`.
+    /// Executes one operation. If it fails, it has changed nothing, unless it moves a znode.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
         let version = self.version(&step.op);
         let (state, who) = (&mut *self.state, &self.actor.who);
@@ -167,6 +170,10 @@ impl<'a> Run<'a> {
             }
             Op::Put { path, data } => self.put(path, data, CreateMode::Persistent),
             Op::PutLeased { path, data, lease } => self.put_leased(path, data, *lease),
+            Op::PutWithTtl { path, .. } if path.is_root() => Err(OpError::Root),
+            Op::PutWithTtl { path, data, ttl } => {
+                self.put_or_move(path, data, CreateMode::Ttl(*ttl))
+            }
             Op::DeleteRange(range) => self.delete_range(range),
             Op::Delete { path, .. } => self.delete(path, version),
             Op::DeleteIfPresent { path } => match self.delete(path, None) {
@@ -279,8 +286,12 @@ impl<'a> Run<'a> {
             && self.state.release >= Release::V0_3
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
-        let ignores_quotas = is_reserved || creation == Creation::Move;
-        let new = New { prefix, numbering, data, owner, lifetime, acl, ignores_quotas };
+        let ignores_quotas = is_reserved || creation != Creation::Addition;
+        let version = match creation {
+            Creation::Addition => 0,
+            Creation::Move { version } => version,
+        };
+        let new = New { prefix, numbering, data, version, owner, lifetime, acl, ignores_quotas };
         let created = self.state.tree.create(&new, &self.actor.who, self.at)?;
         if let Some(owner) = owner {
             self.state.sessions.own(owner, created.1.path.shared());
@@ -288,12 +299,20 @@ impl<'a> Run<'a> {
         Ok(self.changed(created))
     }
 
-    /// Sets the data of a znode, or creates it in `mode`.
+    /// Sets the data of a znode, and its TTL if `mode` has one, or creates it in `mode`.
     fn put(&mut self, path: &Path, data: &[u8], mode: CreateMode) -> Result<Outcome, OpError> {
         let who = &self.actor.who;
         let Frozen { tree, parameters, .. } = &mut *self.state;
-        if tree.get(path.as_str()).is_some() {
-            let set = tree.set(path.clone(), Some(data), Write::Put, who, self.at)?;
+        if let Some(znode) = tree.get(path.as_str()) {
+            let mut write = Write::Put;
+            if let lifetime @ Lifetime::Ttl(ttl) = mode.lifetime() {
+                write = Write::PutWithTtl(ttl);
+                // Otherwise the permission to write would be one to delete.
+                if znode.lifetime() != lifetime {
+                    tree.require_delete(path.as_str(), who)?;
+                }
+            }
+            let set = tree.set(path.clone(), Some(data), write, who, self.at)?;
             return Ok(self.changed(set));
         }
         let budget =
@@ -321,13 +340,24 @@ impl<'a> Run<'a> {
         data: &[u8],
         lease: Option<LeaseId>,
     ) -> Result<Outcome, OpError> {
-        let Frozen { tree, sessions, .. } = &*self.state;
         if let Some(lease) = lease {
             let session = self.actor.session.ok_or(OpError::EphemeralWithoutSession)?;
-            sessions.check_lease(session, lease)?;
+            self.state.sessions.check_lease(session, lease)?;
         }
-        let mode = lease.map_or(CreateMode::Persistent, CreateMode::Leased);
-        let Some(znode) = tree.get(path.as_str()).filter(|znode| znode.owner != lease) else {
+        self.put_or_move(path, data, lease.map_or(CreateMode::Persistent, CreateMode::Leased))
+    }
+
+    /// Puts a znode, and moves it if `mode` has another owner. After an error, the caller must undo
+    /// the changes.
+    fn put_or_move(
+        &mut self,
+        path: &Path,
+        data: &[u8],
+        mode: CreateMode,
+    ) -> Result<Outcome, OpError> {
+        let tree = &self.state.tree;
+        let Some(znode) = tree.get(path.as_str()).filter(|znode| znode.owner != mode.lease())
+        else {
             return self.put(path, data, mode);
         };
         let who = &self.actor.who;
@@ -336,9 +366,10 @@ impl<'a> Run<'a> {
         tree.check_quotas(path.as_str(), quota::data(growth), who)?;
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
+        let counts_on = self.state.release >= Release::V0_5 && !Mutant::MoveResetsVersion.active();
+        let creation = Creation::Move { version: if counts_on { znode.version + 1 } else { 0 } };
         self.delete(path, None)?;
-        let created =
-            self.create(&path.clone().into(), Some(data), mode, Some(&acl), Creation::Move)?;
+        let created = self.create(&path.clone().into(), Some(data), mode, Some(&acl), creation)?;
         if quota.is_some() {
             let restorer = (&Identities::superuser(), self.at);
             self.changes.extend(self.state.tree.set_quota(path, quota, 1, restorer)?);
@@ -453,6 +484,7 @@ fn holds(
     Ok(match guard.check.if_present() {
         Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => *exists,
+        Check::Unwritten => znode.stat().is_unwritten(),
         Check::Version(version) if zookeeper => narrow(znode.version) == narrow(*version),
         Check::Version(version) => znode.version == *version,
         Check::Czxid(czxid) => znode.czxid == *czxid,

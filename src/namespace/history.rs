@@ -83,10 +83,11 @@ impl Change {
         })
     }
 
-    /// Returns whether this change creates a container or a TTL znode.
+    /// Returns whether this change adds a container or a TTL znode to the tree.
     pub(crate) fn creates_reapable(&self) -> bool {
-        self.kind == Some(EventKind::Created)
-            && self.after.as_ref().is_some_and(|value| value.lifetime() != Lifetime::Unlimited)
+        let is_reapable = |value: &Value| value.lifetime() != Lifetime::Unlimited;
+        self.after.as_ref().is_some_and(is_reapable)
+            && !self.before.as_ref().is_some_and(is_reapable)
     }
 
     /// Sets the hash, from the hash of the path and the previous hashes of the znode and its data.
@@ -95,7 +96,7 @@ impl Change {
     }
 
     /// Returns the size that counts against `history_bytes_max`: the change and the old value.
-    fn weight(&self) -> u64 {
+    pub(super) fn weight(&self) -> u64 {
         CHANGE_BYTES + self.path.as_str().len() as u64 + self.replaced_bytes()
     }
 
@@ -137,26 +138,28 @@ impl History {
         self.changes.push_front(change);
     }
 
-    /// Drops the oldest transactions until the history is within its limits.
-    pub(super) fn trim(&mut self, parameters: &Parameters) {
+    /// Removes the oldest transactions until the history is within its limits, and passes their
+    /// changes to `trimmed`.
+    pub(super) fn trim(&mut self, parameters: &Parameters, mut trimmed: impl FnMut(Change)) {
         while !self.fits(parameters) {
             let Some(oldest) = self.changes.pop_front() else {
                 return;
             };
-            self.forget(&oldest);
             self.floor = oldest.zxid;
-            while self.changes.front().is_some_and(|it| it.zxid == self.floor) {
+            trimmed(self.forget(oldest));
+            while self.changes.front().is_some_and(|change| change.zxid == self.floor) {
                 let Some(change) = self.changes.pop_front() else {
                     return;
                 };
-                self.forget(&change);
+                trimmed(self.forget(change));
             }
         }
     }
 
-    fn forget(&mut self, change: &Change) {
+    fn forget(&mut self, change: Change) -> Change {
         self.bytes -= change.weight();
         self.sum.remove(change.hash);
+        change
     }
 
     /// Prefetches the oldest changes, which the next commands will evict and whose memory they
@@ -187,6 +190,11 @@ impl History {
     /// Returns the latest zxid whose changes are not retained.
     pub(super) fn floor(&self) -> Zxid {
         self.floor
+    }
+
+    /// Returns the size that counts against `history_bytes_max`.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub(super) fn len(&self) -> usize {

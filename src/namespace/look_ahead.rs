@@ -14,6 +14,7 @@ impl Namespace {
             Op::Set { path, .. }
             | Op::Put { path, .. }
             | Op::PutLeased { path, .. }
+            | Op::PutWithTtl { path, .. }
             | Op::Delete { path, .. }
             | Op::DeleteIfPresent { path } => Some(path.as_str()),
             Op::Create { path, .. } => Some(path.as_str()),

@@ -23,6 +23,7 @@ mod list;
 mod look_ahead;
 mod names;
 mod numbering;
+mod overflow;
 mod past;
 mod put;
 mod quota;
@@ -54,8 +55,6 @@ pub(crate) use self::contents::Contents;
 pub(crate) use self::record::{
     limit_name, limit_named, reply_from_record, reply_to_record, stat_from_record, stat_to_record,
 };
-#[cfg(feature = "driver")]
-pub(crate) use self::session::outcome_bytes;
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::snapshot::{Assembler, ForeignZnode};
 pub(crate) use self::{
@@ -75,6 +74,8 @@ pub use self::{
     replica::Replica,
     view::View,
 };
+#[cfg(feature = "driver")]
+pub(crate) use self::{scans::SNAPSHOTS_MAX, session::outcome_bytes};
 
 use crate::{
     command::{Command, KeepAlive},
@@ -89,6 +90,7 @@ use crate::{
 use self::{
     access::Actor,
     history::History,
+    overflow::Overflow,
     session::{Admission, Opener, ReplyWindow},
     sessions::Sessions,
     tree::Tree,
@@ -103,6 +105,7 @@ pub(crate) struct Namespace {
     state: Frozen,
     /// The changes of the command that is being applied.
     changes: Vec<Change>,
+    overflow: Overflow,
     #[cfg(any(test, fuzzing))]
     told: Vec<Change>,
     /// No ACL was replaced after this zxid. It is not replicated, and may be later than necessary
@@ -134,6 +137,7 @@ impl Namespace {
             acls_replaced: state.zxid,
             state,
             changes: Vec::new(),
+            overflow: Overflow::default(),
             #[cfg(any(test, fuzzing))]
             told: Vec::new(),
         }
@@ -175,13 +179,6 @@ impl Namespace {
             self.keep_changes();
         }
         applied
-    }
-
-    /// Moves the current command's changes to the history.
-    fn keep_changes(&mut self) {
-        let Frozen { history, parameters, .. } = &mut self.state;
-        self.changes.drain(..).for_each(|change| history.push(change));
-        history.trim(parameters);
     }
 
     fn dispatch(&mut self, command: &Command) -> Applied {
@@ -402,7 +399,7 @@ impl Namespace {
         self.state.sessions.get(id)?.cached(seq).cloned()
     }
 
-    /// Returns the oldest zxid from which a watch can resume. All later changes are retained.
+    /// Returns the oldest zxid after which the replicated history has all changes.
     pub(crate) fn history_floor(&self) -> Zxid {
         self.state.history.floor()
     }
@@ -423,7 +420,7 @@ impl Namespace {
         state.parameters = limits.with_intervals_of(&state.parameters);
         state.widest = state.widest.widest(&state.parameters);
         state.tree.set_limits(&state.parameters);
-        state.history.trim(&state.parameters);
+        self.keep_changes();
     }
 
     fn apply_session_txn(

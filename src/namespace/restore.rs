@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{Namespace, history::History, sessions::Sessions, snapshot::COUNTER_MAX};
+use super::{
+    Namespace, history::History, overflow::Overflow, sessions::Sessions, snapshot::COUNTER_MAX,
+};
 use crate::{
     id::{LeaseId, Lineage, StoreId, Zxid},
     mutant::Mutant,
@@ -74,6 +76,7 @@ impl Namespace {
         state.release = state.release.max(Release::V0_3);
         state.sessions = Sessions::starting_at(next_id);
         state.history = History::new(state.zxid);
+        self.overflow = Overflow::default();
         state.lineage = Lineage::NONE;
         Ok(Self::thaw(self.state))
     }

@@ -28,8 +28,8 @@ pub(crate) struct Scans {
 #[derive(Debug)]
 struct Snapshot {
     view: View,
-    /// An estimate of the scans that have not read their last page. It only orders evictions: a
-    /// page does not name its scan, which may have begun on another member.
+    /// An estimate of the scans that have neither read their last page nor ended early. A page
+    /// does not name its scan, which may have begun on another member.
     readers: u64,
     /// Whether a page other than the first was read. Many scans are abandoned before that.
     is_continued: bool,
@@ -101,6 +101,16 @@ impl Scans {
             self.evict();
         }
         Ok(reader.end_part(head?).map(|page| (page, (lineage, zxid))))
+    }
+
+    /// Records that a scan of the snapshot at `zxid` ends before its last page.
+    #[cfg(any(test, feature = "driver"))]
+    pub(crate) fn end(&mut self, zxid: Zxid) {
+        let Some(snapshot) = self.snapshots.get_mut(&zxid) else { return };
+        snapshot.readers = snapshot.readers.saturating_sub(1);
+        if snapshot.readers == 0 {
+            self.remove(zxid);
+        }
     }
 
     /// Accounts for the memory that the snapshots no longer share with the tree after `changes`.
@@ -282,7 +292,7 @@ impl Snapshot {
     }
 }
 
-const SNAPSHOTS_MAX: usize = 1_024;
+pub(crate) const SNAPSHOTS_MAX: usize = 1_024;
 /// The time for which a snapshot is kept after a page was read from it.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The memory that all snapshots may hold in addition to one copy of the tree.

@@ -145,7 +145,7 @@ impl Tree {
             mzxid: at.zxid,
             ctime_ms: at.wall_ms,
             mtime_ms: at.wall_ms,
-            version: 0,
+            version: new.version,
             owner: new.owner,
             special,
         };
@@ -356,11 +356,6 @@ impl Tree {
         let znode = self.nodes.get_mut(path)?;
         let hash_before = digest::of_znode(hash, znode);
         self.sum.remove(hash_before);
-        if znode.lifetime() == Lifetime::Unlimited {
-            let result = change(znode);
-            self.sum.add(digest::of_znode(hash, znode));
-            return Some((result, hash_before));
-        }
         let before = znode.deadline(self.grace_us);
         let result = change(znode);
         self.sum.add(digest::of_znode(hash, znode));
@@ -527,6 +522,8 @@ pub(super) struct New<'a> {
     pub(super) numbering: Option<Numbering>,
     /// `None` for null data.
     pub(super) data: Option<&'a [u8]>,
+    /// 0, unless it continues the versions of a znode that it replaces.
+    pub(super) version: u64,
     pub(super) owner: Option<LeaseId>,
     pub(super) lifetime: Lifetime,
     /// `None` to inherit the parent's ACL.

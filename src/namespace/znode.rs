@@ -1,6 +1,6 @@
 //! The in-memory representation of a znode.
 
-use std::{fmt, ops::Deref, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use triomphe::ThinArc;
@@ -165,6 +165,9 @@ impl Znode {
         let persists = write == Write::Put && attributes.lifetime() == Lifetime::Container;
         if persists && !Mutant::PutKeepsContainer.active() {
             attributes.set_lifetime(Lifetime::Unlimited, 0);
+        }
+        if let Write::PutWithTtl(ttl) = write {
+            attributes.set_lifetime(Lifetime::Ttl(ttl), at.clock_us);
         }
         Value::new(path, attributes, data)
     }
@@ -390,6 +393,8 @@ pub(super) enum Write {
     Set { version: Option<u64> },
     /// Makes a container persistent.
     Put,
+    /// Makes it a TTL znode.
+    PutWithTtl(Duration),
 }
 
 /// The zxid and times of a transaction.

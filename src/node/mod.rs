@@ -350,8 +350,8 @@ impl Node {
         if from > zxid {
             return Err(SubmitError::Behind { from, applied: zxid });
         }
-        if from < self.namespace.history_floor() && !Mutant::WatchGap.active() {
-            let resume_at = self.namespace.history_floor();
+        if from < self.namespace.watch_floor() && !Mutant::WatchGap.active() {
+            let resume_at = self.namespace.watch_floor();
             return Err(SubmitError::Compacted { from, resume_at });
         }
         if let Caller::Session(session) = watch.caller {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     op::{NameBounds, Stat},
-    path::Path,
+    path::{Path, PathError},
     release::Release,
 };
 
@@ -47,6 +47,8 @@ pub struct List {
     pub(crate) range: NameRange,
     pub(crate) is_recursive: bool,
     pub(crate) with_count: bool,
+    /// The most znodes that a scan yields, or `u32::MAX` for all. It is not encoded.
+    pub(crate) scan_limit: u32,
 }
 
 /// The start and the end of a list. Invariant: it is `None` unless one of them is set.
@@ -88,6 +90,7 @@ impl List {
             range: NameRange::default(),
             is_recursive: false,
             with_count: false,
+            scan_limit: u32::MAX,
         }
     }
 
@@ -140,10 +143,19 @@ impl List {
         self
     }
 
-    /// Sets the maximum number of children in the page. A scan goes on with further pages.
+    /// Sets the maximum number of children in the page. A scan goes on with further pages; see
+    /// [`scan_limit`](Self::scan_limit).
     #[must_use]
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit;
+        self
+    }
+
+    /// Ends a scan after `znodes` znodes, as etcd's limit does. It has no effect on a single page.
+    #[doc(alias = "take")]
+    #[must_use]
+    pub fn scan_limit(mut self, znodes: u32) -> Self {
+        self.scan_limit = znodes;
         self
     }
 
@@ -246,4 +258,15 @@ pub struct Child {
     pub stat: Option<Stat>,
     /// The child's data, if it was requested and the caller may read the child.
     pub data: Option<Bytes>,
+}
+
+impl Child {
+    /// Returns the full path of the znode, given the path that was listed or scanned.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the result is too long, which takes another `parent` than that.
+    pub fn path(&self, parent: &Path) -> Result<Path, PathError> {
+        Path::new(&format!("{}/{}", parent.as_str().trim_end_matches('/'), self.name))
+    }
 }

@@ -178,6 +178,10 @@ pub enum Op {
     /// children. A move requires [`Rights::WRITE`] on the znode, and [`Rights::DELETE`] and
     /// [`Rights::CREATE`] on its parent. Only the growth of its data counts against quotas.
     ///
+    /// A move increments the [version](Stat::version) like any other put. **Under the rules of
+    /// release 0.4 it resets the version to 0**, so that [`Check::Version`] does not notice it.
+    /// Compare [`Field::Mzxid`] until the upgrade to 0.5 is finished.
+    ///
     /// Requires the rules of release 0.4.
     PutLeased {
         /// The znode.
@@ -197,6 +201,22 @@ pub enum Op {
     ///
     /// Requires the rules of release 0.4.
     DeleteRange(ChildRange),
+    /// Like [`Op::Put`], but the znode ends up as a [TTL znode](CreateMode::Ttl) whose time starts
+    /// now, as after `SET .. EX` in Redis. It does not depend on the writer's session.
+    ///
+    /// Missing parents are persistent. Changing the lifetime of an existing znode also requires
+    /// [`Rights::DELETE`] on its parent. An ephemeral znode is moved, as by [`Op::PutLeased`].
+    ///
+    /// Requires the rules of release 0.5.
+    PutWithTtl {
+        /// The znode; not the root.
+        path: Path,
+        /// The new data.
+        data: Bytes,
+        /// The time after the last write at which the znode is deleted, unless it has children. It
+        /// is truncated to milliseconds, and must be from 1 ms to [`CreateMode::TTL_MAX`].
+        ttl: Duration,
+    },
 }
 
 impl Op {
@@ -210,6 +230,7 @@ impl Op {
             | Self::DeleteIfPresent { .. }
             | Self::DeleteTree { .. }
             | Self::PutLeased { .. }
+            | Self::PutWithTtl { .. }
             | Self::DeleteRange(_)
             | Self::SetAcl { .. }
             | Self::SetQuota { .. }
@@ -247,6 +268,7 @@ impl Op {
             Self::GetIfPresent { .. } | Self::PutLeased { .. } | Self::DeleteRange(_) => {
                 Release::V0_4
             }
+            Self::PutWithTtl { .. } => Release::V0_5,
         }
     }
 
@@ -273,6 +295,7 @@ impl Op {
             | Self::Get { path }
             | Self::GetIfPresent { path }
             | Self::PutLeased { path, .. }
+            | Self::PutWithTtl { path, .. }
             | Self::Exists { path } => path.as_str().len(),
             Self::Grant { .. } | Self::Revoke { .. } => 0,
         };
@@ -285,7 +308,8 @@ impl Op {
             Self::Create { data, .. }
             | Self::Set { data, .. }
             | Self::Put { data, .. }
-            | Self::PutLeased { data, .. } => data.len(),
+            | Self::PutLeased { data, .. }
+            | Self::PutWithTtl { data, .. } => data.len(),
             Self::Check(guard) => guard.check.data_bytes(),
             Self::SetAcl { acl, .. } => acl.bytes(),
             Self::GetAcl { .. }
@@ -464,6 +488,13 @@ pub struct Stat {
     pub null: bool,
     /// The number of children.
     pub children: u64,
+}
+
+impl Stat {
+    /// Returns whether the znode satisfies [`Check::Unwritten`].
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.lifetime == Lifetime::Container && self.version == 0 && self.data_length == 0
+    }
 }
 
 /// The state of a lease.

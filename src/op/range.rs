@@ -52,6 +52,8 @@ impl ChildRange {
 
     /// Stops after `nodes` znodes, or at the limit for one transaction, instead of failing there.
     /// The outcome reports whether any are left. With 0, the operation deletes nothing.
+    ///
+    /// For [`delete_in_steps`](crate::Client::delete_in_steps), it is the total of all steps.
     #[must_use]
     pub fn limit(mut self, nodes: u32) -> Self {
         self.limit = Some(nodes);

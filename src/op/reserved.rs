@@ -34,12 +34,14 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
             return Some(path.as_str());
         }
         Op::DeleteRange(range) => return within(range),
-        Op::PutLeased { path, lease: Some(_), .. } if ZOOKEEPER.contains(&path.as_str()) => {
+        Op::PutLeased { path, lease: Some(_), .. } | Op::PutWithTtl { path, .. }
+            if ZOOKEEPER.contains(&path.as_str()) =>
+        {
             return Some(path.as_str());
         }
         Op::PutLeased { path, lease, .. } => (path.as_str(), lease.is_some()),
         Op::Create { path, mode, .. } => (path.as_str(), *mode != CreateMode::Persistent),
-        Op::DeleteTree { path } => (path.as_str(), true),
+        Op::DeleteTree { path } | Op::PutWithTtl { path, .. } => (path.as_str(), true),
         Op::SetQuota { path, quota } => (path.as_str(), quota.is_some()),
         Op::Set { path, .. }
         | Op::Put { path, .. }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::{
     config::Parameters,
     id::{LeaseId, Zxid},
-    op::{CreateMode, Lifetime, LimitName, Op},
+    op::{CreateMode, LimitName, Op},
     path::{Path, PathError},
     release::Release,
 };
@@ -56,6 +56,9 @@ pub enum Check {
     /// let absent_or_different = Check::AbsentOr(Box::new(different));
     /// ```
     AbsentOr(Box<Check>),
+    /// The znode is a container that has never had data, such as the parent that a lock creates.
+    /// Requires the rules of release 0.5.
+    Unwritten,
 }
 
 impl Check {
@@ -84,7 +87,8 @@ impl Check {
             | Self::Owner(_)
             | Self::Compare { .. }
             | Self::Value { .. } => Release::FIRST,
-            Self::AbsentOr(_) => Release::V0_4,
+            Self::Unwritten => Release::V0_5,
+            Self::AbsentOr(_) => Release::V0_4.max(self.if_present().min_release()),
         }
     }
 }
@@ -438,10 +442,8 @@ fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
         return Some((LimitName::PayloadBytes, bytes, payload_max));
     }
     match op {
-        Op::Create { mode, .. } => {
-            let Lifetime::Ttl(ttl) = mode.lifetime() else {
-                return None;
-            };
+        Op::Create { mode: CreateMode::Ttl(ttl) | CreateMode::SequentialTtl(ttl), .. }
+        | Op::PutWithTtl { ttl, .. } => {
             let max = CreateMode::TTL_MAX.as_millis() as u64;
             let value = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             (!(1..=max).contains(&value)).then_some((LimitName::NodeTtl, value, max))

@@ -30,7 +30,8 @@ impl Path {
         Self(Arc::from("/"))
     }
 
-    /// Creates a path, validating `text` against ZooKeeper's rules.
+    /// Creates a path, validating `text` against ZooKeeper's rules. For a `String`, pass a
+    /// reference, or use `parse` or `try_into`.
     ///
     /// # Errors
     ///
@@ -141,6 +142,14 @@ impl TryFrom<&str> for Path {
 
     fn try_from(text: &str) -> Result<Self, PathError> {
         Self::new(text)
+    }
+}
+
+impl TryFrom<String> for Path {
+    type Error = PathError;
+
+    fn try_from(text: String) -> Result<Self, PathError> {
+        Self::new(&text)
     }
 }
 

@@ -1,8 +1,10 @@
 //! The responses that wait for one client, and the backpressure that follows from them.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, time::Duration, vec};
 
 use crate::{
+    id::Zxid,
+    op::Event,
     remote::{ClientPayload, ServerMessage, ServerPayload},
     request::Request,
 };
@@ -10,16 +12,39 @@ use crate::{
 /// A member's account of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    outgoing: VecDeque<ServerMessage>,
-    /// The size of the events in `outgoing`.
+    outgoing: VecDeque<(ServerMessage, Charge)>,
+    /// The sum of the charges in `outgoing`.
     event_bytes: usize,
+    /// The large transaction that is not charged, and the number of its messages in `outgoing`.
+    exempt: Option<(Zxid, usize)>,
+    /// The rest of a message that is being sent in parts. It precedes `outgoing`.
+    rest: Option<Parts>,
+    /// Whether the client takes the events of a transaction in several messages.
+    takes_parts: bool,
     /// The number of unanswered requests.
     in_flight: usize,
+}
+
+/// The share of a queued message in the limit on events.
+#[derive(Clone, Copy, Debug)]
+enum Charge {
+    Bytes(usize),
+    /// One transaction of any size must get through, or its watch could never pass it.
+    Exempt,
+}
+
+/// The events of one transaction for one watch, which are encoded as the connection takes them.
+#[derive(Debug)]
+struct Parts {
+    number: u64,
+    zxid: Zxid,
+    events: vec::IntoIter<Event>,
 }
 
 impl Backlog {
     /// Counts a message from the client.
     pub(crate) fn received(&mut self, what: &ClientPayload) {
+        self.takes_parts |= matches!(what, ClientPayload::Watch { in_parts: true, .. });
         let is_answered = match what {
             ClientPayload::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => {
                 false
@@ -45,21 +70,20 @@ impl Backlog {
                 | ServerPayload::Armed { .. }
         );
         self.in_flight = self.in_flight.saturating_sub(usize::from(is_answer));
-        self.event_bytes += message.event_bytes();
-        self.outgoing.push_back(message);
+        let charge = self.charge(&message.what);
+        self.outgoing.push_back((message, charge));
     }
 
     /// Appends queued messages to `frame` until it has at least `bytes` bytes.
     pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes: usize) {
         while frame.len() < bytes {
-            let Some(message) = self.outgoing.pop_front() else { break };
-            self.event_bytes -= message.event_bytes();
+            let Some(message) = self.next_message() else { break };
             message.put(frame);
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.outgoing.is_empty()
+        self.outgoing.is_empty() && self.rest.is_none()
     }
 
     /// Returns whether more requests may be read.
@@ -77,6 +101,60 @@ impl Backlog {
     pub(crate) fn is_overlong(&self) -> bool {
         self.outgoing.len() > OUTGOING_MAX
     }
+
+    fn charge(&mut self, what: &ServerPayload) -> Charge {
+        let ServerPayload::Events { zxid, events } = what else { return Charge::Bytes(0) };
+        let bytes = events.iter().map(data_bytes).sum();
+        if self.takes_parts && bytes > PART_BYTES {
+            let (exempt, messages) = self.exempt.get_or_insert((*zxid, 0));
+            if exempt == zxid {
+                *messages += 1;
+                return Charge::Exempt;
+            }
+        }
+        self.event_bytes += bytes;
+        Charge::Bytes(bytes)
+    }
+
+    fn next_message(&mut self) -> Option<ServerMessage> {
+        if let Some(parts) = self.rest.take() {
+            return Some(self.next_part(parts));
+        }
+        let (ServerMessage { number, what }, charge) = self.outgoing.pop_front()?;
+        match charge {
+            Charge::Bytes(bytes) => self.event_bytes -= bytes,
+            Charge::Exempt => {
+                let exempt = self.exempt.map(|(zxid, messages)| (zxid, messages - 1));
+                self.exempt = exempt.filter(|(_, messages)| *messages > 0);
+            }
+        }
+        Some(match what {
+            ServerPayload::Events { zxid, events } if self.takes_parts && events.len() > 1 => {
+                self.next_part(Parts { number, zxid, events: events.into_iter() })
+            }
+            what => ServerMessage { number, what },
+        })
+    }
+
+    fn next_part(&mut self, mut parts: Parts) -> ServerMessage {
+        let Parts { number, zxid, .. } = parts;
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        while bytes < PART_BYTES {
+            let Some(event) = parts.events.next() else { break };
+            bytes += data_bytes(&event) + event.path.as_str().len() + EVENT_OVERHEAD;
+            events.push(event);
+        }
+        if parts.events.len() == 0 {
+            return ServerMessage { number, what: ServerPayload::Events { zxid, events } };
+        }
+        self.rest = Some(parts);
+        ServerMessage { number, what: ServerPayload::FirstEvents { zxid, events } }
+    }
+}
+
+fn data_bytes(event: &Event) -> usize {
+    [&event.before, &event.after].into_iter().flatten().map(|content| content.data.len()).sum()
 }
 
 /// The time without a message after which a connection is closed. A live client sends one every
@@ -88,3 +166,7 @@ const IN_FLIGHT_MAX: usize = 1_024;
 const OUTGOING_MAX: usize = 65_536;
 /// The limit of event data queued for one client. Events keep old values in memory.
 const EVENT_BYTES_MAX: usize = 32 << 20;
+/// The size after which the events of a transaction continue in another message.
+const PART_BYTES: usize = 1 << 20;
+/// The approximate encoded size of an event without its path and data.
+const EVENT_OVERHEAD: usize = 128;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    id::{Secret, SessionId},
+    id::{Secret, SessionId, Zxid},
     namespace::View,
     request::{Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
@@ -45,6 +45,9 @@ pub(crate) trait Endpoint {
 
     /// Cancels a watch, which produces no further output.
     fn unwatch(&mut self, watch: WatchId);
+
+    /// Releases the snapshot of a scan that ends before its last page.
+    fn end_scan(&mut self, zxid: Zxid);
 
     /// Stops serving a session without closing it.
     fn leave_session(&mut self, session: SessionId);

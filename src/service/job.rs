@@ -3,7 +3,7 @@
 use std::{future::poll_fn, mem, pin::pin, sync::Arc, time::Duration};
 
 use super::{
-    Term,
+    Service, Term,
     fitness::Monitored,
     inner::Inner,
     recipes::{Claim, Request},
@@ -39,14 +39,11 @@ pub(super) struct JobGuard {
 
 impl JobGuard {
     /// Begins a job. Returns `None` if the lease has already run out.
-    pub(super) fn new(
-        service: &Arc<Inner>,
-        path: &Path,
-        claim: Claim,
-    ) -> Result<Option<Self>, Error> {
+    pub(super) fn new(service: &Service, path: &Path, claim: Claim) -> Result<Option<Self>, Error> {
+        let Service { inner, layout } = service;
         let ownership = claim.ownership();
-        let term = Term::new(ownership, ownership.token(), ownership.fence(), path, service);
-        Self::begin(service, term, Some(claim))
+        let term = Term::new(ownership, ownership.token(), ownership.fence(), path, inner, *layout);
+        Self::begin(inner, term, Some(claim))
     }
 
     /// Begins a job with a term of its own under this claim. Returns `None` if the lease has run

@@ -8,6 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Followed, Operation, Registration, Service, Term, parse_path, snapshots::Znodes, with_path,
+    writer::Writer,
 };
 use crate::{
     client::{Client, Completion, Error, state::followed::Scope},
@@ -69,18 +70,9 @@ impl Service {
     pub fn update_json<'a, T: Serialize + DeserializeOwned + Send + 'a>(
         &self,
         path: impl AsRef<str>,
-        mut change: impl FnMut(Option<T>) -> T + Send + 'a,
+        change: impl FnMut(Option<T>) -> T + Send + 'a,
     ) -> Operation<'a, T> {
-        let service = Arc::clone(&self.inner);
-        let path = parse_path(path);
-        Operation::new(self.client(), async move {
-            let path = path?;
-            let change = |old| {
-                let new = change(decode_optional(&path, old)?);
-                Ok((encode(&path, &new)?, new))
-            };
-            service.modify(&path, change).await?
-        })
+        self.writer().update_json(path, change)
     }
 
     /// Like [`follow`](Self::follow), for a value that is stored as JSON.
@@ -189,6 +181,39 @@ impl Term {
         value: &T,
     ) -> Completion<()> {
         with_path(path, |path| with_json(&path, value, |data| self.put(&path, data)))
+    }
+
+    /// Like [`update`](Self::update), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Decode`] or [`Error::Encode`] and writes nothing, or fails as
+    /// [`update`](Self::update) does.
+    pub fn update_json<'a, T: Serialize + DeserializeOwned + Send + 'a>(
+        &self,
+        path: impl AsRef<str>,
+        change: impl FnMut(Option<T>) -> T + Send + 'a,
+    ) -> Operation<'a, T> {
+        self.writer().update_json(path, change)
+    }
+}
+
+impl Writer {
+    fn update_json<'a, T: Serialize + DeserializeOwned + Send + 'a>(
+        self,
+        path: impl AsRef<str>,
+        mut change: impl FnMut(Option<T>) -> T + Send + 'a,
+    ) -> Operation<'a, T> {
+        let client = self.client().clone();
+        let path = parse_path(path);
+        Operation::new(&client, async move {
+            let path = path?;
+            let change = |old| {
+                let new = change(decode_optional(&path, old)?);
+                Ok((encode(&path, &new)?, new))
+            };
+            self.modify(&path, change).await?
+        })
     }
 }
 

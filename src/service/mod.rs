@@ -28,12 +28,14 @@
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
 //! [`Completion`].
 
+mod fenced;
 mod fitness;
 mod followed;
 mod inner;
 mod job;
 #[cfg(feature = "serde")]
 mod json;
+mod leases;
 mod meter;
 mod operation;
 mod recipes;
@@ -50,6 +52,7 @@ mod turns;
 mod update;
 mod values;
 mod while_held;
+mod writer;
 mod writes;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -61,7 +64,7 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::{Consistency, SubmitError},
-    service::inner::Inner,
+    service::{inner::Inner, writer::Writer},
 };
 
 pub use followed::Followed;
@@ -220,6 +223,10 @@ impl Service {
     /// Returns the client that this service uses.
     pub fn client(&self) -> &Client {
         &self.inner.client
+    }
+
+    fn writer(&self) -> Writer {
+        Writer::Service(Arc::clone(&self.inner))
     }
 }
 

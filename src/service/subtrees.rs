@@ -1,11 +1,9 @@
 //! Listing, scanning and deleting many znodes.
 
-use std::sync::Arc;
-
-use super::{Service, with_path, writes::Origin};
+use super::{Service, with_path};
 use crate::{
-    client::{Completion, Deletion, Scan, Written},
-    op::{ChildRange, List, Txn},
+    client::{Completion, Deletion, Scan},
+    op::{ChildRange, List},
     request::Consistency,
 };
 
@@ -54,33 +52,43 @@ impl Service {
 
     /// Deletes the znode at `path` and all its descendants, if it exists: atomically if they fit
     /// into one transaction, and otherwise in steps, as
-    /// [`delete_range_in_steps`](Self::delete_range_in_steps) does.
+    /// [`delete_in_steps`](Self::delete_in_steps) does. Dropping the result does not stop it, so in
+    /// a job, use [`Term::delete_tree`](super::Term::delete_tree).
     ///
     /// # Errors
     ///
     /// Fails as [`put`](Self::put) does. Steps require the rules of release 0.4.
     #[doc(alias("deleteall", "rmr", "delete_recursive"))]
     pub fn delete_tree(&self, path: impl AsRef<str>) -> Completion<Deletion> {
-        with_path(path, |path| self.client().run(Deletion::of_tree(path, self.submitter())))
+        self.writer().delete_tree(path)
     }
 
     /// Deletes a range of children of any size, as
-    /// [`Client::delete_range_in_steps`](crate::Client::delete_range_in_steps) does. To fail
+    /// [`Client::delete_in_steps`](crate::Client::delete_in_steps) does. To fail
     /// instead of taking steps, pass [`Op::DeleteRange`](crate::Op::DeleteRange) to
     /// [`txn`](Self::txn).
     ///
     /// The first step is ordered as [`put`](Self::put) is. Later calls can come between the steps,
-    /// so wait for the result before you use the range again.
+    /// so wait for the result before you use the range again. In a job, use
+    /// [`Term::delete_in_steps`](super::Term::delete_in_steps): a step of this call can still be
+    /// applied after another instance has taken over.
     ///
     /// # Errors
     ///
     /// Fails as [`put`](Self::put) does. The earlier steps stay applied.
-    pub fn delete_range_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
-        self.client().run(Deletion::of_range(range, self.submitter()))
+    pub fn delete_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
+        self.writer().delete_in_steps(range)
     }
 
-    fn submitter(&self) -> impl Fn(Txn) -> Completion<Written> + Send + Sync + use<> {
-        let inner = Arc::clone(&self.inner);
-        move |txn| inner.txn(Origin::Service, txn)
+    /// Like [`delete_in_steps`](Self::delete_in_steps), but a [`limit`](ChildRange::limit) other
+    /// than 0 sets the size of the steps and **does not end the deletion**. Neither does dropping
+    /// the result.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`put`](Self::put) does. The earlier steps stay applied.
+    #[deprecated(since = "0.5.0", note = "use `delete_in_steps`, whose limit is a total")]
+    pub fn delete_range_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
+        self.client().run(Deletion::with_limit_per_step(range, self.writer().submitter()))
     }
 }

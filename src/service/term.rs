@@ -9,23 +9,21 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
 use super::{
     inner::{Inner, Latch},
     job::run_while_held,
-    with_path,
-    writes::{Origin, Plan},
+    writer::Writer,
 };
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, States, Written, ownership::Ownership,
-        state::session::SessionCell, states::Observable,
+        Client, Error, LeaseState, States, ownership::Ownership, state::session::SessionCell,
+        states::Observable,
     },
     id::Zxid,
     mutant::Mutant,
-    op::{Guard, OpError, Txn},
+    op::{Guard, OpError},
     path::Path,
+    recipes::Layout,
     request::RequestError,
     task::Subscription,
 };
@@ -58,6 +56,7 @@ struct TermState {
     /// The path of the recipe.
     path: Path,
     service: Weak<Inner>,
+    layout: Layout,
     closing: Latch<Error>,
     ended: Latch<()>,
     /// Set once the job has been asked to stop.
@@ -73,6 +72,7 @@ impl Term {
         fence: Guard,
         path: &Path,
         service: &Arc<Inner>,
+        layout: Layout,
     ) -> Self {
         Self(Arc::new(TermState {
             ownership: Arc::clone(ownership),
@@ -81,6 +81,7 @@ impl Term {
             path: path.clone(),
             stopping: Latch::new(),
             service: Arc::downgrade(service),
+            layout,
             closing: service.closing.clone(),
             ended: Latch::new(),
             was_told: AtomicBool::new(false),
@@ -89,7 +90,7 @@ impl Term {
 
     /// Returns a term that can end earlier than this one, under the same claim.
     pub(super) fn nested(&self, token: Zxid, fence: Guard, service: &Arc<Inner>) -> Self {
-        Self::new(&self.0.ownership, token, fence, &self.0.path, service)
+        Self::new(&self.0.ownership, token, fence, &self.0.path, service, self.0.layout)
     }
 
     /// Returns the fencing token, which grows with each holder.
@@ -152,40 +153,8 @@ impl Term {
         States::new(self.0.ownership.client(), Arc::clone(&self.0))
     }
 
-    /// Writes a value like [`Service::put`](super::Service::put), fenced by this term. Waits as
-    /// [`txn`](Self::txn) does.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `path` is invalid, and otherwise as [`txn`](Self::txn) does.
-    pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
-        let data = data.into();
-        with_path(path, |path| {
-            self.submit(|service, origin| service.write(origin, Plan::Put { path, data }))
-        })
-    }
-
-    /// Submits a transaction that is applied only if no other holder has taken over.
-    ///
-    /// It is applied at most once, in order with the other writes of the service. It has no
-    /// timeout: without a quorum it waits until the lease runs out, which takes at most the
-    /// session's TTL. A job can still write while a [shutdown](super::Service::close) waits for it
-    /// to end.
-    ///
-    /// To keep a value at or above the path of a lock, use [`Op::Put`](crate::Op::Put). Those
-    /// znodes are containers, and [`Op::Set`](crate::Op::Set) does not make them persistent.
-    ///
-    /// # Errors
-    ///
-    /// Fails with [`Error::TermLost`] if the lease runs out or the lock is lost first, and
-    /// [`Error::outcome_unknown`] then tells whether it may have been applied. Also fails if the
-    /// cluster refuses the transaction, or the member's disk is full.
-    pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.submit(|service, origin| service.txn(origin, txn))
-    }
-
     /// Returns a transaction guard that holds until the lock is released or lost. If it fails, a
-    /// transaction with [`or_else`](Txn::or_else) takes that branch.
+    /// transaction with [`or_else`](crate::Txn::or_else) takes that branch.
     pub fn fence(&self) -> Guard {
         self.0.fence.clone()
     }
@@ -233,17 +202,26 @@ impl Term {
         Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
     }
 
-    fn submit<T>(&self, queue: impl FnOnce(&Arc<Inner>, Origin) -> Completion<T>) -> Completion<T> {
+    /// Returns the service, unless the term has ended.
+    pub(super) fn service(&self) -> Result<Arc<Inner>, Error> {
         let is_lost =
             self.0.ended.get().is_some() || self.0.ownership.lease_state() == LeaseState::Lost;
-        match self.0.service.upgrade() {
-            Some(service) if !is_lost => queue(&service, Origin::Term(self.clone())),
-            _ => {
-                let cause =
-                    OpError::GuardFailed { index: 0, path: self.0.ownership.path().clone() };
-                Completion::ready(Err(self.lost(false, Some(&cause))))
-            }
-        }
+        self.0.service.upgrade().filter(|_| !is_lost).ok_or_else(|| {
+            let cause = OpError::GuardFailed { index: 0, path: self.0.ownership.path().clone() };
+            self.lost(false, Some(&cause))
+        })
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        self.0.ownership.client()
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        self.0.layout
+    }
+
+    pub(super) fn writer(&self) -> Writer {
+        Writer::Term(self.clone())
     }
 }
 

@@ -1,22 +1,20 @@
 //! Conditional writes: read-modify-write, and create if absent.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Operation, Service,
-    inner::Inner,
-    parse_path,
+    Operation, Service, parse_path,
     turns::Turn,
     with_path,
-    writes::{Creation, Origin},
+    writer::Writer,
+    writes::{Creation, Plan, unchanged},
 };
 use crate::{
-    client::{Completion, Error},
-    mutant::Mutant,
-    op::{Check, CreateMode, Field, Guard, Op, OpError, Relation, Stat, Txn},
+    client::{Client, Completion, Error, Written},
+    op::{CreateMode, Op, OpError, Outcome, Stat, Txn},
     path::Path,
     request::SubmitError,
 };
@@ -51,13 +49,9 @@ impl Service {
     pub fn update<'a, B: Into<Bytes>>(
         &self,
         path: impl AsRef<str>,
-        mut change: impl FnMut(Option<Bytes>) -> B + Send + 'a,
+        change: impl FnMut(Option<Bytes>) -> B + Send + 'a,
     ) -> Operation<'a, Bytes> {
-        let update = self.try_update(path, move |old| Ok::<Bytes, Infallible>(change(old).into()));
-        Operation::new(self.client(), async move {
-            let Ok(new) = update.await?;
-            Ok(new)
-        })
+        self.writer().update(path, change)
     }
 
     /// Like [`update`](Self::update), but `change` can refuse. Nothing is written then, and its
@@ -69,39 +63,77 @@ impl Service {
     pub fn try_update<'a, B: Into<Bytes>, E: Send + 'a>(
         &self,
         path: impl AsRef<str>,
-        mut change: impl FnMut(Option<Bytes>) -> Result<B, E> + Send + 'a,
+        change: impl FnMut(Option<Bytes>) -> Result<B, E> + Send + 'a,
     ) -> Operation<'a, Result<Bytes, E>> {
-        let service = Arc::clone(&self.inner);
-        let path = parse_path(path);
-        let change = move |old| change(old).map(Into::into).map(|new: Bytes| (new.clone(), new));
-        Operation::new(self.client(), async move { service.modify(&path?, change).await })
+        self.writer().try_update(path, change)
     }
 
     /// Creates the znode at `path` with its parents, unless it exists. Returns whether this call
     /// created it. Is ordered and waits as [`put`](Self::put) does.
     ///
-    /// A znode that was only created as the parent of another one also exists.
+    /// A parent that `put` or `create` has made also exists. One that a lock or an election has
+    /// made counts as absent until it is written.
     ///
     /// # Errors
     ///
     /// Fails as [`put`](Self::put) does.
     #[doc(alias = "put_if_absent", alias = "create_if_absent")]
     pub fn create(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<bool> {
-        with_path(path, |path| {
-            self.client().run(self.inner.compare_and_put(path, None, data.into()))
-        })
+        self.writer().create(path, data.into())
     }
 }
 
-impl Inner {
+impl Writer {
+    pub(super) fn update<'a, B: Into<Bytes>>(
+        self,
+        path: impl AsRef<str>,
+        mut change: impl FnMut(Option<Bytes>) -> B + Send + 'a,
+    ) -> Operation<'a, Bytes> {
+        let client = self.client().clone();
+        let update = self.try_update(path, move |old| Ok::<Bytes, Infallible>(change(old).into()));
+        Operation::new(&client, async move {
+            let Ok(new) = update.await?;
+            Ok(new)
+        })
+    }
+
+    pub(super) fn try_update<'a, B: Into<Bytes>, E: Send + 'a>(
+        self,
+        path: impl AsRef<str>,
+        mut change: impl FnMut(Option<Bytes>) -> Result<B, E> + Send + 'a,
+    ) -> Operation<'a, Result<Bytes, E>> {
+        let client = self.client().clone();
+        let path = parse_path(path);
+        let change = move |old| change(old).map(Into::into).map(|new: Bytes| (new.clone(), new));
+        Operation::new(&client, async move { self.modify(&path?, change).await })
+    }
+
+    pub(super) fn create(&self, path: impl AsRef<str>, data: Bytes) -> Completion<bool> {
+        with_path(path, |path| {
+            let put = self.submit(Plan::PutIfAbsent { path: path.clone(), data: data.clone() });
+            let writer = self.clone();
+            self.client().run(async move {
+                match put.await {
+                    Ok(Written { outcome: Outcome::Exists(_), .. }) => Ok(false),
+                    // The cluster is still on the 0.2 rules.
+                    Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
+                        writer.create_all(path, data, CreateMode::Persistent).await
+                    }
+                    result => was_applied(result),
+                }
+            })
+        })
+    }
+
     /// Replaces a value with the data that `change` returns, and returns the rest of its result.
     pub(super) async fn modify<T, E>(
-        self: &Arc<Self>,
+        &self,
         path: &Path,
         mut change: impl FnMut(Option<Bytes>) -> Result<(Bytes, T), E>,
     ) -> Result<Result<T, E>, Error> {
-        let client = &self.client;
-        let mut turn = Turn::new(self, path);
+        let service = self.service()?;
+        let client = self.client();
+        let mut turn = Turn::new(&service, path);
         let mut must_queue = false;
         let mut conflicts = 0;
         let mut last_attempt = Duration::ZERO;
@@ -113,7 +145,7 @@ impl Inner {
             }
             let start = client.now();
             let others_wait = (!must_queue).then(|| turn.others_wait());
-            let (old, stat) = self.read(path.clone()).await?.unzip();
+            let (old, stat) = service.read(path.clone()).await?.unzip();
             if let Some(others_wait) = others_wait {
                 must_queue = others_wait.await;
                 if must_queue {
@@ -136,65 +168,38 @@ impl Inner {
                 return Err(Error::Contended { path: path.clone(), attempts: conflicts });
             }
             must_queue |= conflicts >= CONFLICTS_BEFORE_QUEUEING;
-            let backoff = self.backoff(conflicts);
+            let backoff = backoff(client, conflicts);
             time_lost += backoff;
             client.sleep(backoff).await;
         }
     }
 
-    /// Returns a random delay, which separates writers that do not take turns.
-    fn backoff(&self, conflicts: u32) -> Duration {
-        let longest = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(conflicts - 1));
-        // Derived from the clock with a portable hash, so that a simulation is reproducible on
-        // every target.
-        let hash = Sha256::new()
-            .chain_update(self.client.now().as_nanos().to_le_bytes())
-            .chain_update(self.client.next_id().to_le_bytes())
-            .finalize();
-        let jitter = u16::from_le_bytes([hash[0], hash[1]]) % 1024;
-        longest * u32::from(jitter) / 1024
-    }
-
-    /// Queues a `put` that applies only if the znode is as it was when `seen` was read, where
-    /// `None` means absent. The future returns whether it was applied.
-    pub(super) fn compare_and_put(
-        self: &Arc<Self>,
+    /// Makes a `put` that applies only if the znode is as it was when `seen` was read, where `None`
+    /// means absent. Returns whether it was applied.
+    pub(super) async fn compare_and_put(
+        &self,
         path: Path,
         seen: Option<Stat>,
         data: Bytes,
-    ) -> impl Future<Output = Result<bool, Error>> + Send + use<> {
-        let put = Op::Put { path: path.clone(), data: data.clone() };
-        let put = self.txn(Origin::Service, Txn::new(put).guard(unchanged(&path, seen)));
-        let service = Arc::clone(self);
-        async move {
-            match (put.await, seen) {
-                // The cluster is still on the 0.2 rules.
-                (Err(Error::Submit(SubmitError::NeedsRelease { .. })), None) => {
-                    service.create_all(path, data, CreateMode::Persistent).await
-                }
-                (Err(Error::Submit(SubmitError::NeedsRelease { .. })), Some(seen)) => {
-                    service.compare_and_set(path, seen, data).await
-                }
-                (result, _) => was_applied(result),
-            }
-        }
-    }
-
-    /// Like [`compare_and_put`](Self::compare_and_put), but a container stays a container.
-    async fn compare_and_set(
-        self: &Arc<Self>,
-        path: Path,
-        seen: Stat,
-        data: Bytes,
     ) -> Result<bool, Error> {
-        let guard = unchanged(&path, Some(seen));
-        let set = Txn::new(Op::Set { path, data, version: None }).guard(guard);
-        was_applied(self.txn(Origin::Service, set).await)
+        let guard = unchanged(&path, seen.map(|stat| stat.mzxid));
+        let put = Txn::new(Op::Put { path: path.clone(), data: data.clone() });
+        match self.txn(put.guard(guard.clone())).await {
+            // The cluster is still on the 0.2 rules, under which a container stays a container.
+            Err(Error::Submit(SubmitError::NeedsRelease { .. })) if seen.is_some() => {
+                let set = Txn::new(Op::Set { path, data, version: None });
+                was_applied(self.txn(set.guard(guard)).await)
+            }
+            Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
+                self.create_all(path, data, CreateMode::Persistent).await
+            }
+            result => was_applied(result),
+        }
     }
 
     /// Creates a znode and its missing parents in `mode`. Returns `false` if the znode exists.
     pub(super) async fn create_all(
-        self: &Arc<Self>,
+        &self,
         path: Path,
         data: Bytes,
         mode: CreateMode,
@@ -202,7 +207,7 @@ impl Inner {
         // Each step is a write of its own, so that a deep path is not bound by one timeout.
         let mut creation = Creation::new(path, data, mode, mode);
         loop {
-            let result = self.txn(Origin::Service, creation.op().into()).await;
+            let result = self.txn(creation.op().into()).await;
             if creation.advance(&result) {
                 continue;
             }
@@ -217,21 +222,23 @@ impl Inner {
     }
 }
 
-fn unchanged(path: &Path, seen: Option<Stat>) -> Guard {
-    let check = match seen {
-        Some(_) if Mutant::UpdateUnguarded.active() => Check::Exists(true),
-        // Unlike the version, the mzxid also differs after a delete and a create.
-        Some(stat) => {
-            Check::Compare { field: Field::Mzxid, is: Relation::Equal, to: stat.mzxid.as_u64() }
-        }
-        None => Check::Exists(false),
-    };
-    Guard { path: path.clone(), check }
+/// Returns a random delay, which separates writers that do not take turns.
+fn backoff(client: &Client, conflicts: u32) -> Duration {
+    let longest = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(conflicts - 1));
+    // Derived from the clock with a portable hash, so that a simulation is reproducible on every
+    // target.
+    let hash = Sha256::new()
+        .chain_update(client.now().as_nanos().to_le_bytes())
+        .chain_update(client.next_id().to_le_bytes())
+        .finalize();
+    let jitter = u16::from_le_bytes([hash[0], hash[1]]) % 1024;
+    longest * u32::from(jitter) / 1024
 }
 
 fn was_applied<T>(result: Result<T, Error>) -> Result<bool, Error> {
     match result {
         Ok(_) => Ok(true),
+        Err(error @ Error::TermLost { .. }) => Err(error),
         Err(error) if error.failed_guard().is_some() => Ok(false),
         Err(error) => Err(error),
     }

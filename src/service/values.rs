@@ -1,15 +1,10 @@
 //! Reading and writing single values.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{
-    Service,
-    inner::Inner,
-    with_path,
-    writes::{Origin, Plan},
-};
+use super::{Service, inner::Inner, with_path};
 use crate::{
     client::{Client, Completion, Error, Written},
     op::{Stat, Txn},
@@ -44,8 +39,35 @@ impl Service {
     /// ```
     #[doc(alias = "set", alias = "setData")]
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
-        let data = data.into();
-        with_path(path, |path| self.inner.write(Origin::Service, Plan::Put { path, data }))
+        self.writer().put(path, data.into())
+    }
+
+    /// Like [`put`](Self::put), but the cluster deletes the value once it has not been written for
+    /// `ttl`, whether or not this process is running. It replaces any earlier value and lifetime.
+    ///
+    /// A later `put` keeps the TTL, and restarts it. A znode is not deleted while it has children,
+    /// and the parents that this creates stay.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `ttl` is below 1 ms, if the cluster's upgrade to release 0.5 is not finished, and
+    /// otherwise as [`put`](Self::put) does. See [`Op::PutWithTtl`](crate::Op::PutWithTtl) for the
+    /// permissions.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let hour = std::time::Duration::from_secs(3_600);
+    /// service.put_with_ttl("/blocked/10.0.0.7", "too many logins", hour).await
+    /// # }
+    /// ```
+    #[doc(alias("setex", "set_ex", "expire"))]
+    pub fn put_with_ttl(
+        &self,
+        path: impl AsRef<str>,
+        data: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Completion<()> {
+        self.writer().put_with_ttl(path, data.into(), ttl)
     }
 
     /// Reads the value at `path`, or `None` if there is no znode.
@@ -71,7 +93,7 @@ impl Service {
     ///
     /// Fails if the znode has children, and otherwise as [`put`](Self::put) does.
     pub fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
-        with_path(path, |path| self.inner.write(Origin::Service, Plan::Delete { path }))
+        self.writer().delete(path)
     }
 
     /// Submits a transaction in this service's session. Is ordered and waits as
@@ -94,7 +116,7 @@ impl Service {
     /// ```
     #[doc(alias = "multi", alias = "transaction")]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.inner.txn(Origin::Service, txn)
+        self.writer().txn(txn)
     }
 }
 

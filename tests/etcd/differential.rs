@@ -1,5 +1,5 @@
 //! Sends the same random calls to etcd and, through the example `etcd_adapter`, to a remote client.
-//! All results and all events must be equal.
+//! All results and all events must be equal, also when several clients race for a key.
 //!
 //! `cargo run --example etcd_differential -- [SEEDS [CALLS]]` needs `etcd` in `PATH`.
 
@@ -12,13 +12,13 @@ mod store;
 
 use std::{env, error::Error, time::Duration};
 
-use futures_util::{Stream, TryStreamExt};
-use quorate::{Bytes, Path, Session, Zxid, client::Lease, member::TestCluster, tree::Relation};
+use futures_util::{Stream, TryStreamExt, future::try_join_all};
+use quorate::{Bytes, Path, Service, Zxid, client::Lease, member::TestCluster, tree::Relation};
 use testkit::random::SplitMix;
 
 use self::{
     reference::{Reference, interval},
-    store::{Compare, Event, Key, Keys, Request, Store},
+    store::{Compare, Event, Key, Keys, Request, Response, Store},
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
@@ -31,15 +31,19 @@ async fn main() -> Outcome {
     let argument = |index, default| env::args().nth(index).map_or(Ok(default), |text| text.parse());
     let calls = argument(2, 1_000)?;
     let cluster = TestCluster::start(3).await?;
-    let client = cluster.connect().start()?;
     for seed in 0..argument(1, 10)? {
         println!("seed {seed}");
-        let mut run = Run::start(client.open_session(TTL).await?, seed).await?;
+        let mut services = Vec::new();
+        for _ in 0..4 {
+            services.push(Service::with_ttl(cluster.connect().start()?, TTL));
+        }
+        let mut run = Run::start(services, seed).await?;
         run.fill().await?;
         for _ in 0..calls {
             run.call().await?;
         }
         run.range(&Keys::Prefix(Key::new()), u32::MAX).await?;
+        run.let_keys_expire().await?;
         println!("{calls} calls and {} events are equal", run.events);
     }
     Ok(())
@@ -48,8 +52,10 @@ async fn main() -> Outcome {
 /// The two stores of one seed.
 struct Run {
     random: SplitMix,
-    session: Session,
+    service: Service,
     store: Store,
+    /// The other clients, each with the same store.
+    rivals: Vec<(Service, Store)>,
     watch: Watch,
     etcd: Reference,
     leases: Vec<Lease>,
@@ -59,14 +65,20 @@ struct Run {
 }
 
 impl Run {
-    async fn start(session: Session, seed: u64) -> Outcome<Self> {
-        let store = Store::open(session.clone(), Path::new(&format!("/seed-{seed}"))?).await?;
+    async fn start(services: Vec<Service>, seed: u64) -> Outcome<Self> {
+        let root = Path::new(&format!("/seed-{seed}"))?;
+        let mut rivals = Vec::new();
+        for service in services {
+            rivals.push((service.clone(), Store::open(service, root.clone()).await?));
+        }
+        let (service, store) = rivals.pop().expect("there are clients");
         let (_, revision) = store.range(&Keys::Prefix(Key::new()), 1).await?;
         Ok(Self {
             random: SplitMix(seed),
             watch: Box::new(store.watch(revision).await?),
-            session,
+            service,
             store,
+            rivals,
             etcd: Reference::start()?,
             leases: Vec::new(),
             replay: (revision, Vec::new()),
@@ -103,6 +115,8 @@ impl Run {
             }
             52..56 => self.change_leases().await,
             56..58 => self.replay().await,
+            58..61 => self.race().await,
+            61 => self.refuse_one_of_many().await,
             _ => {
                 let count = if self.random.below(40) == 0 { 128 } else { self.random.below(3) };
                 let conditions: Vec<_> = (0..count).map(|_| self.condition()).collect();
@@ -120,6 +134,17 @@ impl Run {
 
     async fn txn(&mut self, when: &[Compare], then: &[Request], otherwise: &[Request]) -> Outcome {
         let result = self.store.txn(when, then, otherwise).await?;
+        self.expect(result, when, then, otherwise).await
+    }
+
+    /// Runs a transaction in etcd, and checks that it has `result` there too.
+    async fn expect(
+        &mut self,
+        result: (bool, Vec<Response>),
+        when: &[Compare],
+        then: &[Request],
+        otherwise: &[Request],
+    ) -> Outcome {
         let expected = self.etcd.txn(when, then, otherwise)?;
         self.compare_events().await?;
         let expected = self.etcd.responses(&expected, [then, otherwise]);
@@ -127,9 +152,89 @@ impl Run {
         Ok(())
     }
 
+    /// Lets all rivals claim one key at once, each under its own lease, if it is unchanged. etcd
+    /// then gets the same claims, beginning with those that have won.
+    async fn race(&mut self) -> Outcome {
+        let key = self.key();
+        let (_, read) = self.store.txn(&[], &[Request::Get(key.clone())], &[]).await?;
+        let [Response::Get(seen)] = &read[..] else { unreachable!("it is a read") };
+        let unchanged = [match seen {
+            Some(seen) if self.random.below(3) == 0 => {
+                Compare::Modified(key.clone(), seen.modified)
+            }
+            _ => {
+                let version = seen.as_ref().map_or(0, |seen| seen.version);
+                Compare::Version(key.clone(), Relation::Equal, version)
+            }
+        }];
+        let grants = self.rivals.iter().map(|(service, _)| service.grant_lease(TTL));
+        let leases = try_join_all(grants).await?;
+        let mut claims = Vec::new();
+        for lease in &leases {
+            self.etcd.grant(lease.id())?;
+            claims.push([Request::Put(key.clone(), "mine".into(), Some(lease.id()))]);
+        }
+        let racing = self.rivals.iter().zip(&claims);
+        let results =
+            try_join_all(racing.map(|((_, store), claim)| store.txn(&unchanged, claim, &[])));
+        let mut results = Vec::from_iter(results.await?.into_iter().zip(&claims));
+        results.sort_by_key(|((has_won, _), _)| !has_won);
+        for (result, claim) in results {
+            self.expect(result, &unchanged, claim, &[]).await?;
+        }
+        for lease in leases {
+            self.etcd.revoke(lease.id())?;
+            lease.revoke().await?;
+            self.compare_events().await?;
+        }
+        Ok(())
+    }
+
+    /// Sends puts at once, of which the first is too large for both stores.
+    async fn refuse_one_of_many(&mut self) -> Outcome {
+        let oversized = [Request::Put(self.key(), vec![0; 2 << 20].into(), None)];
+        let puts = Vec::from_iter((0..20).map(|_| [self.put()]));
+        let others = try_join_all(puts.iter().map(|put| self.store.txn(&[], put, &[])));
+        let (refused, results) =
+            futures_util::future::join(self.store.txn(&[], &oversized, &[]), others).await;
+        assert!(refused.is_err());
+        for (result, put) in results?.into_iter().zip(&puts) {
+            self.expect(result, &[], put, &[]).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives keys of each kind a short TTL, and renews one of them with a long one. The two stores
+    /// delete the others at different times, so no events can be compared afterwards.
+    async fn let_keys_expire(&mut self) -> Outcome {
+        let key = |name: &str| format!("ttl/{name}").into_bytes();
+        let expiring = |name, ttl| Request::PutWithTtl(key(name), "expires".into(), ttl);
+        let lease = self.rivals[0].0.grant_lease(TTL).await?;
+        self.etcd.grant(lease.id())?;
+        let leased = [Request::Put(key("leased"), "".into(), Some(lease.id()))];
+        let result = self.rivals[0].1.txn(&[], &leased, &[]).await?;
+        self.expect(result, &[], &leased, &[]).await?;
+        self.txn(&[], &[Request::Put(key("persistent"), "".into(), None)], &[]).await?;
+        let names = ["leased", "new", "persistent", "renewed"];
+        self.txn(&[], &names.map(|name| expiring(name, SHORT_TTL)), &[]).await?;
+        self.txn(&[], &[expiring("renewed", LONG_TTL)], &[]).await?;
+        self.service.close().await?;
+
+        let keys = Keys::Prefix(key(""));
+        for _ in 0..60 {
+            let (range, _) = self.rivals[0].1.range(&keys, u32::MAX).await?;
+            if range.count <= 1 && range == self.etcd.range(&keys, u32::MAX)? {
+                assert_eq!(range.entries[0].key, key("renewed"));
+                return Ok(());
+            }
+            tokio::time::sleep(SHORT_TTL / 4).await;
+        }
+        Err("the keys have not expired in both stores".into())
+    }
+
     async fn change_leases(&mut self) -> Outcome {
         if self.leases.len() < 3 {
-            let lease = self.session.grant_lease(TTL).await?;
+            let lease = self.service.grant_lease(TTL).await?;
             self.etcd.grant(lease.id())?;
             self.leases.push(lease);
             return Ok(());
@@ -184,6 +289,9 @@ impl Run {
     }
 
     fn put(&mut self) -> Request {
+        if self.random.below(8) == 0 {
+            return Request::PutWithTtl(self.key(), self.value(), LONG_TTL);
+        }
         let lease = self.leases.get(self.random.below(8) as usize).map(Lease::id);
         Request::Put(self.key(), self.value(), lease)
     }
@@ -220,9 +328,11 @@ impl Run {
 
 /// Returns whether `put` is a put of a key that `request` writes.
 fn writes_put(request: &Request, put: &Request) -> bool {
-    let Request::Put(key, ..) = put else { return false };
+    let (Request::Put(key, ..) | Request::PutWithTtl(key, ..)) = put else { return false };
     match request {
-        Request::Put(other, ..) | Request::Delete(other) => other == key,
+        Request::Put(other, ..) | Request::PutWithTtl(other, ..) | Request::Delete(other) => {
+            other == key
+        }
         Request::DeleteRange(keys) => {
             let (start, end) = interval(keys);
             *key >= start && end.is_none_or(|end| *key < end)
@@ -238,3 +348,6 @@ async fn next(
 }
 
 const TTL: Duration = Duration::from_secs(60);
+const SHORT_TTL: Duration = Duration::from_secs(3);
+/// Longer than a run.
+const LONG_TTL: Duration = Duration::from_secs(3_600);

@@ -2,7 +2,8 @@
 //!
 //! Its results are translated only where docs/comparison.md lists a difference:
 //! - Revisions have other numbers. Each is mapped to the zxid of the same change.
-//! - A key that moves to another lease is deleted and created again, so its version restarts.
+//! - A key that moves to another lease is deleted and created again.
+//! - A key with a TTL has no lease. In etcd, it has one of its own.
 
 use std::{collections::BTreeMap, io};
 
@@ -23,8 +24,10 @@ pub(crate) struct Reference {
     revision: u64,
     /// The zxid of each revision whose events were taken.
     zxids: BTreeMap<u64, Zxid>,
-    /// For each key, the revisions that created or moved it, with etcd's version before them.
-    beginnings: BTreeMap<Key, Vec<(u64, u64)>>,
+    /// For each key, the revisions that created or moved it.
+    beginnings: BTreeMap<Key, Vec<u64>>,
+    /// The id of the last lease that stands for a TTL.
+    last_ttl_lease: u64,
     _server: Etcd,
 }
 
@@ -41,6 +44,7 @@ impl Reference {
             revision,
             zxids: BTreeMap::from([(revision, Zxid::ZERO)]),
             beginnings: BTreeMap::new(),
+            last_ttl_lease: TTL_LEASES,
             _server: server,
         })
     }
@@ -74,8 +78,11 @@ impl Reference {
         for condition in conditions {
             txn = txn.bytes(1, self.compare(condition)?);
         }
-        let txn = then.iter().fold(txn, |txn, request| txn.bytes(2, operation(request)));
-        let txn = otherwise.iter().fold(txn, |txn, request| txn.bytes(3, operation(request)));
+        for (field, requests) in [(2, then), (3, otherwise)] {
+            for request in requests {
+                txn = txn.bytes(field, self.operation(request)?);
+            }
+        }
         self.call("KV/Txn", &txn)
     }
 
@@ -88,7 +95,7 @@ impl Reference {
         let response = |(request, response): (&Request, Fields)| match request {
             Request::Get(_) => Response::Get(self.to_range(&response.get(1)).entries.pop()),
             Request::Range(..) => Response::Range(self.to_range(&response.get(1))),
-            Request::Put(..) => Response::Put,
+            Request::Put(..) | Request::PutWithTtl(..) => Response::Put,
             Request::Delete(_) | Request::DeleteRange(_) => {
                 Response::Deleted(response.get(3).number(2))
             }
@@ -112,12 +119,12 @@ impl Reference {
                 continue;
             }
             let put = event.get(2);
-            if before.is_some() && event.get(3).number(6) != put.number(6) {
+            if before.is_some() && lease(&event.get(3)) != lease(&put) {
                 events.push(Event { before: before.take(), after: None });
             }
             if before.is_none() {
                 let beginnings = self.beginnings.entry(put.get(1).0.to_vec()).or_default();
-                beginnings.push((put.number(3), put.number(4) - 1));
+                beginnings.push(put.number(3));
             }
             events.push(Event { before, after: Some(self.to_entry(&put)) });
         }
@@ -145,9 +152,11 @@ impl Reference {
             (Compare::Value(_, is, to) | Compare::AbsentOrValue(_, is, to), _) => {
                 compare(is).number(2, 3).bytes(7, to)
             }
-            (Compare::Version(_, is, to), current) => {
-                let earlier = current.map_or(0, |current| self.beginning(&current).1);
-                compare(is).number(4, to + earlier)
+            (Compare::Version(_, is, to), _) => compare(is).number(4, *to),
+            (Compare::Modified(_, zxid), _) => {
+                let known = self.zxids.iter().find(|(_, known)| *known == zxid);
+                let (revision, _) = known.expect("its events were compared");
+                compare(&Relation::Equal).number(2, 2).number(6, *revision)
             }
         })
     }
@@ -158,37 +167,41 @@ impl Reference {
     }
 
     fn to_entry(&self, entry: &Fields) -> Entry {
-        let (created, earlier_versions) = self.beginning(entry);
-        // Unless the key has moved, this is etcd's own creation revision.
-        assert!(earlier_versions > 0 || created == entry.number(2));
+        let mut beginnings = self.beginnings[&entry.get(1).0[..]].iter();
+        let created = beginnings.rfind(|revision| **revision <= entry.number(3));
         Entry {
             key: entry.get(1).0.to_vec(),
             value: entry.get(5).0,
-            version: entry.number(4) - earlier_versions,
-            created: self.zxids[&created],
+            version: entry.number(4),
+            created: self.zxids[created.expect("it was created")],
             modified: self.zxids[&entry.number(3)],
-            lease: LeaseId::new(entry.number(6)),
+            lease: lease(entry),
         }
     }
 
-    fn beginning(&self, entry: &Fields) -> (u64, u64) {
-        let mut beginnings = self.beginnings[&entry.get(1).0[..]].iter().copied();
-        beginnings.rfind(|(revision, _)| *revision <= entry.number(3)).expect("it was created")
+    fn operation(&mut self, request: &Request) -> io::Result<Message> {
+        let single = |key| Message::new().bytes(1, key);
+        let (field, operation) = match request {
+            Request::Get(key) => (1, single(key)),
+            Request::Range(keys, limit) => (1, bounds(keys).number(3, u64::from(*limit))),
+            Request::Put(key, value, lease) => {
+                (2, single(key).bytes(2, value).number(3, lease.map_or(0, LeaseId::as_u64)))
+            }
+            Request::PutWithTtl(key, value, ttl) => {
+                self.last_ttl_lease += 1;
+                let grant = Message::new().number(1, ttl.as_secs()).number(2, self.last_ttl_lease);
+                self.call("Lease/LeaseGrant", &grant)?;
+                (2, single(key).bytes(2, value).number(3, self.last_ttl_lease))
+            }
+            Request::Delete(key) => (3, single(key)),
+            Request::DeleteRange(keys) => (3, bounds(keys)),
+        };
+        Ok(Message::new().bytes(field, operation))
     }
 }
 
-fn operation(request: &Request) -> Message {
-    let single = |key| Message::new().bytes(1, key);
-    let (field, operation) = match request {
-        Request::Get(key) => (1, single(key)),
-        Request::Range(keys, limit) => (1, bounds(keys).number(3, u64::from(*limit))),
-        Request::Put(key, value, lease) => {
-            (2, single(key).bytes(2, value).number(3, lease.map_or(0, LeaseId::as_u64)))
-        }
-        Request::Delete(key) => (3, single(key)),
-        Request::DeleteRange(keys) => (3, bounds(keys)),
-    };
-    Message::new().bytes(field, operation)
+fn lease(entry: &Fields) -> Option<LeaseId> {
+    Some(entry.number(6)).filter(|id| *id < TTL_LEASES).and_then(LeaseId::new)
 }
 
 /// Returns the first key of a range, and the key that ends it, if any.
@@ -209,3 +222,6 @@ fn bounds(keys: &Keys) -> Message {
     let (start, end) = interval(keys);
     Message::new().bytes(1, start.max(vec![0])).bytes(2, end.unwrap_or(vec![0]))
 }
+
+/// Above all ids of quorate's leases.
+const TTL_LEASES: u64 = 1 << 60;

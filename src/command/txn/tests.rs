@@ -36,6 +36,8 @@ fn operations() -> Vec<Op> {
         Op::GetIfPresent { path: path() },
         Op::PutLeased { path: path(), data: data.clone(), lease: None },
         Op::PutLeased { path: path(), data: Bytes::new(), lease: LeaseId::new(3) },
+        Op::PutWithTtl { path: path(), data: data.clone(), ttl: Duration::from_millis(7) },
+        Op::Check(Guard { path: path(), check: Check::AbsentOr(Box::new(Check::Unwritten)) }),
         Op::DeleteRange(ChildRange::of(path())),
         Op::DeleteRange(ChildRange::of(path()).prefix("a").start("b").end("").limit(0)),
     ];
@@ -66,6 +68,7 @@ fn operations() -> Vec<Op> {
             Op::Grant { .. } | Op::Revoke { .. } => {}
             Op::Put { .. } | Op::DeleteIfPresent { .. } => {}
             Op::GetIfPresent { .. } | Op::PutLeased { .. } | Op::DeleteRange(_) => {}
+            Op::PutWithTtl { .. } => {}
         }
     }
     ops

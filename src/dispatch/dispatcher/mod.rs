@@ -103,6 +103,7 @@ impl Dispatcher {
             Call::Progress(watch) => endpoint.progress(watch),
             Call::Credit(watch, events) => self.credit(watch, events, endpoint),
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
+            Call::EndScan(zxid) => endpoint.end_scan(zxid),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();

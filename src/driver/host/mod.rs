@@ -276,7 +276,7 @@ impl Host {
                 || self.calls.iter().any(|(_, call)| call.gives_back())
                 || self.dispatcher.gives_back()
                 || self.node.hand_over()
-                || self.server.dismiss_clients(&self.node, self.dispatcher.routes.now))
+                || self.server.dismiss_clients(&mut self.node, self.dispatcher.routes.now))
     }
 
     /// Moves the transport's sockets, if any, to the given event loop.

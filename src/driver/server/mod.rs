@@ -119,7 +119,7 @@ impl Server {
     }
 
     /// Tells remote clients to move to another member. Returns `true` while they are doing so.
-    pub(super) fn dismiss_clients(&mut self, node: &Node, now: Duration) -> bool {
+    pub(super) fn dismiss_clients(&mut self, node: &mut Node, now: Duration) -> bool {
         let is_waiting = self.remote.dismiss_clients(node, now);
         self.remote.hand_over();
         is_waiting

@@ -154,6 +154,7 @@ fn host_in(
     set: impl FnOnce(crate::ConfigBuilder) -> crate::ConfigBuilder,
 ) -> Host {
     let config = Config::founding(ClusterId::named("trio"), id(n), [1, 2, 3].map(id))
+        .found_at_once(true)
         .tick_interval(Duration::from_millis(10))
         .renewal_interval(Duration::from_millis(100));
     let config = set(config).build().expect("in range");

@@ -94,8 +94,9 @@ fn created(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
     let znode = present(&change.path, past)?;
     let zxid = change.zxid;
     let listing = Listing { pzxid: zxid, ..Listing::default() };
+    // The version of a moved znode continues that of its predecessor.
     check(
-        (znode.czxid, znode.mzxid, znode.version, znode.aversion()) == (zxid, zxid, 0, 0)
+        (znode.czxid, znode.mzxid, znode.aversion()) == (zxid, zxid, 0)
             && (znode.listing(), znode.children()) == (listing, 0),
         "the created znode is not in its initial state",
     )?;
@@ -164,10 +165,13 @@ fn replaced(
     } else {
         check(!stat.null || record.data.is_empty(), "null data must be empty")?;
         (before.mzxid, before.mtime_ms, before.version) = (stat.mzxid, stat.mtime_ms, stat.version);
-        if (stat.lifetime, now.lifetime()) == (Lifetime::Container, Lifetime::Unlimited) {
-            // A put made the container persistent. No other write changes a lifetime.
-            check(now.owner.is_none(), "an ephemeral znode was a container")?;
-            before.set_lifetime(Lifetime::Container, record.since_us);
+        // A put makes a container persistent, or sets a TTL. No other write changes a lifetime.
+        if matches!(
+            (stat.lifetime, now.lifetime()),
+            (Lifetime::Container, Lifetime::Unlimited) | (_, Lifetime::Ttl(_))
+        ) {
+            check(now.owner.is_none(), "an ephemeral znode had a lifetime")?;
+            before.set_lifetime(stat.lifetime, record.since_us);
         } else if before.since_us() != record.since_us {
             before.count_from(record.since_us);
         }

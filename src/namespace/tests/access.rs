@@ -14,8 +14,8 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
         Op::Put { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
         Op::PutLeased { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
         Op::Put { .. } | Op::PutLeased { .. } => Some(("/p", Rights::CREATE)),
-        // It needs two permissions; see `ranges`.
-        Op::DeleteRange(_) => None,
+        // These need two permissions; see `ranges`.
+        Op::DeleteRange(_) | Op::PutWithTtl { .. } => None,
         Op::Delete { .. } | Op::DeleteIfPresent { .. } | Op::DeleteTree { .. } => {
             Some(("/p", Rights::DELETE))
         }

@@ -172,3 +172,33 @@ fn a_znode_is_unchanged_only_since_its_last_event() {
         assert_eq!(fixture.ns.is_unchanged_since(&path("/a"), now), is_known_afterwards);
     }
 }
+
+#[test]
+fn watches_can_pass_the_largest_recent_transaction_until_it_is_old() {
+    let mut fixture = Fixture::with(Parameters { history_count_max: 10, ..parameters() });
+    let kept = |ns: &Namespace| ns.changes_after(ns.watch_floor()).unwrap().count();
+    let write = |fixture: &mut Fixture, changes| {
+        fixture.plain(Txn::all(vec![put("/a", "x"); changes])).zxid
+    };
+    let first = write(&mut fixture, 1);
+    (0..5).for_each(|_| _ = write(&mut fixture, 1));
+    let large = write(&mut fixture, 100);
+    assert_eq!(fixture.ns.history_floor(), large);
+    assert_eq!(fixture.ns.changes_after(first).unwrap().count(), 105);
+    assert_eq!(restored(&fixture.ns, 64).digest(), fixture.ns.digest());
+
+    // Others have the usual room beside it, and leave whole.
+    (0..3).for_each(|_| _ = write(&mut fixture, 3));
+    assert_eq!(kept(&fixture.ns), 110);
+    assert!(fixture.ns.changes_after(first).is_none());
+    assert!(fixture.ns.expire_overflow(5, 10).is_none());
+    write(&mut fixture, 20);
+    assert_eq!((fixture.ns.watch_floor(), kept(&fixture.ns)), (large, 29));
+
+    // A smaller one does not prolong the allowance of the largest.
+    (0..9).for_each(|_| _ = write(&mut fixture, 5));
+    assert!(fixture.ns.expire_overflow(10, 10).is_some());
+    assert_eq!(kept(&fixture.ns), 30);
+    assert!(fixture.ns.expire_overflow(15, 10).is_some());
+    assert_eq!((fixture.ns.watch_floor(), kept(&fixture.ns)), (fixture.ns.history_floor(), 10));
+}

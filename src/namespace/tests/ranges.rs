@@ -124,3 +124,34 @@ fn a_move_that_adds_nothing_succeeds_above_the_quota() {
     assert!(matches!(grown.result, Err(OpError::Quota { .. })), "{grown:?}");
     fixture.txn(session, 2, 1, put_leased("/a/x", "22", session)).result.unwrap();
 }
+
+#[test]
+fn one_of_several_claims_of_a_version_wins_under_the_rules_of_0_5() {
+    for (release, expected) in [(Release::V0_4, 3), (Release::V0_5, 1)] {
+        let mut fixture = Fixture::new();
+        fixture.ns.apply(Command::RaiseRelease { origin: None, release });
+        fixture.plain(put("/shard", "unassigned"));
+        let unchanged = Guard { path: path("/shard"), check: Check::Version(0) };
+        let wins = |secret: &u64| {
+            let session = fixture.open(*secret, 5_000_000);
+            let claim = Txn::new(put_leased("/shard", "mine", session)).guard(unchanged.clone());
+            fixture.txn(session, 1, 0, claim).result.is_ok()
+        };
+        assert_eq!((1..=3).filter(wins).count(), expected);
+        assert_eq!(restored(&fixture.ns, 64).digest(), fixture.ns.digest());
+    }
+}
+
+#[test]
+fn a_put_changes_a_lifetime_only_with_the_permission_to_delete() {
+    let expiring = |seconds| Op::PutWithTtl {
+        path: path("/a/key"),
+        data: "new".into(),
+        ttl: std::time::Duration::from_secs(seconds),
+    };
+    let mut fixture = Fixture::new();
+    fixture.plain(Txn::all([expiring(5), allow("/a", Rights::READ)])).result.unwrap();
+    fixture.plain(expiring(5)).result.unwrap();
+    let refused = OpError::NoAuth { path: path("/a"), right: Rights::DELETE };
+    assert_eq!(fixture.plain(expiring(1)).result, Err(refused));
+}

@@ -195,3 +195,15 @@ fn missing_snapshots_are_rebuilt_from_the_history_with_bounded_work_for_each() {
     let foreign = (Lineage::from_bytes([7; 16]), snapshot.1);
     assert_eq!(member.next(foreign, "b"), expired(foreign));
 }
+
+#[test]
+fn a_snapshot_is_dropped_when_its_last_scan_ends_early() {
+    let mut member = Member::new(1);
+    let snapshot = member.begin();
+    assert_eq!(member.begin(), snapshot);
+    member.overwrite();
+    member.scans.end(snapshot.1);
+    assert_eq!(member.next(snapshot, "a").unwrap(), "old");
+    member.scans.end(snapshot.1);
+    assert_eq!(member.dropped(), 1);
+}

@@ -141,6 +141,7 @@ impl Node {
         }
         self.tick_change(election, give_up);
         self.watches.tick(self.clock.tick, zxid, &mut self.drain.outputs);
+        self.drain.garbage.add(self.namespace.expire_overflow(self.clock.tick, give_up));
         self.scans.tick(self.clock.now.mono);
         self.drain.garbage.add(self.scans.take_dropped());
         self.pin_members();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    id::{Secret, SessionId},
+    id::{Secret, SessionId, Zxid},
     namespace::View,
     node::Node,
     request::{Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
@@ -54,6 +54,10 @@ impl Endpoint for Node {
 
     fn unwatch(&mut self, watch: WatchId) {
         Self::unwatch(self, watch);
+    }
+
+    fn end_scan(&mut self, zxid: Zxid) {
+        self.scans.end(zxid);
     }
 
     fn leave_session(&mut self, _: SessionId) {}

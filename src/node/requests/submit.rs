@@ -257,6 +257,7 @@ fn grows(op: &Op) -> bool {
         | Op::Set { .. }
         | Op::Put { .. }
         | Op::PutLeased { .. }
+        | Op::PutWithTtl { .. }
         | Op::Grant { .. } => true,
         Op::Delete { .. }
         | Op::DeleteIfPresent { .. }

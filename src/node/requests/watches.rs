@@ -230,8 +230,8 @@ impl Watches {
                 self.runnable.remove(&id);
                 continue;
             };
-            match namespace.history_after(cursor.last) {
-                Ok(history) => {
+            match namespace.changes_after(cursor.last) {
+                Some(history) => {
                     // Each contender watches its znode from that znode's creation. Reading the
                     // history for each of them would make a burst take quadratic time.
                     let has_no_events = matches!(&cursor.watch.filter, Filter::Node(path)
@@ -247,9 +247,9 @@ impl Watches {
                         }
                     }
                 }
-                Err(_) => {
+                None => {
                     self.remove(id);
-                    let cause = WatchEnd::Compacted { resume_at: namespace.history_floor() };
+                    let cause = WatchEnd::Compacted { resume_at: namespace.watch_floor() };
                     out.push(Output::WatchEnded { watch: id, cause });
                 }
             }

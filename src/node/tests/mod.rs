@@ -210,6 +210,8 @@ pub(super) struct Cluster {
     pub(super) on_0_2: BTreeSet<NodeId>,
     /// Members that run release 0.3.
     pub(super) on_0_3: BTreeSet<NodeId>,
+    /// Members that run release 0.4.
+    pub(super) on_0_4: BTreeSet<NodeId>,
 }
 
 pub(super) const TICK: Duration = Duration::from_millis(50);
@@ -242,6 +244,7 @@ impl Cluster {
             earlier: BTreeSet::new(),
             on_0_2: BTreeSet::new(),
             on_0_3: BTreeSet::new(),
+            on_0_4: BTreeSet::new(),
         };
         for id in founders {
             let store = u8::try_from(id.as_u64()).expect("few");
@@ -307,6 +310,7 @@ impl Cluster {
             true => Config { release: Release::FIRST, ..config },
             false if self.on_0_2.contains(&member) => Config { release: Release::V0_2, ..config },
             false if self.on_0_3.contains(&member) => Config { release: Release::V0_3, ..config },
+            false if self.on_0_4.contains(&member) => Config { release: Release::V0_4, ..config },
             false => config,
         }
     }

@@ -384,6 +384,39 @@ fn ranges_leased_puts_and_more_guards_wait_for_the_rules_of_0_4() {
 }
 
 #[test]
+fn puts_with_a_ttl_and_the_check_of_a_container_wait_for_the_rules_of_0_5() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = (1..=3).map(id).collect();
+    cluster.on_0_4 = [id(3)].into();
+    (1..=3).for_each(|member| cluster.join(member));
+    cluster.elect();
+    cluster.run(delay_ticks(&cluster) + 50);
+    assert_eq!(in_force(&cluster), [Release::V0_4; 3]);
+    let path: crate::Path = "/new".parse().expect("valid");
+    let unwritten =
+        Guard { path: path.clone(), check: Check::AbsentOr(Box::new(Check::Unwritten)) };
+    let txns = [
+        Txn::all([]).guard(unwritten),
+        Txn::new(Op::PutWithTtl { path, data: "x".into(), ttl: Duration::from_secs(1) }),
+    ];
+    let held_back_by = [id(3)].into();
+    let refused = Err(SubmitError::NeedsRelease { needed: Release::V0_5, held_back_by });
+    for txn in txns.clone() {
+        assert_eq!(cluster.node(id(1)).submit(plain(txn)), refused);
+    }
+
+    cluster.on_0_4.clear();
+    cluster.restart(id(3));
+    cluster.elect();
+    cluster.run(30);
+    cluster.change(id(1), Request::FinishUpgrade).expect("all members run 0.5");
+    for txn in txns {
+        cluster.write(id(2), txn).expect("the rules of 0.5 are in force");
+    }
+    cluster.assert_agreement();
+}
+
+#[test]
 fn a_voter_is_demoted_only_under_the_rules_of_0_3() {
     let mut cluster = earlier(3);
     let (leader, voter) = (cluster.elect(), follower(&cluster));

@@ -43,6 +43,7 @@ use crate::{
     mutant::Mutant,
     namespace::View,
     op::Identities,
+    release::Release,
     remote::{
         ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, ServerMessage,
         ServerPayload, ZnodeEntry, protocol::ProtocolError,
@@ -430,6 +431,7 @@ impl Link {
                 self.detached(session, epoch, cause)
             }
             ServerPayload::Events { zxid, events } => self.events(number, zxid, events),
+            ServerPayload::FirstEvents { events, .. } => self.first_events(number, events),
             ServerPayload::Progress(zxid) => self.progressed(number, zxid),
             ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
             ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
@@ -442,7 +444,9 @@ impl Link {
     fn is_needed_while_leaving(&self, number: u64, what: &ServerPayload) -> bool {
         match what {
             // Events must still precede the responses that reflect them.
-            ServerPayload::Events { .. } | ServerPayload::Progress(_) => {
+            ServerPayload::Events { .. }
+            | ServerPayload::FirstEvents { .. }
+            | ServerPayload::Progress(_) => {
                 self.watches.get(&number).is_some_and(LinkWatch::is_requested)
             }
             _ => self.is_plain(number),
@@ -631,6 +635,12 @@ impl Endpoint for Link {
 
     fn unwatch(&mut self, watch: WatchId) {
         self.end_watch(watch);
+    }
+
+    fn end_scan(&mut self, zxid: Zxid) {
+        if self.is_up() && self.check_version(Release::V0_5).is_ok() {
+            self.out.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
+        }
     }
 
     fn leave_session(&mut self, session: SessionId) {

@@ -180,11 +180,12 @@ impl Link {
 
     /// Fails unless the connected member runs `needed` or a later release. An earlier one would
     /// close the connection, or ignore a field.
-    fn check_version(&self, needed: Release) -> Result<(), SubmitError> {
+    pub(super) fn check_version(&self, needed: Release) -> Result<(), SubmitError> {
         let known = match self.member_version {
             ..=1 => Release::V0_2,
             2 => Release::V0_3,
-            3.. => Release::V0_4,
+            3 => Release::V0_4,
+            4.. => Release::V0_5,
         };
         if needed > known {
             return Err(SubmitError::NeedsRelease { needed, held_back_by: [].into() });

@@ -24,6 +24,8 @@ pub(super) struct LinkWatch {
     content_floor: Zxid,
     /// The content received so far.
     nodes: Vec<ZnodeEntry>,
+    /// The events of a transaction whose last part has not arrived.
+    first_events: Vec<Event>,
     /// Whether the watch was requested from the current member.
     is_requested: bool,
     /// Whether the registration was reported to the application.
@@ -70,6 +72,7 @@ impl LinkWatch {
     pub(super) fn disconnected(&mut self) {
         self.is_requested = false;
         self.nodes.clear();
+        self.first_events = Vec::new();
     }
 }
 
@@ -95,6 +98,7 @@ impl Link {
             content: content.then_some(Load::Pending),
             content_floor: Zxid::ZERO,
             nodes: Vec::new(),
+            first_events: Vec::new(),
             is_requested: false,
             known: false,
             cursor: None,
@@ -147,7 +151,7 @@ impl Link {
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
         }
-        let what = ClientPayload::Watch { watch, content: its.needs_content() };
+        let what = ClientPayload::Watch { watch, content: its.needs_content(), in_parts: true };
         self.out.push_back(ClientMessage { number, what });
         if its.is_replaying || its.wanted_progress.is_some() {
             self.out.push_back(ClientMessage { number, what: ClientPayload::Progress });
@@ -243,9 +247,19 @@ impl Link {
         self.link_events.push_back(LinkEvent::Content { watch: WatchId(number), zxid, nodes });
     }
 
-    pub(super) fn events(&mut self, number: u64, zxid: Zxid, events: Vec<Event>) {
+    pub(super) fn first_events(&mut self, number: u64, events: Vec<Event>) {
+        if let Some(its) = self.watches.get_mut(&number) {
+            its.first_events.extend(events);
+        }
+    }
+
+    pub(super) fn events(&mut self, number: u64, zxid: Zxid, mut events: Vec<Event>) {
         let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
+        if !its.first_events.is_empty() {
+            its.first_events.append(&mut events);
+            events = std::mem::take(&mut its.first_events);
+        }
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         its.watch.credit = its.watch.credit.saturating_sub(count);
         its.granted = its.granted.saturating_sub(count);

@@ -37,7 +37,11 @@ pub(crate) enum ClientPayload {
         watch: Watch,
         /// Whether to send the existing znodes before the first event.
         content: bool,
+        /// Whether the client takes the events of a transaction in several messages.
+        in_parts: bool,
     },
+    /// Releases the snapshot of a scan. Has no response.
+    EndScan(Zxid),
     /// Allows the watch to deliver this many more events.
     Credit(u32),
     /// Requests a progress notification from the watch.
@@ -80,7 +84,12 @@ impl ClientPayload {
         match self {
             Self::Request(request) => request_to_record(request),
             Self::Read(read) => Record::Read(read_to_record(read)),
-            Self::Watch { watch, content } => Record::Watch(watch_to_record(watch, *content)),
+            Self::Watch { watch, content, in_parts } => Record::Watch(proto::WatchAsk {
+                content: *content,
+                in_parts: *in_parts,
+                ..watch_to_record(watch)
+            }),
+            Self::EndScan(zxid) => Record::EndScan(zxid.as_u64()),
             Self::Credit(events) => Record::Credit((*events).into()),
             Self::Progress => Record::Progress(true),
             Self::Unwatch => Record::Unwatch(true),
@@ -99,9 +108,10 @@ impl ClientPayload {
         Some(match record {
             Record::Read(record) => Self::Read(read_from_record(record)?),
             Record::Watch(record) => {
-                let content = record.content;
-                Self::Watch { watch: watch_from_record(record)?, content }
+                let proto::WatchAsk { content, in_parts, .. } = record;
+                Self::Watch { watch: watch_from_record(record)?, content, in_parts }
             }
+            Record::EndScan(zxid) => Self::EndScan(Zxid::new(zxid)),
             Record::Credit(events) => Self::Credit(u32::try_from(events).ok()?),
             Record::Progress(_) => Self::Progress,
             Record::Unwatch(_) => Self::Unwatch,
@@ -281,7 +291,7 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
     Some(Read { caller: caller(record.session)?, op, consistency })
 }
 
-fn watch_to_record(watch: &Watch, content: bool) -> proto::WatchAsk {
+fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
     let (filter, path) = match &watch.filter {
         Filter::Node(path) => (0, path),
         Filter::Children(path) => (1, path),
@@ -302,7 +312,7 @@ fn watch_to_record(watch: &Watch, content: bool) -> proto::WatchAsk {
         from: watch.from.map(Zxid::as_u64),
         lineage: watch.lineage.map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
         credit: watch.credit,
-        content,
+        ..proto::WatchAsk::default()
     }
 }
 

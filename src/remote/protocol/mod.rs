@@ -44,6 +44,5 @@ impl<T> Iterator for Records<T> {
 }
 
 /// The protocol version. A member serves clients of all versions, and a client sends only requests
-/// that its member can decode. Version 2 adds the operations of release 0.3, and version 3 those
-/// of release 0.4.
-pub(crate) const PROTOCOL_VERSION: u32 = 3;
+/// that its member can decode. Versions 2, 3 and 4 add the requests of releases 0.3, 0.4 and 0.5.
+pub(crate) const PROTOCOL_VERSION: u32 = 4;

@@ -63,6 +63,11 @@ pub(crate) enum ServerPayload {
         zxid: Zxid,
         events: Vec<Event>,
     },
+    /// Events of a transaction that the next message continues.
+    FirstEvents {
+        zxid: Zxid,
+        events: Vec<Event>,
+    },
     Progress(Zxid),
     /// A chunk of an administrative response.
     Chunk {
@@ -111,13 +116,6 @@ pub(crate) struct MemberState {
 }
 
 impl ServerMessage {
-    /// Returns the size of the event data, which is sent without a request for each message.
-    pub(crate) fn event_bytes(&self) -> usize {
-        let ServerPayload::Events { events, .. } = &self.what else { return 0 };
-        let contents = events.iter().flat_map(|it| [&it.before, &it.after]).flatten();
-        contents.map(|it| it.data.len()).sum()
-    }
-
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
         put_delimited(out, &proto::TellRecord { number: self.number, kind });
@@ -169,10 +167,13 @@ impl ServerPayload {
                     Detach::NodeEnded | Detach::RolledBack => 4,
                 },
             }),
-            Self::Events { zxid, events } => Record::Events(proto::EventsRecord {
-                zxid: zxid.as_u64(),
-                events: delimited(events.iter().map(event_to_record)),
-            }),
+            Self::Events { zxid, events } | Self::FirstEvents { zxid, events } => {
+                Record::Events(proto::EventsRecord {
+                    more: matches!(self, Self::FirstEvents { .. }),
+                    zxid: zxid.as_u64(),
+                    events: delimited(events.iter().map(event_to_record)),
+                })
+            }
             Self::Progress(zxid) => Record::Progress(zxid.as_u64()),
             Self::Chunk { data, last } => {
                 Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
@@ -283,7 +284,12 @@ impl ServerPayload {
         Some(match record {
             Record::Events(it) => {
                 let zxid = Zxid::new(it.zxid);
-                Self::Events { zxid, events: all(it.events, |it| event_from_record(it, zxid))? }
+                let events = all(it.events, |event| event_from_record(event, zxid))?;
+                if it.more {
+                    Self::FirstEvents { zxid, events }
+                } else {
+                    Self::Events { zxid, events }
+                }
             }
             Record::Progress(zxid) => Self::Progress(Zxid::new(zxid)),
             Record::WatchEnded(it) => Self::WatchEnded(match it.cause {

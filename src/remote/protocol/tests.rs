@@ -107,11 +107,20 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
     let mut asks: Vec<ClientPayload> = requests().into_iter().map(ClientPayload::Request).collect();
     asks.extend(reads().into_iter().map(ClientPayload::Read));
     asks.extend([
-        ClientPayload::Watch { watch: watch(Filter::Node(path("/a"))), content: true },
-        ClientPayload::Watch { watch: watch(Filter::Children(path("/"))), content: false },
+        ClientPayload::Watch {
+            watch: watch(Filter::Node(path("/a"))),
+            content: true,
+            in_parts: false,
+        },
+        ClientPayload::Watch {
+            watch: watch(Filter::Children(path("/"))),
+            content: false,
+            in_parts: false,
+        },
         ClientPayload::Watch {
             watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX),
             content: true,
+            in_parts: false,
         },
         ClientPayload::Credit(u32::MAX),
         ClientPayload::Progress,
@@ -319,6 +328,20 @@ fn the_encoding_of_the_additions_of_version_3_is_unchanged() {
         ServerPayload::Reply { zxid, result: Err(OpError::ScanExpired { zxid }.into()) },
     ];
     assert_encoding(asks, tells, include_str!("version_3.txt"));
+}
+
+#[test]
+fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
+    let put = Op::PutWithTtl { path: path("/a"), data: "x".into(), ttl: Duration::from_secs(1) };
+    let txn = Txn::new(put).guard(Guard { path: path("/c"), check: Check::Unwritten });
+    let watch = Watch::of(Filter::Node(path("/a")), 1);
+    let asks = vec![
+        ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
+        ClientPayload::Watch { watch, content: false, in_parts: true },
+        ClientPayload::EndScan(Zxid::new(7)),
+    ];
+    let tells = vec![ServerPayload::FirstEvents { zxid: Zxid::new(6), events: Vec::new() }];
+    assert_encoding(asks, tells, include_str!("version_4.txt"));
 }
 
 /// Asserts that the messages round-trip, and have the encodings in the lines of `known`.

@@ -1,6 +1,6 @@
 //! A shared counter.
 
-use std::{str, sync::Arc};
+use std::{fmt, str};
 
 use bytes::Bytes;
 
@@ -8,14 +8,14 @@ use super::definition::conflict;
 use crate::{
     client::Error,
     path::Path,
-    service::{Operation, Service, parse_path},
+    service::{Operation, Service, parse_path, writer::Writer},
 };
 
 impl Service {
     /// Returns the counter at `path`, which starts at 0.
     #[doc(alias = "DistributedAtomicLong", alias = "increment")]
     pub fn counter(&self, path: impl AsRef<str>) -> Counter {
-        Counter { service: self.clone(), path: parse_path(path) }
+        Counter::new(self.writer(), path)
     }
 }
 
@@ -31,13 +31,17 @@ impl Service {
 /// println!("this is deployment {}", deployments.add(1).await?);
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Counter {
-    service: Service,
+    writer: Writer,
     path: Result<Path, Error>,
 }
 
 impl Counter {
+    pub(in crate::service) fn new(writer: Writer, path: impl AsRef<str>) -> Self {
+        Self { writer, path: parse_path(path) }
+    }
+
     /// Adds `delta`, and returns the new value.
     ///
     /// # Errors
@@ -45,8 +49,8 @@ impl Counter {
     /// Fails with [`Error::Conflict`] if the znode does not hold a number, and with
     /// [`Error::InvalidArgument`] on overflow. Otherwise fails as [`Service::update`] does.
     pub fn add(&self, delta: i64) -> Operation<'static, i64> {
-        let (service, path) = (Arc::clone(&self.service.inner), self.path.clone());
-        Operation::new(self.service.client(), async move {
+        let Self { writer, path } = self.clone();
+        Operation::new(self.writer.client(), async move {
             let path = path?;
             let change = |old| {
                 let old = parse(&path, old)?;
@@ -56,7 +60,7 @@ impl Counter {
                     .ok_or_else(|| Error::invalid("delta", delta, allowed()))?;
                 Ok((new.to_string().into(), new))
             };
-            service.modify(&path, change).await?
+            writer.modify(&path, change).await?
         })
     }
 
@@ -67,11 +71,17 @@ impl Counter {
     /// Fails with [`Error::Conflict`] if the znode does not hold a number, and otherwise as
     /// [`Service::get`] does.
     pub fn get(&self) -> Operation<'static, i64> {
-        let (service, path) = (Arc::clone(&self.service.inner), self.path.clone());
-        Operation::new(self.service.client(), async move {
+        let Self { writer, path } = self.clone();
+        Operation::new(self.writer.client(), async move {
             let path = path?;
-            parse(&path, service.read(path.clone()).await?.map(|(data, _)| data))
+            parse(&path, writer.service()?.read(path.clone()).await?.map(|(data, _)| data))
         })
+    }
+}
+
+impl fmt::Debug for Counter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Counter").field("path", &self.path).finish_non_exhaustive()
     }
 }
 

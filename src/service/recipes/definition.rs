@@ -10,6 +10,7 @@ use crate::{
     path::Path,
     recipes::layout::sequence,
     request::Consistency,
+    service::writer::Writer,
     service::{inner::Inner, writes::Origin},
 };
 
@@ -52,6 +53,7 @@ impl Definition {
 
     /// Takes one step. Returns `None` if the znodes must be read again.
     async fn try_ensure(&self, service: &Arc<Inner>) -> Result<Option<Bytes>, Error> {
+        let writer = Writer::Service(Arc::clone(service));
         // The marker is written before the parts, so it must be read after them.
         let mut present = Vec::new();
         let mut missing = Vec::new();
@@ -81,7 +83,7 @@ impl Definition {
                 let (path, data) = (self.path.clone(), self.data());
                 let mark = match (self.is_container, stat) {
                     (false, _) => {
-                        return service.compare_and_put(path, stat, data).await.map(|_| None);
+                        return writer.compare_and_put(path, stat, data).await.map(|_| None);
                     }
                     (true, None) => create(&path, data, CreateMode::Container),
                     (true, Some(stat)) => Op::Set { path, data, version: Some(stat.version) },
@@ -100,7 +102,7 @@ impl Definition {
         let Err(error) = service.txn(Origin::Service, txn).await else { return Ok(Some(data)) };
         match (error.op_cause(), self.path.parent()) {
             (Some(OpError::NoNode { .. }), Some(parent)) if stat.is_none() => {
-                service.create_all(parent, Bytes::new(), CreateMode::Container).await.map(|_| None)
+                writer.create_all(parent, Bytes::new(), CreateMode::Container).await.map(|_| None)
             }
             (
                 Some(

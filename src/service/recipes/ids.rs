@@ -18,6 +18,7 @@ use crate::{
         Operation, Service,
         inner::{Inner, Latch},
         parse_path,
+        writer::Writer,
     },
     task::unless,
 };
@@ -138,7 +139,7 @@ impl Ids {
             let block = start..end + u64::from(Mutant::BlocksOverlap.active());
             Ok((format!("{MARKER}{end}").into(), block))
         };
-        self.service.modify(&path, change).await?
+        Writer::Service(Arc::clone(&self.service)).modify(&path, change).await?
     }
 }
 

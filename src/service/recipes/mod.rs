@@ -99,7 +99,7 @@ impl Request {
                 match unless(service.closing.wait(), attempt).await? {
                     Ok(mut claim) => {
                         claim.holder = meter.as_ref().map(|meter| meter.count(&HOLDERS));
-                        if let Some(guard) = JobGuard::new(service, recipe.path(), claim)? {
+                        if let Some(guard) = JobGuard::new(&self.service, recipe.path(), claim)? {
                             if let Some(meter) = &meter {
                                 meter.record(&WAIT, service.client.now().saturating_sub(start));
                             }

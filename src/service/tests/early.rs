@@ -1,4 +1,4 @@
-//! Calls that need the rules of 0.3, on a cluster that has not elected its first leader.
+//! Calls that need later rules, on a cluster that has older ones or has not elected a leader yet.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,23 +8,34 @@ use crate::{
     config::Config,
     driver::{Host, MemoryNetwork, tests::Trio},
     id::ClusterId,
-    op::Op,
+    op::{CreateMode, Op},
     release::Release,
     request::SubmitError,
+    service::Service,
     store::MemoryStore,
     task::Clock,
 };
 
-/// Returns the results of a put on a sole founder of `release`, and of one through a remote client.
-/// The founder listens for other members first, and accepts clients meanwhile.
-fn early_puts(release: Release) -> [Result<(), Error>; 2] {
+/// Returns a sole founder of `release`, which listens for other members first, and accepts clients
+/// meanwhile.
+fn founder(release: Release) -> RemoteClient {
     let mut trio = Trio { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
     let config = Config::founding(ClusterId::named("new"), id(1), [id(1)]).build().unwrap();
     let now = Arc::clone(&trio.now);
     let host = Host::manual(Config { release, ..config }, MemoryStore::new()).unwrap();
-    let host = host.simulated(Clock::new(move || *now.lock().unwrap()), || [7; 16]);
+    let mut draws = 0_u128;
+    let entropy = move || {
+        draws += 1;
+        draws.to_le_bytes()
+    };
+    let host = host.simulated(Clock::new(move || *now.lock().unwrap()), entropy);
     trio.hosts = vec![Some(host), None, None];
-    let mut world = RemoteClient::of(trio);
+    RemoteClient::of(trio)
+}
+
+/// Returns the results of a put on such a founder, and of one through a remote client.
+fn early_puts(release: Release) -> [Result<(), Error>; 2] {
+    let mut world = founder(release);
     let put = Op::Put { path: path("/a"), data: "1".into() };
     let puts =
         [world.trio.client(1), world.client.clone()].map(|client| client.txn(put.clone().into()));
@@ -42,4 +53,26 @@ fn an_early_put_waits_for_the_first_leader() {
 fn an_early_put_is_refused_once_the_rules_turn_out_to_be_older() {
     let needs = SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by: [id(1)].into() };
     assert_eq!(early_puts(Release::V0_2), [Err(needs.clone().into()), Err(needs.into())]);
+}
+
+#[test]
+fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
+    let mut world = founder(Release::V0_4);
+    world.run(Duration::from_secs(6));
+    for (client, at) in [(world.trio.client(1), "/local"), (world.client.clone(), "/remote")] {
+        world.wait(client.create(&path(at), "", CreateMode::Container)).unwrap();
+        let service = Service::new(client.clone());
+        let rival = Service::new(client);
+        let child = format!("{at}/child");
+        let on_container = [service.create(at, "one"), rival.create(at, "other")];
+        let first = service.create(&child, "first");
+        let later = [service.put(&child, "second"), service.delete(&child)];
+        let again = service.create(&child, "third");
+        let created = on_container.map(|call| world.wait(call).unwrap());
+        let value = world.wait(service.get(at)).unwrap().unwrap();
+        assert_eq!(created, ["one", "other"].map(|own| value == own));
+        later.into_iter().for_each(|write| world.wait(write).unwrap());
+        assert_eq!([first, again].map(|call| world.wait(call)), [Ok(true), Ok(true)]);
+        assert_eq!(world.wait(service.create(&child, "fourth")), Ok(false));
+    }
 }

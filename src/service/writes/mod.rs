@@ -17,7 +17,11 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-pub(super) use self::{creation::Creation, plan::Plan, write::Origin};
+pub(super) use self::{
+    creation::Creation,
+    plan::{Plan, unchanged},
+    write::Origin,
+};
 use self::{pipeline::Pipeline, write::Write};
 use super::inner::Inner;
 use crate::{
@@ -78,8 +82,13 @@ impl Inner {
 
     /// Queues a transaction.
     pub(super) fn txn(self: &Arc<Self>, origin: Origin, txn: Txn) -> Completion<Written> {
+        self.submit(origin, Plan::Txn(txn))
+    }
+
+    /// Queues a write, and returns the result of its last step.
+    pub(super) fn submit(self: &Arc<Self>, origin: Origin, plan: Plan) -> Completion<Written> {
         let (completion, promise) = self.client.promise();
-        self.push_write(Write::new(origin, Plan::Txn(txn), promise));
+        self.push_write(Write::new(origin, plan, promise));
         completion
     }
 

@@ -1,14 +1,17 @@
 //! The transactions that carry out one write.
 //!
 //! Under the 0.3 rules, `put` and `delete` are one operation each. A cluster that refuses those
-//! gets the older operations, with which a `put` can take several steps.
+//! gets the older operations, with which a `put` can take several steps. The same holds for
+//! `create` and the 0.5 rules.
 
 use bytes::Bytes;
 
 use super::Creation;
 use crate::{
     client::{Error, Written},
-    op::{Check, CreateMode, Guard, Op, OpError, Txn},
+    id::Zxid,
+    mutant::Mutant,
+    op::{Check, CreateMode, Field, Guard, Op, OpError, Outcome, Relation, Txn},
     path::Path,
     request::SubmitError,
 };
@@ -31,6 +34,23 @@ pub(in crate::service) enum Plan {
     },
     /// Creates a znode and its missing parents. If a persistent one exists, its data is set.
     Create(Creation),
+    /// Puts a value if there is no znode, or only an unwritten container. If there is a value, the
+    /// result is a failed guard or [`Outcome::Exists`].
+    PutIfAbsent {
+        path: Path,
+        data: Bytes,
+    },
+    /// The first step of that under older rules, which reads the stat.
+    Inspect {
+        path: Path,
+        data: Bytes,
+    },
+    /// Its second step, which applies unless the znode has changed since.
+    PutIfUnchanged {
+        path: Path,
+        data: Bytes,
+        mzxid: Option<Zxid>,
+    },
 }
 
 impl Plan {
@@ -48,13 +68,26 @@ impl Plan {
                 Op::Set { path: path.clone(), data: data.clone(), version: None }
             }
             Self::Create(creation) => creation.op(),
+            Self::PutIfAbsent { path, data } => {
+                let check = Check::AbsentOr(Box::new(Check::Unwritten));
+                let put = Op::Put { path: path.clone(), data: data.clone() };
+                return Txn::new(put).guard(Guard { path: path.clone(), check });
+            }
+            Self::Inspect { path, .. } => Op::Exists { path: path.clone() },
+            Self::PutIfUnchanged { path, data, mzxid } => {
+                let put = Op::Put { path: path.clone(), data: data.clone() };
+                return Txn::new(put).guard(unchanged(path, *mzxid));
+            }
         })
     }
 
     /// Returns whether another step may follow after this one is applied. A write that was sent
     /// behind it would overtake that step.
     pub(super) fn is_multi_step(&self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Create(_))
+        matches!(
+            self,
+            Self::Set { .. } | Self::Create(_) | Self::Inspect { .. } | Self::PutIfUnchanged { .. }
+        )
     }
 
     /// Moves to the step that follows `result`. Returns `false` if there is none.
@@ -84,8 +117,38 @@ impl Plan {
                 }
                 *self = Self::Set { path: creation.path.clone(), data: creation.data.clone() };
             }
+            Self::PutIfAbsent { path, data } if is_unsupported => {
+                *self = Self::Inspect { path: path.clone(), data: data.clone() };
+            }
+            Self::Inspect { path, data } => {
+                let Ok(Written { outcome: Outcome::Exists(stat), .. }) = result else {
+                    return false;
+                };
+                if stat.is_some_and(|stat| !stat.is_unwritten()) {
+                    return false;
+                }
+                let mzxid = stat.map(|stat| stat.mzxid);
+                *self = Self::PutIfUnchanged { path: path.clone(), data: data.clone(), mzxid };
+            }
+            // If a fence has failed instead, it also ends the next step.
+            Self::PutIfUnchanged { path, data, .. }
+                if error.and_then(Error::failed_guard).is_some() =>
+            {
+                *self = Self::Inspect { path: path.clone(), data: data.clone() };
+            }
             _ => return false,
         }
         true
     }
+}
+
+/// Returns a guard that holds if the znode was last written at `mzxid`, or is absent for `None`.
+/// Unlike the version, the mzxid also differs after a delete and a create.
+pub(in crate::service) fn unchanged(path: &Path, mzxid: Option<Zxid>) -> Guard {
+    let check = match mzxid {
+        Some(_) if Mutant::UpdateUnguarded.active() => Check::Exists(true),
+        Some(to) => Check::Compare { field: Field::Mzxid, is: Relation::Equal, to: to.as_u64() },
+        None => Check::Exists(false),
+    };
+    Guard { path: path.clone(), check }
 }

@@ -188,6 +188,15 @@ fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Resu
         Err(_) => return Ok(()),
     };
     let Outcome::Txn { results, .. } = &written.outcome else { return Ok(()) };
+    if let [_, _, _, leased, released, ..] = &results[..] {
+        let version = |outcome: &Outcome| match outcome {
+            Outcome::Created { stat, .. } | Outcome::Set { stat } => Some(stat.version),
+            _ => None,
+        };
+        if version(released) <= version(leased) {
+            return Err(format!("a version has repeated: {leased:?}, and then {released:?}"));
+        }
+    }
     match &results[..] {
         [Outcome::Node { data, stat }] => versions.0.insert(number(data), stat.mzxid),
         [Outcome::Created { stat, .. } | Outcome::Set { stat }, ..] => {

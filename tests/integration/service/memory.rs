@@ -1,12 +1,12 @@
-//! Memory that a follower retains. The allocator counts for the whole process, so the test runs
-//! alone in a child process.
+//! Memory that followers and watches retain. The allocator counts for the whole process, so each
+//! test runs alone in a child process.
 
 use std::{env, process::Command};
 
 use peak_alloc::PeakAlloc;
-use quorate::Limits;
+use quorate::{Filter, Limits};
 
-use super::fixture::{Access, SECOND, Sim};
+use super::fixture::{Access, SECOND, Sim, path};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -40,6 +40,26 @@ fn an_unread_follower_keeps_only_the_newest_value() {
         let retained = before.saturating_sub(ALLOCATOR.current_usage());
         assert!(retained < 20 * VALUE_BYTES, "{access:?}: {retained} bytes");
     }
+}
+
+#[test]
+fn a_watch_without_its_view_keeps_no_tree() {
+    if env::var_os(IS_CHILD).is_none() {
+        return run_in_child("service::memory::a_watch_without_its_view_keeps_no_tree");
+    }
+    let mut limits = Limits::default();
+    limits.history_bytes_max = 4 * VALUE_BYTES;
+    let mut sim = Sim::with_limits(Access::Member, limits);
+    let service = sim.service(sim.local);
+    let mut watch = || {
+        sim.wait(service.put("/blob", vec![0; VALUE_BYTES])).unwrap();
+        sim.wait(service.client().watch(Filter::Node(path("/quiet")), None)).unwrap()
+    };
+    let watches = [(); 40].map(|()| (watch().without_view(), watch().into_stream()));
+    let before = ALLOCATOR.current_usage();
+    drop(watches);
+    let retained = before.saturating_sub(ALLOCATOR.current_usage());
+    assert!(retained < 10 * VALUE_BYTES, "{retained} bytes");
 }
 
 fn run_in_child(test: &str) {

@@ -12,14 +12,17 @@
 
 mod distance;
 mod embedding;
+mod fenced;
 mod fixture;
 mod followers;
 mod in_process;
 mod jobs;
+mod lifetimes;
 mod locks;
 mod memory;
 mod recipes;
 mod remote;
 mod scans;
 mod shutdown;
+mod watches;
 mod writes;

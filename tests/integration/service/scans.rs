@@ -128,13 +128,84 @@ fn a_range_above_the_limit_is_refused_whole_or_deleted_in_steps() {
         let limit = LimitName::SubtreeNodes;
         assert_eq!(error.op(), Some(&OpError::Limit { limit, value: 5, max: 4 }));
 
-        let small = sim.wait(service.delete_range_in_steps(range.clone().end("0003"))).unwrap();
+        let small = sim.wait(service.delete_in_steps(range.clone().end("0003"))).unwrap();
         assert_eq!((small.nodes, small.steps), (3, 1));
-        let large = sim.wait(client.delete_range_in_steps(range)).unwrap();
+        let large = sim.wait(client.delete_in_steps(range)).unwrap();
         assert_eq!((large.nodes, large.steps), (7, 2));
         let tree = sim.wait(service.delete_tree("/kv")).unwrap();
         assert_eq!((tree.nodes, tree.steps), (14, 5));
         assert_eq!(sim.wait(service.delete_tree("/kv")).unwrap().nodes, 0);
+    }
+}
+
+#[test]
+fn the_limit_of_a_deletion_in_steps_is_a_total_and_dropping_it_stops_it() {
+    let mut limits = Limits::default();
+    limits.subtree_nodes_max = 4;
+    for access in [Access::Member, Access::Remote] {
+        let mut sim = Sim::with_limits(access, limits.clone());
+        let service = sim.service(sim.local);
+        let client = service.client();
+        sim.wait(service.txn(put_all(numbered(100), ""))).unwrap();
+        let range = ChildRange::of(path("/kv"));
+        for limit in [0, 3, 10] {
+            let range = range.clone().limit(limit);
+            for deletion in [service.delete_in_steps(range.clone()), client.delete_in_steps(range)]
+            {
+                assert_eq!(sim.wait(deletion).unwrap().nodes, u64::from(limit));
+            }
+        }
+        drop(service.delete_in_steps(range.clone().limit(50)));
+        drop(client.delete_in_steps(range.clone().limit(50)));
+        sim.run_for(SECOND);
+        assert_eq!(sim.wait(service.list("/kv")).unwrap().len(), 100 - 26 - 2 * 4);
+
+        #[expect(deprecated, reason = "it has been released")]
+        let mut released =
+            |limit| sim.wait(service.delete_range_in_steps(range.clone().limit(limit)));
+        assert_eq!(released(0).unwrap().nodes, 0);
+        assert_eq!(released(3).map(|deletion| (deletion.nodes, deletion.steps)), Ok((66, 22)));
+    }
+}
+
+#[test]
+fn a_scan_ends_at_its_limit_and_its_znodes_have_paths() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        sim.wait(service.txn(put_all(["a/z", "b", "c", "d"], ""))).unwrap();
+        for (limit, count) in [(0, 0), (1, 1), (2, 2), (3, 3), (9, 5)] {
+            let scan = sim.wait(service.scan(subtree().scan_limit(limit))).unwrap();
+            assert_eq!(finish(&mut sim, scan).unwrap().len(), count);
+        }
+        let mut scan = sim.wait(service.scan(subtree().after("a"))).unwrap();
+        let znode = sim.wait(scan.next_async()).unwrap().unwrap();
+        assert_eq!(znode.path(&path("/kv")), String::from("/kv/a/z").try_into());
+    });
+}
+
+#[test]
+fn scans_that_have_ended_early_do_not_evict_one_that_is_in_use() {
+    for access in [Access::Member, Access::Remote] {
+        let mut sim = with_short_history(access);
+        let service = sim.service(sim.peer);
+        sim.wait(service.txn(put_all(numbered(5), "old"))).unwrap();
+        let slow = sim.wait(service.scan(subtree())).unwrap();
+        let mut finished = Vec::new();
+        // Each kind alone would exceed the member's 1,024 snapshots.
+        let client = service.client();
+        let scan = |sim: &mut Sim, list| {
+            sim.wait(service.txn(put_all(["0000"], "new"))).unwrap();
+            sim.wait(client.scan(list, Consistency::Local)).unwrap()
+        };
+        let start = sim.cluster.now();
+        for _ in 0..1_030 {
+            drop(scan(&mut sim, subtree()));
+            let mut limited = scan(&mut sim, subtree().scan_limit(1));
+            sim.wait(limited.next_async()).unwrap().unwrap();
+            finished.push(limited);
+        }
+        assert!(sim.cluster.now() - start < 50 * SECOND, "the slow scan must not be idle");
+        assert_eq!(finish(&mut sim, slow).unwrap().len(), 5);
     }
 }
 

@@ -8,7 +8,7 @@ mod admin;
 mod state;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     mem,
     sync::Arc,
     time::Duration,
@@ -27,7 +27,7 @@ use crate::{
         routes::{Routed, Routes, Waiter, Watching},
     },
     id::{LeaseId, SessionId, Zxid},
-    namespace::Contents,
+    namespace::{Contents, SNAPSHOTS_MAX},
     node::Node,
     op::{Filter, Identities, OpError, Outcome, Rights},
     path::Path,
@@ -67,6 +67,8 @@ struct RemoteClient {
     contents: HashMap<u64, (Contents, u32), FixedState>,
     /// The responses to admin requests that are still being sent.
     chunks: HashMap<u64, Chunks, FixedState>,
+    /// The latest snapshots from which it has read a page that has a successor.
+    scanned: BTreeSet<Zxid>,
 }
 
 #[derive(Debug)]
@@ -174,7 +176,10 @@ impl RemoteServer {
     fn answer(&mut self, id: ConnectionId, number: u64, output: Output) {
         let payload = match output {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
-            Output::Read { zxid, result: Ok(found), .. } => found_at(zxid, found),
+            Output::Read { zxid, result: Ok(found), .. } => {
+                self.client(id).into_iter().for_each(|client| client.record_page(&found));
+                found_at(zxid, found)
+            }
             Output::Read { zxid, result: Err(error), .. } => {
                 ServerPayload::Reply { zxid, result: Err(error) }
             }
@@ -257,7 +262,7 @@ impl RemoteServer {
                     Endpoint::read(node, Read { caller, op, consistency }).map(Some)
                 })
             }
-            ClientPayload::Watch { watch, content } => {
+            ClientPayload::Watch { watch, content, .. } => {
                 return self.watch(id, number, watch, content, node, routes);
             }
             ClientPayload::More => {
@@ -279,6 +284,10 @@ impl RemoteServer {
                 client.contents.remove(&number);
                 let watch = client.watches.remove(&number);
                 return watch.into_iter().for_each(|watch| routes.unwatch(watch, node));
+            }
+            ClientPayload::EndScan(zxid) => {
+                // After a failover, the snapshot with that zxid belongs to other scans.
+                return client.scanned.get(&zxid).into_iter().for_each(|zxid| node.end_scan(*zxid));
             }
             // The transport handles logins.
             ClientPayload::Login { .. } => return,
@@ -443,6 +452,16 @@ impl RemoteClient {
         let until = node.earliest_end(node.now(), ttl);
         its.renewals.push_back(Renewal { number, lease, until });
         Ok(None)
+    }
+
+    fn record_page(&mut self, found: &ReadOutcome) {
+        let ReadOutcome::Scanned { page, snapshot: (_, zxid) } = found else { return };
+        if page.head.resume.is_some()
+            && self.scanned.insert(*zxid)
+            && self.scanned.len() > SNAPSHOTS_MAX
+        {
+            self.scanned.pop_first();
+        }
     }
 
     fn has(&self, session: SessionId, epoch: u64) -> bool {

@@ -1,6 +1,6 @@
 //! The state that a member reports to its clients: when they connect, and when it changes.
 
-use std::{mem, time::Duration};
+use std::{collections::BTreeSet, mem, time::Duration};
 
 use super::RemoteServer;
 use crate::{
@@ -18,6 +18,8 @@ pub(super) struct Announcer {
     led_at: Duration,
     /// Whether the clients have been told that this member has lost its quorum.
     told_of_isolation: bool,
+    /// Whether all watches have been asked for their positions, because this member is stopping.
+    has_asked_watches: bool,
     /// The time at which the clients were told that this member is stopping.
     stopping_since: Option<Duration>,
     /// The last time since then at which a client was waiting for a response.
@@ -58,11 +60,21 @@ impl RemoteServer {
     /// may still be waiting for responses before they move.
     pub(in crate::driver::server) fn dismiss_clients(
         &mut self,
-        node: &Node,
+        node: &mut Node,
         now: Duration,
     ) -> bool {
         if self.clients.is_empty() {
             return false;
+        }
+        // The last position that a quiet watch has reported may have left the history. The new one
+        // takes a turn, and must precede the state, at which the client leaves.
+        if !mem::replace(&mut self.announcer.has_asked_watches, true) {
+            let watches = self.clients.values().flat_map(|client| client.watches.values());
+            let watches = BTreeSet::from_iter(watches.copied());
+            watches.iter().for_each(|watch| node.progress(*watch));
+            if !watches.is_empty() {
+                return true;
+            }
         }
         let is_first = self.announcer.stopping_since.is_none();
         let since = *self.announcer.stopping_since.get_or_insert(now);

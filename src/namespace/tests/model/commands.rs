@@ -185,6 +185,11 @@ impl Random {
                 data: data.into(),
                 lease: (!self.one_in(3)).then(|| self.lease(model, session)),
             },
+            0 | 1 if self.one_in(5) => Op::PutWithTtl {
+                path: path(&self.descendant(&at)),
+                data: data.into(),
+                ttl: Duration::from_millis(self.below(4)),
+            },
             0 => put(&self.descendant(&at), &data),
             1 | 2 => set(&at, &data, version(self)),
             3 => delete_if_present(&self.descendant(&at)),
@@ -319,6 +324,7 @@ impl Random {
         ];
         let check = match self.below(9) {
             0 => Check::Exists(false),
+            1 if self.one_in(2) => Check::Unwritten,
             1 | 2 => Check::Exists(true),
             3 => Check::Version(stat.version),
             4 => Check::Czxid(stat.czxid),

@@ -1,5 +1,7 @@
 //! The puts and `DeleteIfPresent`, expressed through the model's create, set and delete.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{Change, Model, acl_of, before};
@@ -7,6 +9,7 @@ use crate::{
     id::{LeaseId, SessionId},
     op::{Acl, CreateMode, Identities, Lifetime, LimitName, Op, OpError, Outcome, Rights},
     path::Path,
+    release::Release,
 };
 
 impl Model {
@@ -37,10 +40,41 @@ impl Model {
             }
         }
         let mode = lease.map_or(CreateMode::Persistent, CreateMode::Leased);
+        self.put_or_move((path, data, mode), actor, who, done)
+    }
+
+    pub(super) fn put_with_ttl(
+        &mut self,
+        (path, data, ttl): (&Path, &Bytes, Duration),
+        who: &Identities,
+        done: &mut Vec<Change>,
+    ) -> Result<Outcome, OpError> {
+        if path.is_root() {
+            return Err(OpError::Root);
+        }
+        let Some(old) = self.stat(path.as_str()).filter(|stat| stat.owner.is_none()) else {
+            return self.put_or_move((path, data, CreateMode::Ttl(ttl)), None, who, done);
+        };
+        if old.lifetime != Lifetime::Ttl(ttl) {
+            self.right(before(path.as_str()), who, Rights::DELETE)?;
+        }
+        self.overwrite(path, data, who, done)?;
+        self.nodes.get_mut(path.as_str()).unwrap().stat.lifetime = Lifetime::Ttl(ttl);
+        done.last_mut().unwrap().after = self.image(path.as_str());
+        Ok(Outcome::Set { stat: self.stat(path.as_str()).unwrap() })
+    }
+
+    fn put_or_move(
+        &mut self,
+        (path, data, mode): (&Path, &Bytes, CreateMode),
+        actor: Option<SessionId>,
+        who: &Identities,
+        done: &mut Vec<Change>,
+    ) -> Result<Outcome, OpError> {
         let Some(old) = self.nodes.get(path.as_str()).cloned() else {
             return self.create_with_parents((path, data, mode), actor, who, done);
         };
-        if old.stat.owner == lease {
+        if old.stat.owner == mode.lease() {
             return self.overwrite(path, data, who, done);
         }
         self.right(path.as_str(), who, Rights::WRITE)?;
@@ -51,7 +85,13 @@ impl Model {
         let only_warn = std::mem::replace(&mut self.parameters.quotas_only_warn, 1);
         let created = self.step(&create.into(), actor, who, done);
         self.parameters.quotas_only_warn = only_warn;
-        let created = created?;
+        created?;
+        if self.release >= Release::V0_5 {
+            self.nodes.get_mut(path.as_str()).unwrap().stat.version = old.stat.version + 1;
+            done.last_mut().unwrap().after = self.image(path.as_str());
+        }
+        let stat = self.stat(path.as_str()).unwrap();
+        let created = Outcome::Created { path: path.clone(), stat };
         if old.quota.is_some() {
             // Keeping the quota is free.
             self.nodes_left += 1;

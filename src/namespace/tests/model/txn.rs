@@ -34,7 +34,8 @@ impl Model {
         // Any other single operation validates before it changes anything, so it needs no copy.
         let may_fail_midway = matches!(
             txn.body(),
-            Body::Many { .. } | Body::One(Step { op: Op::PutLeased { .. }, .. })
+            Body::Many { .. }
+                | Body::One(Step { op: Op::PutLeased { .. } | Op::PutWithTtl { .. }, .. })
         );
         let copy = may_fail_midway.then(|| self.clone());
         let mut done = Vec::new();
@@ -108,7 +109,8 @@ impl Model {
                 Op::Create { data, .. }
                 | Op::Set { data, .. }
                 | Op::Put { data, .. }
-                | Op::PutLeased { data, .. } => data.len(),
+                | Op::PutLeased { data, .. }
+                | Op::PutWithTtl { data, .. } => data.len(),
                 Op::Check(guard) => value_bytes(guard),
                 Op::SetAcl { acl, .. } => acl.bytes(),
                 _ => 0,
@@ -116,7 +118,8 @@ impl Model {
             check(LimitName::PayloadBytes, bytes, payload_max)?;
             if let Op::Create {
                 mode: CreateMode::Ttl(ttl) | CreateMode::SequentialTtl(ttl), ..
-            } = op
+            }
+            | Op::PutWithTtl { ttl, .. } = op
             {
                 if ttl.is_zero() {
                     let (limit, max) = (LimitName::NodeTtl, (1 << 40) - 1);
@@ -195,6 +198,7 @@ impl Model {
             Op::PutLeased { path, data, lease } => {
                 self.put_leased((path, data, *lease), actor, who, done)
             }
+            Op::PutWithTtl { path, data, ttl } => self.put_with_ttl((path, data, *ttl), who, done),
             Op::DeleteRange(range) => self.delete_range(range, who, done),
             Op::List(_) => {
                 let outcome = self.look(op, who)?;
@@ -405,6 +409,10 @@ impl Model {
         match &guard.check {
             Check::Exists(_) | Check::AbsentOr(_) => unreachable!("it was looked at"),
             Check::Version(version) => self.same(stat.version, *version),
+            Check::Unwritten => {
+                let is_empty = self.nodes[guard.path.as_str()].data.is_empty();
+                (stat.lifetime, stat.version, is_empty) == (Lifetime::Container, 0, true)
+            }
             Check::Czxid(czxid) => stat.czxid == *czxid,
             Check::Owner(owner) => stat.owner == Some(*owner),
             Check::Compare { field, is, to } => {

@@ -33,6 +33,7 @@ use super::{
 use crate::{
     client::Error,
     path::Path,
+    service::writer::Writer,
     service::{Operation, Service, Term, parse_path},
 };
 
@@ -184,8 +185,19 @@ impl Service {
     /// 65,536, and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails
     /// as [`update`](Self::update) does.
     pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
-        let (service, paths) = (Arc::clone(&self.inner), Paths::new(path));
-        Operation::new(self.client(), async move {
+        self.writer().grow_partitions(path, count)
+    }
+}
+
+impl Writer {
+    pub(in crate::service) fn grow_partitions(
+        self,
+        path: impl AsRef<str>,
+        count: u32,
+    ) -> Operation<'static, ()> {
+        let client = self.client().clone();
+        let paths = Paths::new(path);
+        Operation::new(&client, async move {
             let owners = paths?.owners;
             check_range("number of partitions", count, COUNT_MAX)?;
             let change = |old: Option<Bytes>| {
@@ -196,7 +208,7 @@ impl Service {
                 }
                 Ok((format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into(), ()))
             };
-            service.modify(&owners, change).await?
+            self.modify(&owners, change).await?
         })
     }
 }

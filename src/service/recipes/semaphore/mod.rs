@@ -6,8 +6,6 @@
 mod monitor;
 mod queue;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -28,7 +26,7 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::Consistency,
-    service::{Operation, RETRY_DELAY, Service, parse_path},
+    service::{Operation, RETRY_DELAY, Service, parse_path, writer::Writer},
     task::unless,
 };
 
@@ -75,10 +73,21 @@ impl Service {
     /// Fails if `limit` is 0 or the path has another use, and otherwise as
     /// [`update`](Self::update) does.
     pub fn set_semaphore_limit(&self, path: impl AsRef<str>, limit: u32) -> Operation<'static, ()> {
-        let service = Arc::clone(&self.inner);
-        let layout = self.layout;
+        self.writer().set_semaphore_limit(self.layout, path, limit)
+    }
+}
+
+impl Writer {
+    pub(in crate::service) fn set_semaphore_limit(
+        self,
+        layout: Layout,
+        path: impl AsRef<str>,
+        limit: u32,
+    ) -> Operation<'static, ()> {
+        let client = self.client().clone();
         let path = parse_path(path);
-        Operation::new(self.client(), async move {
+        Operation::new(&client, async move {
+            let service = self.service()?;
             let semaphore = Semaphore::new(layout, path?, limit, 1)?;
             let definition = &semaphore.znodes.definition;
             if service.read(definition.path.clone()).await?.is_none_or(|(data, _)| data.is_empty())
@@ -90,7 +99,7 @@ impl Service {
                 let limit = Size { value: limit, is_set: layout == Layout::Curator };
                 Ok((format!("{}{limit}", definition.marker).into(), ()))
             };
-            service.modify(&definition.path, change).await?
+            self.modify(&definition.path, change).await?
         })
     }
 }

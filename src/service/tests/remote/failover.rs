@@ -260,3 +260,25 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
     assert_eq!(announced(&mut out), [("host-2 host-3".to_owned(), 2)]);
     assert_eq!(out.lines, 1, "the client stays");
 }
+
+#[test]
+fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() {
+    let short_history = |config: crate::ConfigBuilder| {
+        config.limits(crate::Limits { history_count_max: 10, ..crate::Limits::default() })
+    };
+    let mut out = RemoteClient::of(Trio::configured(short_history));
+    let mut watcher = out.wait(out.client.watch(Filter::Node(path("/quiet")), None)).unwrap();
+    let member = out.line.as_ref().unwrap().member;
+    let writer = Service::new(out.trio.client(member % 3 + 1));
+    for _ in 0..30 {
+        out.wait(writer.put("/elsewhere", "")).unwrap();
+    }
+    let host = member as usize - 1;
+    out.until("it may stop", |out| {
+        (!out.trio.hosts[host].as_mut()?.prepare_to_stop()).then_some(())
+    });
+    out.trio.hosts[host] = None;
+    out.wait(writer.put("/quiet", "")).unwrap();
+    let changes = out.until("an event", |_| watcher.next_timeout(Duration::ZERO));
+    assert_eq!(changes.unwrap().events[0].path, path("/quiet"));
+}

@@ -11,6 +11,7 @@ use super::{
     log::{Call, CallId, Expect, Log, ProcessId, Request, ServiceRecord, is_not_empty},
 };
 use crate::{
+    id::Zxid,
     op::{EventKind, Lifetime},
     path::Path,
 };
@@ -21,6 +22,7 @@ pub(super) struct Positions(Vec<Option<usize>>);
 /// A delete that may have removed a znode, and the positions at which it can have done so.
 struct Deletion<'a> {
     path: &'a Path,
+    token: Option<Zxid>,
     range: RangeInclusive<usize>,
 }
 
@@ -73,8 +75,7 @@ fn locate_puts(log: &Log) -> Result<Positions, Failure> {
             if call.is_refused() {
                 return fail(format!("by {call}, which was refused: {:?}", call.result()));
             }
-            let mut contenders = version.znodes.values().filter(|znode| znode.is_ephemeral);
-            if token.is_some_and(|token| !contenders.any(|znode| znode.czxid == token)) {
+            if !version.admits(token) {
                 return fail(format!("by {call}, after its lock was released"));
             }
         }
@@ -92,7 +93,7 @@ fn check_order(
     let history = &log.history;
     let last_acknowledged = service.calls.iter().rposition(|id| {
         let call = &log.calls[id.0];
-        call.has_succeeded() && matches!(call.request, Request::Put { .. } | Request::Delete(_))
+        call.has_succeeded() && matches!(call.request, Request::Put { .. } | Request::Delete { .. })
     });
     // The position of the previous write, and of the previous one that did not time out.
     let mut written = 0;
@@ -125,7 +126,7 @@ fn check_order(
                 }
                 Some(position) => (position >= written).then_some(position),
             },
-            (Request::Delete(path), result) => {
+            (Request::Delete { path, .. }, result) => {
                 let is_absent = |version: &Version| version.value(path).is_none();
                 let is_parent =
                     |version: &Version| version.children(path.as_str()).next().is_some();
@@ -174,11 +175,11 @@ fn possible_deletions<'a>(
         let call = &log.calls[id.0];
         match &call.request {
             Request::Put { .. } => next_put = positions.of(*id).unwrap_or(next_put),
-            Request::Delete(path) if !call.is_refused() => {
+            Request::Delete { path, token } if !call.is_refused() => {
                 let previous = service.calls[..index].iter().rev().find_map(|id| positions.of(*id));
                 let range = window(&log.history, call, previous.unwrap_or(0));
                 let end = if call.has_succeeded() { next_put.min(*range.end()) } else { next_put };
-                deletions.push(Deletion { path, range: *range.start()..=end });
+                deletions.push(Deletion { path, token: *token, range: *range.start()..=end });
             }
             _ => {}
         }
@@ -199,7 +200,11 @@ fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), F
             if log.options.has_old_rules && before.stat.lifetime == Lifetime::Container {
                 continue;
             }
-            let fits = |it: &Deletion<'_>| *it.path == event.path && it.range.contains(&position);
+            let fits = |deletion: &Deletion<'_>| {
+                *deletion.path == event.path
+                    && deletion.range.contains(&position)
+                    && version.admits(deletion.token)
+            };
             let Some(found) = deletions.iter().position(fits) else {
                 let message = format!(
                     "the value of {} disappeared at {} without a delete that follows it \

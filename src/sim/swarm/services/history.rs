@@ -143,6 +143,12 @@ impl Version {
         self.znodes.get(path).map(|znode| &znode.data)
     }
 
+    /// Returns whether a write with this token, if it has one, may be applied.
+    pub(super) fn admits(&self, token: Option<Zxid>) -> bool {
+        let mut contenders = self.znodes.values().filter(|znode| znode.is_ephemeral);
+        token.is_none_or(|token| contenders.any(|znode| znode.czxid == token))
+    }
+
     pub(super) fn children(&self, parent: &str) -> impl Iterator<Item = &Znode> {
         let children =
             self.znodes.iter().filter(move |(path, _)| path.parent_str() == Some(parent));

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 
 use super::{
     REGISTRY, ROOT,
@@ -22,6 +23,7 @@ use super::{
 use crate::{
     client::{Client, Error, LeaseState},
     id::NodeId,
+    op::ChildRange,
     path::Path,
     service::{Service, Term},
     sim::{Instance, Rng},
@@ -185,7 +187,7 @@ impl Caller {
                 0..35 => self.put(&path),
                 35..55 => self.delete(&path),
                 55..75 => self.get(&path),
-                75..93 => self.put_through_term(&path),
+                75..93 => self.write_through_term(&path),
                 _ => self.write_invalid(&path),
             }
         }
@@ -198,7 +200,7 @@ impl Caller {
     }
 
     fn delete(&mut self, path: &Path) {
-        let call = self.add_write(Request::Delete(path.clone()));
+        let call = self.add_write(Request::Delete { path: path.clone(), token: None });
         let result = self.service.delete(path);
         self.consume(call, result, |()| None);
     }
@@ -218,7 +220,7 @@ impl Caller {
         self.consume(call, result, |()| None);
     }
 
-    fn put_through_term(&mut self, path: &Path) {
+    fn write_through_term(&mut self, path: &Path) {
         if let Some(job) = self.running_jobs().pop() {
             let term = job.term.clone();
             let service = job.plan.service;
@@ -231,9 +233,23 @@ impl Caller {
             LeaseState::Held { .. } => Expect::Success,
             _ => Expect::Either,
         };
-        let request = Request::Put { path: path.clone(), token: Some(term.token()) };
+        let token = Some(term.token());
+        let deletes = self.rng.chance(300_000);
+        let request = if deletes {
+            Request::Delete { path: path.clone(), token }
+        } else {
+            Request::Put { path: path.clone(), token }
+        };
         let call = self.log.borrow_mut().add_call(service, request, expect);
-        let result = term.put(path, call.data());
+        let result = if !deletes {
+            term.put(path, call.data()).boxed()
+        } else if path.name() == "value" && !self.log.borrow().options.has_old_rules {
+            // It has no children, and no other name has that prefix.
+            let range = ChildRange::of(path.parent().expect("it is in an item")).prefix("value");
+            term.delete_in_steps(range).map_ok(drop).boxed()
+        } else {
+            term.delete(path).boxed()
+        };
         let log = Rc::clone(&self.log);
         let client = self.client.clone();
         let checked = async move {

@@ -79,7 +79,10 @@ pub(super) enum Request {
         path: Path,
         token: Option<Zxid>,
     },
-    Delete(Path),
+    Delete {
+        path: Path,
+        token: Option<Zxid>,
+    },
     Get(Path),
     /// A write with an argument that must be refused.
     Invalid,
@@ -156,7 +159,7 @@ impl Log {
             Ok(_) => call.expect != Expect::Refusal,
             Err(error) => self.may_fail(call, error),
         };
-        if result.is_ok() && matches!(call.request, Request::Put { .. } | Request::Delete(_)) {
+        if result.is_ok() && matches!(call.request, Request::Put { .. } | Request::Delete { .. }) {
             let process = self.services[call.service.0].process;
             self.processes[process.0].acknowledged.push(id);
         }
@@ -175,11 +178,11 @@ impl Log {
             }
             // This would be the effect of another write's failure.
             (_, Error::Withheld) => false,
-            (Request::Delete(_), _) if is_not_empty(error) => true,
+            (Request::Delete { .. }, _) if is_not_empty(error) => true,
             (Request::Register | Request::Job, Error::ServiceClosed) => is_closed,
             (Request::Job, Error::LockLost) if is_closed => true,
             _ if self.options.is_reliable && call.expect == Expect::Success => false,
-            (Request::Put { token: Some(_), .. }, _) => {
+            (Request::Put { token: Some(_), .. } | Request::Delete { token: Some(_), .. }, _) => {
                 matches!(error, Error::TermLost { .. } | Error::Submit(SubmitError::DiskFull))
             }
             _ => error.is_transient(),

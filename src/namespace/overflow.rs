@@ -1,0 +1,123 @@
+//! The changes that a large transaction has pushed out of the history, which a member keeps for a
+//! short time for its watches (docs/design/watches.md, "Large transactions").
+//!
+//! They are not replicated, and in no snapshot.
+//!
+//! Invariants:
+//! - They are whole transactions in order, and end at the floor of the history.
+//! - Together with the history, they exceed its limits by at most the largest recent transaction.
+
+use std::collections::VecDeque;
+
+use super::{Change, Frozen, Namespace, history::History};
+use crate::{config::Parameters, id::Zxid, mutant::Mutant};
+
+#[derive(Default)]
+pub(super) struct Overflow {
+    changes: VecDeque<Change>,
+    bytes: u64,
+    /// The latest zxid before `changes`, if there are any.
+    floor: Zxid,
+    /// For each tick in which large transactions were applied, the size of the largest.
+    recent: VecDeque<(u64, Size)>,
+    /// The largest of those.
+    allowance: Size,
+    tick: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Size {
+    changes: u64,
+    bytes: u64,
+}
+
+impl Namespace {
+    /// Returns the oldest zxid from which a watch can resume on this member.
+    pub(crate) fn watch_floor(&self) -> Zxid {
+        if self.overflow.changes.is_empty() { self.history_floor() } else { self.overflow.floor }
+    }
+
+    /// Returns the changes after `zxid` in order, or `None` if it is below the
+    /// [floor](Self::watch_floor).
+    pub(crate) fn changes_after(&self, zxid: Zxid) -> Option<impl Iterator<Item = &Change>> {
+        if zxid < self.watch_floor() && !Mutant::WatchGap.active() {
+            return None;
+        }
+        let older = &self.overflow.changes;
+        let older = older.range(older.partition_point(|change| change.zxid <= zxid)..);
+        Some(older.chain(self.history_after(zxid.max(self.history_floor())).ok()?))
+    }
+
+    /// Ends the allowance of the transactions that are `ticks` old. Returns the changes that are no
+    /// longer kept, if there are any. Dropping them can be slow.
+    pub(crate) fn expire_overflow(&mut self, tick: u64, ticks: u64) -> Option<Vec<Change>> {
+        let overflow = &mut self.overflow;
+        overflow.tick = tick;
+        overflow.recent.retain(|(since, _)| tick.saturating_sub(*since) < ticks);
+        let sizes = overflow.recent.iter().map(|(_, size)| *size);
+        overflow.allowance = sizes.fold(Size::default(), Size::max);
+        let mut dropped = Vec::new();
+        overflow.trim(&self.state.history, &self.state.parameters, |change| dropped.push(change));
+        (!dropped.is_empty()).then_some(dropped)
+    }
+
+    /// Moves the current command's changes to the history, and trims that.
+    pub(super) fn keep_changes(&mut self) {
+        let Frozen { history, parameters, .. } = &mut self.state;
+        let overflow = &mut self.overflow;
+        let changes = self.changes.len() as u64;
+        let bytes_before = history.bytes();
+        self.changes.drain(..).for_each(|change| history.push(change));
+        let size = Size { changes, bytes: history.bytes() - bytes_before };
+        if size.changes > parameters.history_count_max / 2
+            || size.bytes > parameters.history_bytes_max / 2
+        {
+            overflow.allow(size);
+        }
+        if overflow.recent.is_empty() {
+            debug_assert!(overflow.changes.is_empty(), "nothing is kept without an allowance");
+            return history.trim(parameters, drop);
+        }
+        if overflow.changes.is_empty() {
+            overflow.floor = history.floor();
+        }
+        history.trim(parameters, |change| {
+            overflow.bytes += change.weight();
+            overflow.changes.push_back(change);
+        });
+        overflow.trim(history, parameters, drop);
+    }
+}
+
+impl Overflow {
+    fn allow(&mut self, size: Size) {
+        self.allowance = self.allowance.max(size);
+        match self.recent.back_mut() {
+            Some((tick, largest)) if *tick == self.tick => *largest = largest.max(size),
+            _ => self.recent.push_back((self.tick, size)),
+        }
+    }
+
+    /// Removes the oldest transactions until the rest is within the allowance.
+    fn trim(&mut self, history: &History, limits: &Parameters, mut trimmed: impl FnMut(Change)) {
+        while let Some(oldest) = self.changes.front() {
+            let changes = (self.changes.len() + history.len()) as u64;
+            let fits = !self.recent.is_empty()
+                && changes <= limits.history_count_max + self.allowance.changes
+                && self.bytes + history.bytes() <= limits.history_bytes_max + self.allowance.bytes;
+            if fits && oldest.zxid > self.floor {
+                return;
+            }
+            self.floor = oldest.zxid;
+            self.bytes -= oldest.weight();
+            self.changes.pop_front().into_iter().for_each(&mut trimmed);
+        }
+        self.changes.shrink_to_fit();
+    }
+}
+
+impl Size {
+    fn max(self, other: Self) -> Self {
+        Self { changes: self.changes.max(other.changes), bytes: self.bytes.max(other.bytes) }
+    }
+}

@@ -1,0 +1,58 @@
+//! Additional leases in the session of a service.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{Service, inner::Inner, writes::Origin};
+use crate::{
+    client::{Completion, Error, Lease},
+    request::RequestError,
+    task::unless,
+};
+
+impl Service {
+    /// Grants a lease in this service's session, as
+    /// [`Session::grant_lease`](crate::Session::grant_lease) does. Put znodes under it with
+    /// [`Op::PutLeased`](crate::Op::PutLeased) in [`txn`](Self::txn).
+    ///
+    /// The lease's own writes are ordered as [`put`](Self::put) is, and a refused write affects no
+    /// other. The lease ends with the current session, and is not granted again:
+    /// [`Lease::states`] reports that. Waits for at most the request timeout.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the session has too many leases, the service is closed, or the timeout passes.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let lease = service.grant_lease(std::time::Duration::from_secs(5)).await?;
+    /// let path = "/shards/7".parse()?;
+    /// let claim = quorate::Op::PutLeased { path, data: "me".into(), lease: Some(lease.id()) };
+    /// service.txn(claim.into()).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "lease_grant")]
+    pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
+        let service = Arc::clone(&self.inner);
+        let timeout = self.client().sleep(self.client().call_timeout());
+        self.client().run_cancellable(async move {
+            unless(timeout, grant(service, ttl)).await.map_err(|()| RequestError::TimedOut)?
+        })
+    }
+}
+
+/// Repeats the grant after any transient error, because a lease without a handle expires.
+async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
+    loop {
+        let attempt = async { service.session().await?.grant_lease(ttl).await };
+        let lease = match attempt.await {
+            Ok(lease) => lease,
+            Err(error) => {
+                service.back_off(error).await?;
+                continue;
+            }
+        };
+        let session = Arc::clone(lease.session().cell());
+        let queue = move |txn| service.txn(Origin::Session(Arc::clone(&session)), txn);
+        return Ok(lease.writing_through(queue));
+    }
+}

@@ -1,0 +1,97 @@
+//! The writes that a [`Service`](super::Service) and a [`Term`] have in common.
+//!
+//! Both reach the queue only through this type, so each write of a term has its fence.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::{
+    Term,
+    inner::Inner,
+    with_path,
+    writes::{Origin, Plan},
+};
+use crate::{
+    client::{Client, Completion, Deletion, Error, Written},
+    mutant::Mutant,
+    op::{ChildRange, Op, Txn},
+};
+
+#[derive(Clone)]
+pub(super) enum Writer {
+    Service(Arc<Inner>),
+    Term(Term),
+}
+
+impl Writer {
+    pub(super) fn put(&self, path: impl AsRef<str>, data: Bytes) -> Completion<()> {
+        with_path(path, |path| self.write(Plan::Put { path, data }))
+    }
+
+    pub(super) fn put_with_ttl(
+        &self,
+        path: impl AsRef<str>,
+        data: Bytes,
+        ttl: Duration,
+    ) -> Completion<()> {
+        with_path(path, |path| self.write(Plan::Txn(Op::PutWithTtl { path, data, ttl }.into())))
+    }
+
+    pub(super) fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
+        with_path(path, |path| self.write(Plan::Delete { path }))
+    }
+
+    pub(super) fn txn(&self, txn: Txn) -> Completion<Written> {
+        self.submit(Plan::Txn(txn))
+    }
+
+    pub(super) fn delete_tree(&self, path: impl AsRef<str>) -> Completion<Deletion> {
+        with_path(path, |path| self.client().run(Deletion::of_tree(path, self.submitter())))
+    }
+
+    pub(super) fn delete_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
+        self.client().await_write(Deletion::of_range(range, self.submitter()))
+    }
+
+    /// Returns the function that submits the steps of a deletion.
+    pub(super) fn submitter(&self) -> impl Fn(Txn) -> Completion<Written> + Send + Sync + use<> {
+        let unfenced = self.service().ok().filter(|_| Mutant::DeletionUnfenced.active());
+        let writer = unfenced.map_or_else(|| self.clone(), Self::Service);
+        move |txn| writer.txn(txn)
+    }
+
+    /// Queues a write, and returns the result of its last step.
+    pub(super) fn submit(&self, plan: Plan) -> Completion<Written> {
+        self.queue(|service, origin| service.submit(origin, plan))
+    }
+
+    /// Returns the service, unless this is a term that has ended.
+    pub(super) fn service(&self) -> Result<Arc<Inner>, Error> {
+        match self {
+            Self::Service(service) => Ok(Arc::clone(service)),
+            Self::Term(term) => term.service(),
+        }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        match self {
+            Self::Service(service) => &service.client,
+            Self::Term(term) => term.client(),
+        }
+    }
+
+    fn write(&self, plan: Plan) -> Completion<()> {
+        self.queue(|service, origin| service.write(origin, plan))
+    }
+
+    fn queue<T>(&self, push: impl FnOnce(&Arc<Inner>, Origin) -> Completion<T>) -> Completion<T> {
+        match self {
+            Self::Service(service) => push(service, Origin::Service),
+            Self::Term(term) => match term.service() {
+                Ok(service) => push(&service, Origin::Term(term.clone())),
+                Err(lost) => Completion::ready(Err(lost)),
+            },
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Watches beside large transactions.
+
+use quorate::{
+    Detail, Error, Filter, Limits, List, Op, Service, Txn,
+    node::{SubmitError, Watch},
+    tree::ChildRange,
+};
+
+use super::fixture::{Access, DEADLINE, Members, SECOND, Sim, connect, path};
+
+/// Puts `count` children, and returns their range.
+fn fill(sim: &mut Sim, service: &Service, parent: &str, count: usize) -> ChildRange {
+    let put = |key| Op::Put { path: path(&format!("{parent}/{key}")), data: "x".into() };
+    sim.wait(service.txn(Txn::all((0..count).map(put)))).unwrap();
+    ChildRange::of(path(parent))
+}
+
+fn with_short_history(access: Access) -> Sim {
+    let mut limits = Limits::default();
+    limits.history_count_max = 100;
+    Sim::with_limits(access, limits)
+}
+
+#[test]
+fn a_watch_starts_from_before_a_transaction_that_exceeds_the_history() {
+    for access in [Access::Member, Access::Remote] {
+        let mut sim = with_short_history(access);
+        let service = sim.service(sim.local);
+        let elsewhere = fill(&mut sim, &service, "/elsewhere", 300);
+        let scan = sim.wait(service.scan(List::of(path("/config")))).unwrap();
+        sim.wait(service.put("/config/before", "")).unwrap();
+        sim.wait(service.delete_in_steps(elsewhere)).unwrap();
+        let watch = || service.client().watch(Filter::Children(path("/config")), Some(scan.zxid()));
+        let mut watcher = sim.wait(watch()).unwrap().without_view();
+        let changes = sim.wait(watcher.next_async()).unwrap().unwrap();
+        assert_eq!(changes.events[0].path, path("/config/before"));
+
+        // The memory is not kept for longer than a request may take.
+        sim.run_for(11 * SECOND);
+        assert!(matches!(sim.wait(watch()), Err(Error::Submit(SubmitError::Compacted { .. }))));
+    }
+}
+
+#[test]
+fn a_watch_without_credit_gets_a_transaction_that_exceeds_the_history() {
+    for access in [Access::Member, Access::Remote] {
+        let mut sim = with_short_history(access);
+        let service = sim.service(sim.local);
+        let tables = ["/tables/a", "/tables/b"].map(|at| fill(&mut sim, &service, at, 300));
+        let watch = Watch::of(Filter::Subtree(path("/tables")), 16);
+        let mut watcher = sim.wait(service.client().watch_with(watch)).unwrap();
+        let deletions = tables.map(|table| service.delete_in_steps(table));
+        deletions
+            .into_iter()
+            .for_each(|deletion| assert_eq!(sim.wait(deletion).unwrap().nodes, 300));
+        for _ in 0..2 {
+            assert_eq!(sim.wait(watcher.next_async()).unwrap().unwrap().events.len(), 300);
+        }
+    }
+}
+
+#[test]
+fn remote_watches_get_a_transaction_that_exceeds_a_frame_and_the_backlog() {
+    let (_cluster, member) = Members::single();
+    for key in 0..40 {
+        member.put(format!("/blobs/{key}"), vec![key; 1_000_000]).wait().unwrap();
+    }
+    let remote = connect(&member);
+    let watch = Watch {
+        detail: Detail::BeforeAndAfter,
+        ..Watch::of(Filter::Children(path("/blobs")), 1_024)
+    };
+    let watchers = [(); 2].map(|()| remote.client().watch_with(watch.clone()).wait().unwrap());
+    member.delete_in_steps(ChildRange::of(path("/blobs"))).wait().unwrap();
+    for mut watcher in watchers {
+        let events = watcher.next_timeout(DEADLINE).unwrap().unwrap().events;
+        assert_eq!(events.len(), 40);
+        for event in events {
+            assert_eq!(event.before.unwrap().data[999_999].to_string(), event.path.name());
+        }
+    }
+}
