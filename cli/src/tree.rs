@@ -4,14 +4,21 @@ use std::{
     fs::File,
     io::{self, IsTerminal as _},
     path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use clap::Args;
-use quorate::{List as Listed, OpError, Path, node::Consistency, service::Service};
+use quorate::{
+    Client, LimitName, List as Listed, OpError, Path,
+    node::Consistency,
+    service::Service,
+    tree::{ChildRange, Outcome},
+};
 use serde_json::json;
 
 use crate::{
-    cluster::Cluster, cluster::path, ended::Failure, input, print, serve::server::PACKET_BYTES_MAX,
+    cluster::Cluster, cluster::path, ended::Failure, input, print, progress,
+    serve::server::PACKET_BYTES_MAX,
 };
 
 #[derive(Args)]
@@ -139,7 +146,7 @@ pub(crate) struct Remove {
     /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// Also delete all descendants
+    /// Also delete all descendants; in steps if they exceed the limit of one transaction
     #[arg(long, short)]
     recursive: bool,
     /// Fail unless the znode has this version, as shown by `get --json`
@@ -150,11 +157,17 @@ pub(crate) struct Remove {
 impl Remove {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
-        let removed = match self.recursive {
-            true => client.delete_tree(&self.path),
-            false => client.delete(&self.path, self.version),
-        };
-        match removed.wait() {
+        if self.recursive {
+            let deleted = AtomicU64::new(0);
+            let describe = || format!("deleted {} znodes", deleted.load(Ordering::Relaxed));
+            let work = || delete_subtree(&client, &self.path, &deleted);
+            return if io::stderr().is_terminal() {
+                progress::report(describe, work)
+            } else {
+                work()
+            };
+        }
+        match client.delete(&self.path, self.version).wait() {
             Err(error) if matches!(error.op(), Some(OpError::NotEmpty { .. })) => {
                 Err(Failure::failed(format!("{error}: -r removes them, too")))
             }
@@ -163,3 +176,35 @@ impl Remove {
         }
     }
 }
+
+/// Deletes a subtree, in one transaction if it fits. Counts the znodes of the steps in `deleted`.
+fn delete_subtree(client: &Client, path: &Path, deleted: &AtomicU64) -> Result<(), Failure> {
+    let count = || deleted.load(Ordering::Relaxed);
+    let failed = |error: quorate::Error| match count() {
+        0 => Failure::from(error),
+        count => Failure::failed(format!(
+            "{error}; {count} znodes were deleted, so repeat the command for the rest"
+        )),
+    };
+    let step = ChildRange::of(path.clone()).limit(STEP_NODES);
+    loop {
+        let Err(error) = client.delete_tree(path).wait() else { return Ok(()) };
+        match error.op() {
+            Some(OpError::Limit { limit: LimitName::SubtreeNodes, .. }) => {}
+            // Another process has deleted the rest.
+            Some(OpError::NoNode { .. }) if count() > 0 => return Ok(()),
+            _ => return Err(failed(error)),
+        }
+        loop {
+            let written = client.delete_range(step.clone()).wait().map_err(failed)?;
+            let Outcome::DeletedRange { nodes, more } = written.outcome else { break };
+            deleted.fetch_add(nodes, Ordering::Relaxed);
+            if !more {
+                break;
+            }
+        }
+    }
+}
+
+/// The znodes in one step of a deletion. Other writes wait for each step.
+const STEP_NODES: u32 = 1_000;

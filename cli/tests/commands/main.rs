@@ -81,6 +81,25 @@ fn znodes_are_written_read_listed_and_removed() {
 }
 
 #[test]
+fn a_subtree_above_the_limit_of_a_transaction_is_removed_in_steps() {
+    let data = TempDir::new().expect("a directory");
+    let members = Founders::new("steps", 1, data.path()).start(|builder| builder);
+    members[0].ready().wait().expect("it is alone");
+    for batch in 0..12 {
+        let put = |key| {
+            let path = format!("/leaked/{batch}/{key}").parse().expect("valid");
+            quorate::Op::Put { path, data: "".into() }
+        };
+        members[0].txn(quorate::Txn::all((0..1_000).map(put))).wait().expect("it fits");
+    }
+    let address = members[0].transport().local_addr().to_string();
+    let remove = || quorate().args(["--connect", &address, "rm", "-r", "/leaked"]).output();
+    let removed = remove().expect("it runs");
+    assert!(removed.status.success() && removed.stderr.is_empty(), "{removed:?}");
+    assert_eq!(remove().expect("it runs").status.code(), Some(3));
+}
+
+#[test]
 fn options_come_from_flags_the_environment_and_a_file_in_this_order() {
     let server = Server::start();
     let file = server.path("options");
