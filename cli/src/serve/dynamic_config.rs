@@ -5,6 +5,7 @@
 //!
 //! Invariant: a line is removed, or a participant made an observer, only after this process has
 //! seen that change. The configuration may list servers that have yet to join, as after a restore.
+//! The addresses in a line are the operator's, and are never changed.
 
 use std::{
     collections::BTreeMap,
@@ -53,7 +54,7 @@ struct Server {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Edit {
     votes: bool,
-    /// The new addresses. Without them, the line keeps its own.
+    /// The addresses of a server that the configuration does not list.
     address: Option<ServerAddress>,
 }
 
@@ -118,15 +119,10 @@ impl DynamicConfig {
                 && before
                     .and_then(|before| before.voter)
                     .is_some_and(|id| server.ids.contains(&id));
-            let has_moved = before
-                .and_then(|before| before.address.as_ref().zip(server.address.as_ref()))
-                .is_some_and(|(old, new)| old.peer != new.peer);
-            let pending = self.unwritten.get(&number).cloned().flatten();
-            let voted = pending.as_ref().map(|edit| edit.votes).or(listed_as_voter);
+            let pending = self.unwritten.get(&number).and_then(Option::as_ref);
+            let voted = pending.map(|edit| edit.votes).or(listed_as_voter);
             let votes = server.voter.is_some() || voted == Some(true) && !is_demoted;
-            let needs_address = listed_as_voter.is_none()
-                || has_moved
-                || pending.is_some_and(|edit| edit.address.is_some());
+            let needs_address = listed_as_voter.is_none();
             if needs_address || listed_as_voter != Some(votes) {
                 let address = server.address.clone().filter(|_| needs_address);
                 self.unwritten.insert(number, Some(Edit { votes, address }));
@@ -204,18 +200,17 @@ fn apply(
 ) -> bool {
     let is_own =
         |key: &str| key.strip_prefix("server.").and_then(|n| n.parse().ok()) == Some(number);
-    let Some(Edit { votes, address }) = edit else {
+    let Some(Edit { votes, .. }) = edit else {
         lines.retain(|(key, _)| !is_own(key));
         return true;
     };
     // As in Java, the last line with a key counts.
     let existing = lines.iter_mut().rfind(|(key, _)| is_own(key));
     let known = server.and_then(|server| server.address.as_ref());
-    match (existing, address, known) {
-        (Some((_, value)), Some(address), _) => *value = line(address, *votes),
-        (Some((_, value)), None, _) => *value = with_role(value, *votes),
-        (None, _, Some(address)) => lines.push((format!("server.{number}"), line(address, *votes))),
-        (None, _, None) => return false,
+    match (existing, known) {
+        (Some((_, value)), _) => *value = with_role(value, *votes),
+        (None, Some(address)) => lines.push((format!("server.{number}"), line(address, *votes))),
+        (None, None) => return false,
     }
     true
 }
@@ -316,8 +311,9 @@ mod tests {
         assert_eq!(with(&[(2, false, "b")]), "server.2=b:1:0:observer\n");
         assert_eq!(with(&[(2, true, "b")]), "server.2=b:1:0:participant\n");
         assert_eq!(with(&[(REPLACEMENT, false, "b")]), "server.2=b:1:0:participant\n");
-        assert_eq!(with(&[(REPLACEMENT, true, "c")]), "server.2=c:1:0:participant\n");
-        assert_eq!(with(&[(REPLACEMENT, false, "c")]), "server.2=c:1:0:observer\n");
+        // The operator may have edited the line, and the recorded address may be the older one.
+        assert_eq!(with(&[(REPLACEMENT, true, "c")]), "server.2=b:1:0:participant\n");
+        assert_eq!(with(&[(REPLACEMENT, false, "c")]), "server.2=b:1:0:observer\n");
         assert_eq!(with(&[]), "");
     }
 
