@@ -1406,6 +1406,10 @@ pub struct PeerProbe {
     /// Since release 0.5. Whether the sender knows of no leader.
     #[prost(bool, tag = "6")]
     pub lacks_leader: bool,
+    /// Since release 0.5. Whether the sender leads, and will not promote the
+    /// receiver, a learner, by itself.
+    #[prost(bool, tag = "7")]
+    pub keeps_learner: bool,
 }
 /// A discovery request or response, which describes its sender.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -91,6 +91,7 @@ pub(super) fn bodies() -> [Body; 20] {
             is_joining: false,
             only_joins: false,
             lacks_leader: true,
+            keeps_learner: false,
         }),
     ]
 }

@@ -3,7 +3,7 @@
 //! The rule for a bootstrap is that of [`BootstrapCheck`]. This module translates introductions for
 //! it, and its reasons for the operator.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
 use super::{
     introduction::{Introduction, Stage},
@@ -39,15 +39,32 @@ pub(super) struct Cluster {
 #[derive(Debug)]
 pub(super) struct Ambiguity([String; 2]);
 
+impl fmt::Display for Ambiguity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [one, other] = &self.0;
+        write!(
+            f,
+            "found two clusters with this name, one at {one} and one at {other}: stop or rename \
+             one of them, or list only one of them in `founders` and `seeds`"
+        )
+    }
+}
+
 /// Returns the cluster that an instance without data should join, if any is reachable.
-pub(super) fn find_cluster(peers: &Peers, now: Duration) -> Result<Option<Cluster>, Ambiguity> {
+pub(super) fn find_cluster(
+    settings: &Settings,
+    peers: &Peers,
+    now: Duration,
+) -> Result<Option<Cluster>, Ambiguity> {
     let all: Vec<&Introduction> = peers.recent(Stage::Member, now).collect();
     // The survivors of a replaced cluster do not count, unless it still works. A restore replaces
-    // it only once the new cluster is in service: until then it may be a mistake.
+    // it only once the new cluster is in service, or the old one has lost a majority of its
+    // founders: until then it may be a mistake.
     let is_obsolete = |lineage: Lineage| {
-        let replaces = |it: &&Introduction| {
-            it.lineage != Some(lineage)
-                && (it.succeeded.contains(&lineage) || (it.is_serving && it.descends_from(lineage)))
+        let is_lost = has_lost_majority(settings, peers, lineage);
+        let replaces = |member: &&Introduction| {
+            let is_restored = (member.is_serving || is_lost) && member.descends_from(lineage);
+            member.lineage != Some(lineage) && (member.succeeded.contains(&lineage) || is_restored)
         };
         all.iter().any(replaces)
             && !all.iter().any(|it| it.lineage == Some(lineage) && it.is_serving)
@@ -64,6 +81,16 @@ pub(super) fn find_cluster(peers: &Peers, now: Duration) -> Result<Option<Cluste
         members: entries.filter(|it| it.is_member).map(|it| it.id).collect(),
     };
     Ok((!members.is_empty()).then_some(cluster))
+}
+
+/// Returns whether most founders are known to lack the data of `lineage`, as this instance does.
+fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bool {
+    let lacks_data =
+        |peer: &Introduction| peer.stage != Stage::Member || !peer.may_share(Some(lineage));
+    let is_lost = |address: &&String| {
+        peers.is_itself(address) || peers.responder(address).is_some_and(lacks_data)
+    };
+    settings.founders.iter().filter(is_lost).count() * 2 > settings.founders.len()
 }
 
 /// Returns whether two members belong to different clusters.
@@ -122,9 +149,11 @@ pub(super) fn report(
 
 /// Tells the check which of the configured addresses have not answered.
 pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, peers: &Peers) {
-    let pending = settings.addresses().filter(|address| !peers.is_complete(address));
     // A name of a founder may have unused addresses, which the listening period gives their time.
-    let pending = pending.filter(|address| settings.seeds.contains(*address));
+    let pending = settings.addresses().filter(|address| {
+        settings.seeds.contains(*address) && !peers.is_complete(address)
+            || peers.withheld_state(address).is_some()
+    });
     let silent = settings.addresses().filter(|address| peers.has_silent_socket(address));
     let name = |address: &String| name(address);
     check.set_unanswered(pending.map(name).collect(), silent.map(name).collect());
@@ -167,7 +196,7 @@ pub(super) struct Discovery<'a> {
 
 impl Discovery<'_> {
     pub(super) fn decide(&self) -> Decision {
-        match find_cluster(self.peers, self.now) {
+        match find_cluster(self.settings, self.peers, self.now) {
             Ok(Some(cluster)) => Decision::Join(cluster),
             Ok(None) => match self.check.decide(self.now) {
                 Ok(permit) => Decision::Bootstrap(
@@ -176,10 +205,7 @@ impl Discovery<'_> {
                 ),
                 Err(wait) => Decision::Wait(self.explain(&wait)),
             },
-            Err(Ambiguity([one, other])) => Decision::Wait(format!(
-                "found two clusters with this name, one at {one} and one at {other}: stop or \
-                 rename one of them, or list only one of them in `founders` and `seeds`"
-            )),
+            Err(ambiguity) => Decision::Wait(ambiguity.to_string()),
         }
     }
 
@@ -202,6 +228,12 @@ impl Discovery<'_> {
                 let found = if found.len() > 1 { found.join(", ") } else { "them in turn".into() };
                 format!("{wait}. Probes have reached {found}")
             }
+            Wait::Pending(pending) => match self.peers.withheld_state(&pending.to_string()) {
+                Some(error) => {
+                    Wait::Pending(name(&format!("{pending} ({})", error.why))).to_string()
+                }
+                None => wait.to_string(),
+            },
             Wait::OtherFounders(..) => format!("{wait}. This one lists {}", list(founders)),
             _ => wait.to_string(),
         }

@@ -178,6 +178,14 @@ impl Peers {
         self.probes.get(address).is_some_and(Probe::is_complete)
     }
 
+    /// Returns the error of a process at `address` that runs, and has not told its state.
+    pub(super) fn withheld_state(&self, address: &str) -> Option<&ProbeError> {
+        self.probes.get(address)?.sockets.values().find_map(|responder| match responder {
+            Some(Responder::None(error)) if error.is_running => Some(error),
+            _ => None,
+        })
+    }
+
     /// Returns whether `address` is silent, or has a silent socket address that could be another
     /// machine's.
     pub(super) fn has_silent_socket(&self, address: &str) -> bool {

@@ -172,8 +172,10 @@ mod tests {
         hosts_lose_disks: 0, [(DataIsDown, 0), (NobodyIsNamed, 0)];
         hosts_start: 0, [];
         hosts_replace_disks: 0, [];
+        hosts_keep_learners: 0, [];
         hosts_get_late_copies: 0, [];
         hosts_restore: 0, [];
+        hosts_keep_restoring: 0, [];
         members_lose_disks: 0, [(DataIsDown, 0)];
         members_start: 0, [(NobodyIsNamed, 0)];
         members_get_new_founders: 0, [(NobodyIsNamed, 0)];

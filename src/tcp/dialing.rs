@@ -153,6 +153,12 @@ pub(crate) enum DialFault {
 }
 
 impl DialFault {
+    /// Returns whether a process of the same cluster has responded, and authentication has failed.
+    pub(super) fn is_authentication(&self) -> bool {
+        use TcpRefusal::{Clear, Unproven};
+        matches!(self, Self::NoSecret | Self::Unproven | Self::Refused(Unproven | Clear))
+    }
+
     /// Classifies an error that occurred before the peer had sent anything.
     fn before_response(error: io::Error, options: &TcpOptions) -> Self {
         use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};

@@ -59,6 +59,15 @@ pub(crate) struct ProbeError {
     pub(crate) why: String,
     /// The member at the address, if it does not support discovery, as in release 0.1.
     pub(crate) member: Option<NodeId>,
+    /// Whether a process of this cluster runs at the address. It may have the cluster's data.
+    pub(crate) is_running: bool,
+}
+
+impl ProbeError {
+    /// Creates the error of an address at which no process of this cluster is known to run.
+    pub(crate) fn silent(why: impl Into<String>) -> Self {
+        Self { why: why.into(), member: None, is_running: false }
+    }
 }
 
 impl fmt::Debug for DiscoveryHandler {

@@ -32,7 +32,7 @@ struct State {
 #[derive(Debug)]
 struct Member {
     address: String,
-    /// The socket addresses that have had a result, until all of them have had one.
+    /// The socket addresses that have answered or were silent, until that is true of all of them.
     finished: Option<BTreeSet<Option<SocketAddr>>>,
     /// Whether a release without these requests has refused the last one. It logs each refusal.
     is_earlier_release: bool,
@@ -103,10 +103,15 @@ impl State {
         let mut asked = Vec::new();
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
         {
-            member.finished.take_if(|finished| {
-                finished.insert(outcome.socket);
-                outcome.addresses().all(|socket| finished.contains(&socket))
-            });
+            // An empty presence does not count as running: its host may be opened much later.
+            if outcome.result.as_ref().is_err_and(|error| error.is_running) {
+                member.finished.get_or_insert_default().remove(&outcome.socket);
+            } else {
+                member.finished.take_if(|finished| {
+                    finished.insert(outcome.socket);
+                    outcome.addresses().all(|socket| finished.contains(&socket))
+                });
+            }
             let is_refused = outcome.result.as_ref().is_err_and(|error| error.member.is_some());
             member.is_earlier_release = is_refused && outcome.sockets.len() <= 1;
             asked.push(*id);

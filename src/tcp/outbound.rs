@@ -49,6 +49,8 @@ pub(super) struct Peer {
     status: PeerStatus,
     /// The member that refused the last hello as addressed to another id.
     answerer: Option<NodeId>,
+    /// Whether an attempt has failed because the two sides do not accept each other's credentials.
+    lacks_credentials: bool,
     /// The discovery request for which the connection is made, if any, and its response.
     request: Option<Bytes>,
     answer: Option<Bytes>,
@@ -104,6 +106,7 @@ impl Peer {
             was_contacted: false,
             status: PeerStatus::new(peer, address),
             answerer: None,
+            lacks_credentials: false,
             request: None,
             answer: None,
         }
@@ -146,7 +149,7 @@ impl Peer {
         (gives_up || is_late).then(|| {
             let why =
                 self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
-            Err(ProbeError { why, member: self.answerer })
+            Err(ProbeError { why, member: self.answerer, is_running: self.lacks_credentials })
         })
     }
 
@@ -385,6 +388,7 @@ impl Peer {
         status.connected = false;
         status.failures += 1;
         status.last_failure = Some(fault.to_string());
+        self.lacks_credentials |= fault.is_authentication();
         let is_other = matches!(fault, DialFault::Refused(TcpRefusal::OtherReceiver));
         status.answered_by = self.answerer.filter(|_| is_other);
         status.dropped_unreachable += status.queued_frames as u64;

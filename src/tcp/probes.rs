@@ -141,7 +141,7 @@ impl Name {
             )
         };
         if let Some(fault) = self.failure.take() {
-            report(None, Err(ProbeError { why: fault.to_string(), member: None }));
+            report(None, Err(ProbeError::silent(fault.to_string())));
         }
         let mut next = Duration::MAX;
         self.in_flight.retain(|socket, peer| {

@@ -98,6 +98,8 @@ pub(crate) struct PeerProbe {
     pub(crate) only_joins: bool,
     /// Whether the sender knows of no leader.
     pub(crate) lacks_leader: bool,
+    /// Whether the sender leads, and will not promote the receiver, a learner, by itself.
+    pub(crate) keeps_learner: bool,
 }
 
 /// A member's state digest after applying an entry (docs/design/divergence.md, "Comparing").
@@ -291,6 +293,7 @@ impl Body {
                     is_joining: probe.is_joining,
                     only_joins: probe.only_joins,
                     lacks_leader: probe.lacks_leader,
+                    keeps_learner: probe.keeps_learner,
                 };
                 put(out, &record);
             }
@@ -372,6 +375,7 @@ impl Body {
                     is_joining: record.is_joining,
                     only_joins: record.only_joins,
                     lacks_leader: record.lacks_leader,
+                    keeps_learner: record.keeps_learner,
                 })
             }
             18 => {

@@ -214,5 +214,5 @@ fn decode(answer: Answer) -> Result<(Introduction, Option<IpAddr>), ProbeError> 
         None if answer.bytes.is_empty() => "it is still starting",
         None => "its response is malformed",
     };
-    Err(ProbeError { why: why.into(), member: None })
+    Err(ProbeError { why: why.into(), member: None, is_running: answer.bytes.is_empty() })
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::Controller;
+use super::{Controller, NodeStart};
 use crate::{
     id::NodeId,
     member::{
@@ -81,7 +81,12 @@ impl Controller {
             return false;
         };
         let is_undecided = |address: &String| self.peers.result(address).is_none();
-        if self.address.founder().is_none() && self.settings.founders.iter().any(is_undecided) {
+        // After a restart, the directory tells whether the instance is a founder.
+        let is_new = self.node.as_ref().is_some_and(|node| node.start == NodeStart::Join);
+        if is_new
+            && self.address.founder().is_none()
+            && self.settings.founders.iter().any(is_undecided)
+        {
             return true;
         }
         let founders = self.contact(leader).map(|contact| &contact.founders);

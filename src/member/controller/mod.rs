@@ -108,6 +108,7 @@ pub(crate) struct Controller {
 struct LocalNode {
     id: NodeId,
     boot: u64,
+    start: NodeStart,
     /// The latest status, and the time at which it arrived.
     status: Option<(Status, Duration)>,
     /// The clusters that this one has replaced in a rescue.
@@ -266,6 +267,7 @@ impl Controller {
         self.node = Some(LocalNode {
             id,
             boot,
+            start,
             status: None,
             succeeded: BTreeSet::new(),
             isolated_since: None,
@@ -439,7 +441,8 @@ impl Controller {
                 }
             }
             Lifecycle::Joining(target) => {
-                let found = find_cluster(&self.peers, now).ok().flatten().and_then(|it| it.lineage);
+                let cluster = find_cluster(&self.settings, &self.peers, now).ok().flatten();
+                let found = cluster.and_then(|cluster| cluster.lineage);
                 if found.is_some() && found != *target {
                     self.transition(Event::ClusterFound(found));
                 }
@@ -526,7 +529,11 @@ impl Controller {
                 Ok(_) | Err(Wait::SilentFounders(_) | Wait::HasMet(_)) => self.node_waiting(),
                 Err(wait) => Some(self.discovery(now).explain(&wait)),
             },
-            Lifecycle::Joining(_) | Lifecycle::Active => self.node_waiting(),
+            Lifecycle::Joining(_) => match find_cluster(&self.settings, &self.peers, now) {
+                Ok(_) => self.node_waiting(),
+                Err(ambiguity) => self.node_waiting().map(|_| ambiguity.to_string()),
+            },
+            Lifecycle::Active => self.node_waiting(),
             Lifecycle::Rescuing(rescue) => {
                 actions.extend(rescue.needs_longest_ttl().then_some(Action::MeasureLeases));
                 // A request that is going to be refused must not make a healthy member unready.

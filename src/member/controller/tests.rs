@@ -24,7 +24,13 @@ fn at(seconds: u64) -> Duration {
 
 /// Member 1, listening on all interfaces, with the founders `a:1` and `b:1`.
 fn controller() -> Controller {
-    let mut controller = Controller::new(Settings {
+    let mut controller = Controller::new(settings());
+    controller.node_started(id(1), 1, NodeStart::Resume, at(0));
+    controller
+}
+
+fn settings() -> Settings {
+    Settings {
         cluster: "a".to_owned(),
         founders: ["a:1", "b:1"].map(str::to_owned).into(),
         seeds: BTreeSet::new(),
@@ -35,9 +41,7 @@ fn controller() -> Controller {
         listen: ([0, 0, 0, 0], 1).into(),
         session_ttl: at(10),
         nonce: 1,
-    });
-    controller.node_started(id(1), 1, NodeStart::Resume, at(0));
-    controller
+    }
 }
 
 /// The status of member 1 of five voters, without a leader.
@@ -177,4 +181,67 @@ fn a_leader_is_reported_as_unreachable_only_if_the_next_status_still_names_it() 
     assert_eq!(waiting(&[id(2)]), None);
     assert_eq!(waiting(&[]), None);
     assert!(waiting(&[]).is_some_and(|it| it.contains("cannot connect to the leader")));
+}
+
+/// Lets both founders answer as empty instances.
+fn hear_empty_founders(controller: &mut Controller, now: Duration) {
+    for (nonce, address) in [(1, "a:1"), (2, "b:1")] {
+        let empty = Introduction { nonce, stage: Stage::Empty, ..Introduction::default() };
+        hear(controller, address, &empty, now);
+    }
+}
+
+fn bootstraps(controller: &mut Controller, now: Duration) -> bool {
+    hear_empty_founders(controller, now);
+    let actions = controller.turn(None, Links::default(), now);
+    actions.iter().any(|action| matches!(action, Action::Bootstrap(..)))
+}
+
+#[test]
+fn an_objection_suspends_a_bootstrap_that_has_begun() {
+    let mut controller = Controller::new(settings());
+    controller.store_absent(false, at(0));
+    assert!(!bootstraps(&mut controller, at(0)));
+    assert!(bootstraps(&mut controller, at(4)));
+    controller.node_started(id(1), 1, NodeStart::Bootstrap, at(4));
+    controller.turn(None, Links::default(), at(4));
+    assert!(!controller.report.suspends_bootstrap);
+    let joiner = Introduction { nonce: 9, stage: Stage::Joining, ..Introduction::default() };
+    controller.respond(IpAddr::from([10, 0, 0, 7]), &joiner.encode(), at(5));
+    controller.turn(None, Links::default(), at(5));
+    assert!(controller.report.suspends_bootstrap);
+}
+
+#[test]
+fn founders_wait_for_a_seed_that_is_still_reading_its_data() {
+    let mut controller = Controller::new(Settings { seeds: ["c:1".into()].into(), ..settings() });
+    controller.store_absent(false, at(0));
+    for seconds in 0..20 {
+        let result = Ok(Answer { bytes: Vec::new(), local_ip: None });
+        let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
+        controller.probe_finished("c:1", outcome, at(seconds));
+        assert!(!bootstraps(&mut controller, at(seconds)));
+    }
+    assert!(controller.waiting().unwrap().contains("c:1 (it is still starting)"));
+    let empty = Introduction { nonce: 3, stage: Stage::Empty, ..Introduction::default() };
+    hear(&mut controller, "c:1", &empty, at(20));
+    assert!(bootstraps(&mut controller, at(20)));
+}
+
+#[test]
+fn a_learner_that_restarts_does_not_wait_for_the_probe_of_a_silent_founder() {
+    let mut status = Status { leader: Some(id(2)), ..status() };
+    status.members.insert(id(1), MemberEntry::new(false, None));
+    assert!(!controller().awaits_promotion(&status));
+    let mut newcomer = Controller::new(settings());
+    newcomer.node_started(id(1), 1, NodeStart::Join, at(0));
+    assert!(newcomer.awaits_promotion(&status), "that founder may be the newcomer itself");
+}
+
+#[test]
+fn an_instance_on_all_interfaces_is_bound_only_to_loopback_addresses() {
+    let cases = [("127.0.0.1:1", true), ("0.0.0.0:1", true), ("127.0.0.1:2", false)];
+    for (address, is_own) in cases.into_iter().chain([("10.0.0.5:1", false), ("a:1", false)]) {
+        assert_eq!(settings().is_bound_to(address), is_own, "{address}");
+    }
 }

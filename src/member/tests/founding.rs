@@ -9,7 +9,7 @@ use crate::{
     net::log_capture::LogCapture,
     store::MemoryStore,
     tcp::{
-        TcpTransport,
+        ClusterSecret, TcpOptions, TcpTransport,
         test_names::{name_of, point},
     },
 };
@@ -27,9 +27,20 @@ fn wait_for_cause(member: &Member, cause: &str) {
 
 /// Starts a host that dials `peers`, by id.
 fn host(config: ConfigBuilder, listen: &str, peers: &[(u64, &str)]) -> Driver {
+    host_with(config, listen, peers, TcpOptions::default())
+}
+
+fn host_with(
+    config: ConfigBuilder,
+    listen: &str,
+    peers: &[(u64, &str)],
+    options: TcpOptions,
+) -> Driver {
     let config = patient(config).build().unwrap();
     let inbox = Inbox::new();
-    let tcp = TcpTransport::bind(config.id(), config.cluster(), listen, inbox.clone()).unwrap();
+    let tcp =
+        TcpTransport::bind_with(config.id(), config.cluster(), listen, inbox.clone(), options);
+    let tcp = tcp.unwrap();
     for (peer, address) in peers {
         tcp.connect(NodeId::new(*peer).unwrap(), address).unwrap();
     }
@@ -163,4 +174,35 @@ fn connected_hosts_find_empty_founders_that_have_taken_their_names() {
     point(&names[1], &at[3..]);
     let new = [start(1, &at[2]), start(2, &at[3])];
     new.iter().for_each(|host| wait_for_cause_of_host(host, "an existing cluster"));
+}
+
+#[test]
+fn founders_wait_for_a_seed_that_rejects_their_secret() {
+    let at: [String; 2] = addresses();
+    let secret = ClusterSecret::new("the secret of the old cluster").unwrap();
+    let old_world = World::new(&at[1..]);
+    let old = old_world.builder("data", &at[1]).secret(secret).start().unwrap();
+    ready(&[&old]);
+    let world = listening(&at[..1]);
+    let new = world.builder("data", &at[0]).seeds([&at[1]]).start().unwrap();
+    wait_for_cause(&new, "the secret is missing or wrong");
+    drop(old);
+    ready(&[&new]);
+}
+
+#[test]
+fn a_host_waits_for_a_configured_member_that_rejects_its_secret() {
+    let at: [String; 2] = addresses();
+    let secret = Some(ClusterSecret::new("the secret of the old cluster").unwrap());
+    let options = TcpOptions { secret, ..TcpOptions::default() };
+    let old = host_with(founder(2, &[2]).found_at_once(true), &at[1], &[], options);
+    let new = host(founder(1, &[1]), &at[0], &[(2, &at[1])]);
+    // This one starts later, and so has listened for less long.
+    let [address] = addresses();
+    let unhindered = host(founder(3, &[3]), &address, &[]);
+    let is_ready = |host: &Driver| host.client().status().wait().unwrap().check_ready();
+    until_ok("it is ready", || is_ready(&unhindered));
+    wait_for_cause_of_host(&new, "waiting for member 2 to answer");
+    drop(old);
+    until_ok("it is ready", || is_ready(&new));
 }

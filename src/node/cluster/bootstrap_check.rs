@@ -22,7 +22,8 @@ pub(crate) struct BootstrapCheck {
     own: ProcessId,
     options: CheckOptions,
     founders: BTreeMap<Name, Founder>,
-    /// The names with an address that has neither answered, refused nor timed out yet.
+    /// The names with an address that has had no result yet, or at which a process runs that does
+    /// not tell its state.
     pending: BTreeSet<Name>,
     /// The names with an address that has not answered.
     silent: BTreeSet<Name>,
@@ -104,7 +105,7 @@ pub(crate) enum Wait {
 
 #[derive(Debug, Default)]
 struct Founder {
-    /// The process that has last answered under its name, and when.
+    /// The process that has last answered under its name, and when, unless it has objected.
     answer: Option<(ProcessId, Duration)>,
     /// The processes that have held the name, the latest last.
     holders: Vec<ProcessId>,
@@ -161,7 +162,7 @@ impl BootstrapCheck {
     ) {
         self.claimed(name, process, now);
         if let Some(founder) = self.founders.get_mut(name) {
-            founder.answer = Some((process, now));
+            founder.answer = (report == Report::Empty).then_some((process, now));
             if process == self.own {
                 self.listens_since.get_or_insert(now);
             }
@@ -373,7 +374,7 @@ impl fmt::Display for Wait {
             Self::Pending(name) => write!(
                 f,
                 "waiting for {name} to answer or time out before bootstrapping a new cluster: if \
-                 this persists, check DNS"
+                 this persists, check DNS, and that both have the same secret and certificates"
             ),
             Self::Listening(period) => write!(
                 f,

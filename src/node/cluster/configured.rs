@@ -41,6 +41,8 @@ pub(in crate::node) struct ConfiguredPeers {
     pub(super) answers: Answers,
     /// Whether this learner has seen a voter with another id of its own server.
     pub(super) replaces_voter: bool,
+    /// Whether the leader has said that it will not promote this learner by itself.
+    pub(super) stays_learner: bool,
     /// A conflict that the owner of the node has detected.
     reported: Option<Conflict>,
     /// Warnings of the owner of the node, which the status passes on.
@@ -76,6 +78,12 @@ impl Node {
             return;
         }
         self.log_difference();
+        if !self.promotable().contains(&self.config.id) {
+            self.configured.stays_learner = false;
+        } else if let Some(leader) = self.consensus.leader() {
+            // The leader's configuration decides, and may differ from this member's.
+            self.send_probe(leader, false);
+        }
         if self.is_leader() || self.is_sole_voter() {
             let mut peers = self.configured_members();
             peers.extend(self.peers.keys().filter(|_| self.config.id_modulus.is_some()));
@@ -100,6 +108,9 @@ impl Node {
     pub(in crate::node) fn handle_probe(&mut self, from: NodeId, probe: PeerProbe) {
         if !probe.is_response {
             self.send_probe(from, true);
+        }
+        if self.consensus.leader() == Some(from) {
+            self.configured.stays_learner = probe.keeps_learner;
         }
         let is_configured =
             self.config.configured_members.iter().any(|&id| self.is_same_server(id, from));
@@ -183,7 +194,8 @@ impl Node {
     }
 
     pub(super) fn send_probe(&mut self, to: NodeId, is_response: bool) {
-        self.send(to, Body::PeerProbe(self.probe(is_response)));
+        let probe = PeerProbe { keeps_learner: self.keeps_learner(to), ..self.probe(is_response) };
+        self.send(to, Body::PeerProbe(probe));
     }
 
     pub(super) fn probe(&self, is_response: bool) -> PeerProbe {
@@ -194,6 +206,7 @@ impl Node {
             is_joining: self.membership.members.is_empty(),
             only_joins: self.only_joins(),
             lacks_leader: self.consensus.leader().is_none(),
+            keeps_learner: false,
         }
     }
 

@@ -29,7 +29,7 @@ pub(in crate::node) struct Bootstrap {
     is_suspended: bool,
     /// The named members that have answered a probe.
     answered: BTreeSet<NodeId>,
-    /// The members with an address that the transport is still probing for the first time.
+    /// The members with an address for whose answer the transport still waits.
     pending: BTreeSet<NodeId>,
     is_logged: bool,
 }
@@ -40,7 +40,7 @@ pub(in crate::node) struct Bootstrap {
 pub(crate) struct Findings {
     /// The [presence](Node::presence) of other processes. An answer has the member that was asked.
     pub(crate) presences: Vec<(Option<NodeId>, Bytes)>,
-    /// The members with an address that has had no result yet.
+    /// The members with an address that has had no result yet, or at which authentication fails.
     pub(crate) pending: BTreeSet<NodeId>,
     /// The sender and the intended receiver of each connection that was meant for another member.
     pub(crate) misdirected: BTreeSet<(NodeId, NodeId)>,

@@ -84,6 +84,21 @@ impl Node {
             .collect()
     }
 
+    /// Returns whether this member replaces a voter, and the quorum does not reflect that yet.
+    pub(in crate::node) fn awaits_promotion(&self) -> bool {
+        let own = self.config.id;
+        let mut voters = self.membership.members.iter().filter(|(_, member)| member.voter);
+        let has_predecessor = voters.any(|(id, _)| *id != own && self.is_same_server(*id, own));
+        self.config.heals && has_predecessor
+            || !self.configured.stays_learner && self.promotable().contains(&own)
+    }
+
+    /// Returns whether this member leads, and will not promote the learner `id` by itself.
+    pub(super) fn keeps_learner(&self, id: NodeId) -> bool {
+        let is_learner = self.membership.members.get(&id).is_some_and(|member| !member.voter);
+        is_learner && self.is_leader() && !self.promotable().contains(&id)
+    }
+
     /// Returns whether `id` is a learner in place of a voter of its server. This member remembers
     /// that of itself, because the voter is removed before the learner is promoted.
     pub(super) fn replaces_voter(&self, id: NodeId) -> bool {

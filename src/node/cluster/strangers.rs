@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     config::MEMBERS_MAX,
-    id::{NodeId, StoreId},
+    id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
     node::{Ended, Node, StepError},
     wire::{Body, Frame, Hello, PeerProbe},
@@ -68,7 +68,7 @@ impl Node {
         }
         let Some(probe) = self.history(from, store) else { return false };
         let may_yield = !self.identity.takes_part() || self.is_alone();
-        probe.lineage == self.namespace.lineage() || may_yield && !self.is_obsolete(probe)
+        self.shares_lineage(probe) || may_yield && !self.is_obsolete(probe)
     }
 
     /// Returns whether `from` is known to be a survivor of a cluster that this one replaces.
@@ -81,11 +81,12 @@ impl Node {
         is_superseded
     }
 
-    /// Returns whether the sender has the history that this cluster was restored from, and no
-    /// quorum.
+    /// Returns whether this cluster has started from a backup, and the sender is of another one
+    /// that has no quorum. It need not be the backup's cluster, which a restore may have replaced.
     pub(super) fn is_obsolete(&self, probe: PeerProbe) -> bool {
         probe.lacks_leader
-            && self.namespace.ancestry().predecessors.contains(&probe.lineage)
+            && self.namespace.ancestry().is_restored()
+            && !self.shares_lineage(probe)
             && !Mutant::TrustsPredecessor.active()
     }
 
@@ -137,6 +138,10 @@ impl Node {
                 name that treats this member as its peer: rename one of the clusters, or give \
                 their members distinct addresses"; "peer" => from.as_u64(), "knows" => %known);
         }
+    }
+
+    fn shares_lineage(&self, probe: PeerProbe) -> bool {
+        probe.lineage != Lineage::NONE && probe.lineage == self.namespace.lineage()
     }
 
     fn history(&self, from: NodeId, store: StoreId) -> Option<PeerProbe> {

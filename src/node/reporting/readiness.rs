@@ -59,13 +59,14 @@ pub enum NotReady {
         /// The time that a ready member may go without either.
         limit: Duration,
     },
-    /// The member takes the place of a voter, and does not vote yet. It serves requests, but the
-    /// cluster could lose its quorum if another voter stopped now. Wait for the leader to promote
-    /// it. If that does not happen, start the voters that are down, and give all members the same
-    /// configuration.
+    /// The member takes the place of a voter, and does not vote yet, or that voter still counts. It
+    /// serves requests, but the cluster could lose its quorum if another voter stopped now. Wait
+    /// for the leader to complete the change. If that does not happen, start the voters that are
+    /// down, and give all members the same configuration.
     #[error(
-        "this member replaces a voter, and does not vote yet: if this persists, start the voters \
-         that are down, and check that all members list the same voters and can resolve them"
+        "this member replaces a voter, and does not vote in its place yet: if this persists, \
+         start the voters that are down, and check that all members list the same voters and can \
+         resolve them"
     )]
     AwaitingPromotion,
 }
@@ -126,7 +127,7 @@ impl Status {
             has_leader: self.leader.is_some(),
             is_disk_full: self.disk.is_full,
             lag: self.lag,
-            awaits_promotion: self.promotable.contains(&self.id),
+            awaits_promotion: self.awaits_promotion,
         };
         facts.check()
     }
@@ -143,7 +144,7 @@ impl Node {
             has_leader: self.consensus.leader().is_some(),
             is_disk_full: self.disk.usage.is_full,
             lag: self.lag(),
-            awaits_promotion: self.promotable().contains(&self.config.id),
+            awaits_promotion: self.awaits_promotion(),
         };
         facts.check().is_ok()
     }

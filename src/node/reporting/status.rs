@@ -104,6 +104,8 @@ pub struct Status {
     pub(crate) lag: Option<Lag>,
     /// The learners that the policy for servers promotes by itself.
     pub(crate) promotable: BTreeSet<NodeId>,
+    /// Whether this member replaces a voter, and the quorum does not reflect that yet.
+    pub(crate) awaits_promotion: bool,
     /// The applicants whose servers have been removed.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
 }
@@ -446,6 +448,7 @@ impl Node {
             upgrade: self.upgrade(),
             lag: self.lag(),
             promotable: self.promotable(),
+            awaits_promotion: self.awaits_promotion(),
             removed_applicants: self.removed_applicants(),
         }
     }

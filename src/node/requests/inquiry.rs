@@ -161,6 +161,7 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         warnings: it.warnings.clone(),
         mistakes: Vec::new(),
         promotable: BTreeSet::new(),
+        awaits_promotion: false,
         removed_applicants: BTreeSet::new(),
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,

@@ -334,3 +334,22 @@ fn one_founder_that_may_not_found_keeps_all_from_it() {
     (1..=3).for_each(|member| cluster.restart(id(member)));
     cluster.elect();
 }
+
+#[test]
+fn a_sole_founder_waits_beside_an_empty_member_that_has_met_a_cluster() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = vec![id(9)];
+    cluster.join(9);
+    cluster.elect();
+    cluster.found_at_once = false;
+    cluster.configure = |_, config| config.configured_members([1, 2, 9].map(id));
+    cluster.founders = vec![id(2)];
+    cluster.join(2);
+    cluster.run(10);
+    cluster.kill(id(9));
+    cluster.founders = vec![id(1)];
+    cluster.join(1);
+    cluster.run(400);
+    let waiting = cluster.nodes[&id(1)].status().waiting.unwrap().to_string();
+    assert!(waiting.contains("member 2 is waiting for an existing cluster"), "{waiting}");
+}

@@ -77,6 +77,8 @@ struct Restore {
     founders: usize,
     /// Whether the instance that returns with its old disk was a founder.
     is_founder: bool,
+    /// Whether it runs before the restored one starts.
+    is_first: bool,
 }
 
 pub(in crate::sim) fn families() -> Vec<Family> {
@@ -101,7 +103,9 @@ pub(in crate::sim) fn families() -> Vec<Family> {
         }
     }
     let restores = [(1, false), (3, false), (3, true)];
-    let restores = restores.map(|(founders, is_founder)| Restore { founders, is_founder });
+    let restores = restores.into_iter().flat_map(|(founders, is_founder)| {
+        [false, true].map(|is_first| Restore { founders, is_founder, is_first })
+    });
     vec![
         Family::new("members_lose_disks", disasters(), |case| {
             run(case.founders, case.fates.len(), case, lose_disks)
@@ -330,6 +334,11 @@ fn restore(run: &mut Run, case: &Restore) -> Outcome {
     for at in others.clone() {
         run.empty(at);
         run.world.machines[at].never_found = true;
+    }
+    if case.is_first {
+        run.start(survivor..survivor + 1);
+        others.clone().skip(1).for_each(|at| run.start(at..at + 1));
+        run.world.run_for(2 * SECOND)?;
     }
     run.world.machines[0].restore(&backup, run.world.now).map_err(|error| error.to_string())?;
     others.clone().for_each(|at| run.start(at..at + 1));

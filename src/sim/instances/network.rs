@@ -359,7 +359,7 @@ impl World {
                 let is_current = machine.starts == start;
                 let Some(process) = machine.process.as_mut().filter(|_| is_current) else { return };
                 let result = response.map(|bytes| Answer { bytes, local_ip });
-                let result = result.map_err(|why| ProbeError { why: why.into(), member: None });
+                let result = result.map_err(ProbeError::silent);
                 let outcome = ProbeOutcome { sockets, socket: Some(socket), result };
                 process.instance.controller.lock().probe_finished(&name, outcome, mono);
                 process.probes.remove(&(name, socket));

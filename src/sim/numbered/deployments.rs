@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
+use bytes::Bytes;
+
 use super::{Conditions, Server, World, voters};
 use crate::{
     client::Completion,
-    driver::Unhealthy,
+    driver::{Host, Unhealthy},
     id::Lineage,
     sim::deployments::{Family, Fate, Listed, Order, Outcome},
 };
@@ -47,6 +49,15 @@ struct Replacement {
     first: usize,
     /// The time from a start to the first readiness probe.
     phase: Duration,
+    /// Whether the cluster has grown from one server, which is all that the configurations list.
+    is_outdated: bool,
+}
+
+/// A learner that lists itself as a voter, while the voters do not list it.
+#[derive(Debug)]
+struct Unlisted {
+    /// Whether it is a demoted replacement of a voter. Otherwise it joins a restored cluster.
+    is_demoted: bool,
 }
 
 #[derive(Debug)]
@@ -54,8 +65,10 @@ struct Restore {
     /// The size of the new cluster. The old one had two more servers, of which one returns.
     servers: usize,
     was_healed: bool,
-    /// The time from the restore to that return.
-    returns_after: Duration,
+    /// Whether the old cluster has itself started from the same backup.
+    was_restored: bool,
+    /// The time from the restore to that return, or `None` if the server returns first.
+    returns_after: Option<Duration>,
     /// Whether it returns in place of the last server of the new cluster, until that is emptied.
     is_in_place: bool,
 }
@@ -72,18 +85,27 @@ pub(in crate::sim) fn families() -> Vec<Family> {
             starts.push(FirstStart { founders, servers: founders + 1, pause, lists_differ: true });
         }
     }
-    let replacements = || {
-        let phases = |(servers, first)| {
-            (0..4).map(move |step| Replacement { servers, first, phase: SECOND / 4 * step })
+    let replacements = |is_outdated| {
+        let phases = move |(servers, first)| {
+            let case = move |phase| Replacement { servers, first, phase, is_outdated };
+            (0..4).map(move |step| case(SECOND / 4 * step))
         };
         [(3, 0), (3, 1), (3, 2), (5, 0)].into_iter().flat_map(phases)
     };
+    let all_replacements = replacements(false).chain(replacements(true));
+    let unlisted = [false, true].map(|is_demoted| Unlisted { is_demoted });
     let mut restores = Vec::new();
     for (servers, is_in_place) in [(1, false), (3, false), (3, true)] {
-        for was_healed in [false, true] {
-            for returns_after in [0, 2, 6, 12].map(Duration::from_secs) {
-                restores.push(Restore { servers, was_healed, returns_after, is_in_place });
-            }
+        for (was_healed, was_restored) in [(false, false), (true, false), (false, true)] {
+            let case = |returns_after| Restore {
+                servers,
+                was_healed,
+                was_restored,
+                returns_after,
+                is_in_place,
+            };
+            restores.extend([0, 2, 6, 12].map(|seconds| case(Some(SECOND * seconds))));
+            restores.push(case(None));
         }
     }
     vec![
@@ -91,11 +113,17 @@ pub(in crate::sim) fn families() -> Vec<Family> {
             run(case.fates.len(), case, lose_disks)
         }),
         Family::new("hosts_start", starts, |case| run(case.servers, case, start)),
-        Family::new("hosts_replace_disks", replacements(), |case| run(case.servers, case, replace)),
-        Family::new("hosts_get_late_copies", replacements(), |case| {
+        Family::new("hosts_replace_disks", all_replacements, |case| {
+            run(case.servers, case, replace)
+        }),
+        Family::new("hosts_keep_learners", unlisted, |case| run(4, case, keep_learner)),
+        Family::new("hosts_get_late_copies", replacements(false), |case| {
             run(case.servers, case, replay)
         }),
         Family::new("hosts_restore", restores, |case| run(case.servers + 2, case, restore)),
+        Family::new("hosts_keep_restoring", replacements(false), |case| {
+            run(case.servers, case, restore_again)
+        }),
     ]
 }
 
@@ -225,7 +253,10 @@ fn start(world: &mut World, case: &FirstStart) -> Outcome {
 
 /// Replaces each disk as soon as the previous server is ready.
 fn replace(world: &mut World, case: &Replacement) -> Outcome {
-    world.grow(case.servers, Growth::Voters, false)?;
+    let founders = if case.is_outdated { 1 } else { case.servers };
+    world.environment.layout.listed_by_founders = 1..=founders as u64;
+    world.environment.layout.listed_by_others = 1..=founders as u64;
+    world.grow(founders, Growth::Voters, false)?;
     for offset in 0..case.servers {
         let at = (case.first + offset) % case.servers;
         world.servers[at].lose_disk();
@@ -236,8 +267,34 @@ fn replace(world: &mut World, case: &Replacement) -> Outcome {
         if !voters(&status).contains(&status.id) {
             return Err("a replacement is ready before it votes".to_owned());
         }
+        if voters(&status).len() > case.servers {
+            return Err("a replacement is ready while its predecessor counts".to_owned());
+        }
     }
-    world.wait("all servers vote", |world| world.is_healthy().then_some(None))
+    world.wait_until_ready(0..case.servers).map(|()| None)
+}
+
+/// Checks that a learner is ready if only its own configuration lists it as a voter.
+fn keep_learner(world: &mut World, case: &Unlisted) -> Outcome {
+    let learner = world.servers[3].number;
+    world.environment.layout.listed_by_founders = 1..=3;
+    world.grow(3, if case.is_demoted { Growth::Voters } else { Growth::Learners }, false)?;
+    let client = |world: &World| world.servers[0].host().map(Host::client).ok_or("it is down");
+    if case.is_demoted {
+        world.replace_disk(3)?;
+        world.wait_until_ready(0..4)?;
+        world.complete(client(world)?.transfer_leader(world.servers[0].number))?;
+        world.run_for(SECOND)?;
+        let id = world.servers[3].status().ok_or("the server is down")?.id;
+        world.complete(client(world)?.demote(id))?;
+    } else {
+        world.restore_all(world.backup(0), 3)?;
+        world.complete(client(world)?.add_learner(learner))?;
+    }
+    world.run_for(SECOND)?;
+    world.wait_until_ready(3..4)?;
+    let health = world.servers[3].probes().ok_or("the server is down")?.health();
+    if health.warnings.is_empty() { Err("it has no warning".to_owned()) } else { Ok(None) }
 }
 
 /// A server loses its disk twice. While it is a learner again and cut off, the messages of its
@@ -279,21 +336,29 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
     let servers = case.servers;
     let old = world.grow(servers, Growth::Voters, case.was_healed)?;
     let backup = world.backup(0);
+    if case.was_restored {
+        world.restore_all(backup.clone(), servers + 2)?;
+    }
     let survivor = if case.is_in_place { servers - 1 } else { servers };
     for (at, server) in world.servers.iter_mut().enumerate() {
         if at == survivor { server.crash() } else { server.lose_disk() }
     }
     world.leaders.clear();
+    if case.returns_after.is_none() {
+        world.start(survivor)?;
+        world.run_for(SECOND)?;
+    }
     let old_layout = world.environment.layout.clone();
     world.environment.layout.listed_by_founders = 1..=servers as u64;
     world.environment.layout.never_found = true;
     world.servers[0].start(&world.environment, backup)?;
     (1..servers).filter(|at| *at != survivor).try_for_each(|at| world.start(at))?;
-    world.run_for(case.returns_after)?;
-
-    let new_layout = std::mem::replace(&mut world.environment.layout, old_layout);
-    world.start(survivor)?;
-    world.environment.layout = new_layout;
+    if let Some(time) = case.returns_after {
+        world.run_for(time)?;
+        let new_layout = std::mem::replace(&mut world.environment.layout, old_layout);
+        world.start(survivor)?;
+        world.environment.layout = new_layout;
+    }
     world.run_for(LISTENED)?;
     if case.is_in_place {
         world.replace_disk(survivor)?;
@@ -301,6 +366,24 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
     world.wait_until_ready(0..servers)?;
     let status = world.servers[0].status().ok_or("the server is down")?;
     if status.predecessors == [old] { Ok(None) } else { Err("the backup is lost".to_owned()) }
+}
+
+/// The server that has restored a cluster keeps that configuration, and loses its disk.
+fn restore_again(world: &mut World, case: &Replacement) -> Outcome {
+    world.grow(case.servers, Growth::Voters, false)?;
+    let backup = world.backup(0);
+    world.restore_all(backup.clone(), case.servers)?;
+    let client = world.servers[0].host().ok_or("the server is down")?.client();
+    world.complete(client.transfer_leader(world.servers[case.first].number))?;
+    world.run_for(SECOND)?;
+    let lineage = world.servers[1].status().ok_or("the server is down")?.lineage;
+    world.servers[0].lose_disk();
+    world.run_for(case.phase)?;
+    world.servers[0].start(&world.environment, backup)?;
+    if world.watch(2 * LISTENED, lineage)? {
+        return Err("the backup has started beside the cluster".to_owned());
+    }
+    world.wait_until_ready(0..case.servers).map(|()| None)
 }
 
 impl World {
@@ -331,6 +414,17 @@ impl World {
             (0..founders).try_for_each(|at| self.remove(at))?;
         }
         Ok(self.servers[servers - 1].status().ok_or("the server is down")?.lineage)
+    }
+
+    /// Empties all servers, and restores `backup` on the first. Waits for the first `voters`.
+    fn restore_all(&mut self, backup: Option<Vec<Bytes>>, voters: usize) -> Result<(), String> {
+        self.servers.iter_mut().for_each(Server::lose_disk);
+        self.run_for(SECOND / 10)?;
+        self.leaders.clear();
+        self.servers[0].start(&self.environment, backup)?;
+        (1..self.servers.len()).try_for_each(|at| self.start(at))?;
+        self.wait_until_ready(0..voters)?;
+        self.run_for(SECOND)
     }
 
     /// Removes a founder through the last server, and stops it before it learns of that.

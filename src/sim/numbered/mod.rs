@@ -225,14 +225,20 @@ impl World {
         }
     }
 
-    /// Checks that no term has two leaders, and that no server has two votes.
+    /// Checks that no term has two leaders, and that no server has two votes. The policy gives a
+    /// server that the leader does not list its new vote before it removes the old one.
     fn check_members(&mut self) -> Result<(), String> {
         for status in self.servers.iter().filter_map(Server::status) {
             let is_leader = status.role == Role::Leader;
             if is_leader && *self.leaders.entry(status.term).or_insert(status.id) != status.id {
                 return Err(format!("term {} has two leaders", status.term));
             }
-            let voters = voters(&status);
+            let Layout { listed_by_founders, listed_by_others, .. } = &self.environment.layout;
+            let is_listed = |id: &NodeId| {
+                let number = numbered::server(*id);
+                listed_by_founders.contains(&number) && listed_by_others.contains(&number)
+            };
+            let voters = Vec::from_iter(voters(&status).into_iter().filter(is_listed));
             let numbers: BTreeSet<u64> = voters.iter().copied().map(numbered::server).collect();
             if numbers.len() < voters.len() {
                 return Err(format!("a server has two votes: the voters are {voters:?}"));

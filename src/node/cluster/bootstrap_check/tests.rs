@@ -70,6 +70,14 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
 }
 
 #[test]
+fn a_founder_that_objects_and_stops_has_not_answered() {
+    let mut check = check(OPTIONS);
+    decide(&mut check, 0).unwrap_err();
+    check.answered(&name("b"), ProcessId(2), Report::OtherFounders("c".into()), seconds(1));
+    assert_eq!(check.decide(seconds(4)), Err(Wait::SilentFounders(vec![name("b")])));
+}
+
+#[test]
 fn a_second_objector_is_heard_for_a_whole_period() {
     let mut check = check(OPTIONS);
     decide(&mut check, 0).unwrap_err();
