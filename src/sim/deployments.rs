@@ -121,7 +121,8 @@ fn families() -> Vec<Family> {
     families.collect()
 }
 
-#[cfg(all(test, feature = "tcp"))]
+#[cfg(test)]
+#[cfg(feature = "tcp")]
 mod tests {
     use std::collections::BTreeMap;
 
@@ -169,19 +170,19 @@ mod tests {
     }
 
     families! {
-        hosts_lose_disks: 0, [(DataIsDown, 0), (NobodyIsNamed, 0)];
-        hosts_start: 0, [];
-        hosts_replace_disks: 0, [];
-        hosts_keep_learners: 0, [];
-        hosts_get_late_copies: 0, [];
-        hosts_restore: 0, [];
-        hosts_keep_restoring: 0, [];
-        members_lose_disks: 0, [(DataIsDown, 0)];
-        members_start: 0, [(NobodyIsNamed, 0)];
-        members_get_new_founders: 0, [(NobodyIsNamed, 0)];
-        members_lose_their_names: 0, [];
-        members_are_copied: 0, [(OriginalIsDown, 0)];
-        members_replace_disks: 0, [];
-        members_restore: 0, [];
+        hosts_lose_disks: 2799, [(DataIsDown, 0), (NobodyIsNamed, 134)];
+        hosts_start: 36, [];
+        hosts_replace_disks: 32, [];
+        hosts_keep_learners: 2, [];
+        hosts_get_late_copies: 16, [];
+        hosts_restore: 45, [];
+        hosts_keep_restoring: 16, [];
+        members_lose_disks: 636, [(DataIsDown, 228)];
+        members_start: 189, [(NobodyIsNamed, 9)];
+        members_get_new_founders: 12, [(NobodyIsNamed, 3)];
+        members_lose_their_names: 15, [];
+        members_are_copied: 21, [(OriginalIsDown, 3)];
+        members_replace_disks: 10, [];
+        members_restore: 6, [];
     }
 }

@@ -228,9 +228,9 @@ pub(super) fn look_up(address: &str, registration: &Registration) -> io::Result<
 const ADDRESSES_MAX: usize = 8;
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
+#[expect(clippy::disallowed_types, reason = "the test needs a listener that does not accept")]
 mod tests {
-    #![cfg(target_os = "linux")]
-
     use std::{
         net::{TcpListener, TcpStream},
         sync::mpsc,

@@ -340,9 +340,9 @@ impl fmt::Display for Wait {
             ),
             Self::OnlyJoins(name) => write!(
                 f,
-                "the instance at {name} is waiting for an existing cluster, so no new one is \
-                 bootstrapped: start that cluster's members. To give that cluster up, restart the \
-                 instance with an empty directory, and without `never_found`"
+                "{name} is waiting for an existing cluster, so no new one is bootstrapped: start \
+                 that cluster's members. To give that cluster up, restart that instance with an \
+                 empty directory, and without `never_found`"
             ),
             Self::Contacted(name) => write!(
                 f,

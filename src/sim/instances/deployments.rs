@@ -436,10 +436,12 @@ impl World {
         self.machines.iter_mut().for_each(|machine| machine.seeds.clone_from(&seeds));
     }
 
-    /// Returns the lineage of each node that has a leader and serves.
+    /// Returns the lineage of each node that has a leader and serves. A new cluster gets its
+    /// lineage with an entry of its first leader, which a follower may have yet to apply.
     fn served(&self) -> impl Iterator<Item = Lineage> {
         let nodes = self.machines.iter().filter_map(|machine| machine.node());
-        nodes.filter(|node| node.is_ready()).map(|node| node.namespace().lineage())
+        let lineages = nodes.filter(|node| node.is_ready()).map(|node| node.namespace().lineage());
+        lineages.filter(|lineage| *lineage != Lineage::NONE)
     }
 
     /// Checks that each running instance without a node names a cause that contains `expected`, and

@@ -210,8 +210,9 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     match (has_second_history, excuse) {
         (true, Some(cause)) => return Ok(Some(cause)),
         (true, None) => return Err("a second cluster has started".to_owned()),
+        // A leader still contacts the member that it has removed last.
+        (false, None | Some(Listed::NobodyIsNamed)) => world.check_waits()?,
         (false, Some(_)) => return Err("founders that know of no cluster do not start".to_owned()),
-        (false, None) => world.check_waits()?,
     }
 
     for at in 0..servers {
