@@ -45,10 +45,16 @@ use crate::{
 pub struct Lease {
     cell: Arc<LeaseCell>,
     /// The queue of the service that has granted it, which takes the place of the session's.
-    queue: Option<Arc<Queue>>,
+    queue: Option<Arc<dyn WriteQueue>>,
 }
 
-type Queue = dyn Fn(Txn) -> Completion<Written> + Send + Sync;
+/// A queue of writes in front of a session.
+pub(crate) trait WriteQueue: Send + Sync {
+    fn submit(&self, txn: Txn) -> Completion<Written>;
+
+    /// Completes once all earlier writes are resolved.
+    fn flush(&self) -> Completion<()>;
+}
 
 /// The state of a [`Lease`], session, lock, leadership or registration, according to the client's
 /// clock.
@@ -88,10 +94,7 @@ impl Lease {
     }
 
     /// Makes this handle and its clones submit their writes to `queue`.
-    pub(crate) fn writing_through(
-        self,
-        queue: impl Fn(Txn) -> Completion<Written> + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn writing_through(self, queue: impl WriteQueue + 'static) -> Self {
         Self { queue: Some(Arc::new(queue)), ..self }
     }
 
@@ -152,12 +155,16 @@ impl Lease {
     #[doc(alias = "time_to_live")]
     pub fn remaining(&self) -> Completion<LeaseStat> {
         let op = ReadOp::Lease(self.cell.id);
-        self.cell.session.read_as(op, Consistency::Linearizable, pick!(Lease(stat) => stat))
+        self.read(|session| {
+            session.read_as(op, Consistency::Linearizable, pick!(Lease(stat) => stat))
+        })
     }
 
     /// Returns one page of the lease's znodes in path order. See [`Session::owned`].
     pub fn owned(&self, after: Option<&Path>) -> Completion<Owned> {
-        self.cell.session.owned(self.cell.id, after, Consistency::Linearizable)
+        let id = self.cell.id;
+        let after = after.cloned();
+        self.read(move |session| session.owned(id, after.as_ref(), Consistency::Linearizable))
     }
 
     /// Revokes the lease after all earlier requests, and deletes its znodes.
@@ -167,9 +174,23 @@ impl Lease {
         self.submit(Op::Revoke { lease: self.cell.id })
     }
 
+    /// Makes a read after the earlier writes.
+    fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Session) -> Completion<T> + Send + 'static,
+    ) -> Completion<T> {
+        let Some(queue) = &self.queue else { return read(&self.cell.session) };
+        let flushed = queue.flush();
+        let session = self.cell.session.clone();
+        self.cell.session.client().run_cancellable(async move {
+            flushed.await?;
+            read(&session).await
+        })
+    }
+
     fn submit(&self, op: Op) -> Completion<Written> {
         match &self.queue {
-            Some(queue) => queue(op.into()),
+            Some(queue) => queue.submit(op.into()),
             None => self.cell.session.txn(op.into()),
         }
     }

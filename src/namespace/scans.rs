@@ -31,6 +31,8 @@ struct Snapshot {
     /// An estimate of the scans that have neither read their last page nor ended early. A page
     /// does not name its scan, which may have begun on another member.
     readers: u64,
+    /// Whether that estimate is known to have missed a scan.
+    has_uncounted: bool,
     /// Whether a page other than the first was read. Many scans are abandoned before that.
     is_continued: bool,
     read_at: Duration,
@@ -85,6 +87,7 @@ impl Scans {
         let count = head.as_ref().map_or(0, |head| head.count.unwrap_or(0));
         self.read_bytes += reader.progress.work() - earlier_work + count as usize;
         let has_next = head.as_ref().is_ok_and(|head| head.resume.is_some());
+        snapshot.has_uncounted |= at.is_some() && snapshot.readers == 0;
         snapshot.readers = match (at, has_next) {
             (None, _) => snapshot.readers + u64::from(has_next),
             (Some(_), true) => snapshot.readers.max(1),
@@ -108,7 +111,7 @@ impl Scans {
     pub(crate) fn end(&mut self, zxid: Zxid) {
         let Some(snapshot) = self.snapshots.get_mut(&zxid) else { return };
         snapshot.readers = snapshot.readers.saturating_sub(1);
-        if snapshot.readers == 0 {
+        if snapshot.readers == 0 && !snapshot.has_uncounted {
             self.remove(zxid);
         }
     }
@@ -158,6 +161,7 @@ impl Scans {
         let mut snapshot = Snapshot {
             view: namespace.past().at(zxid).ok()?.without_sessions(),
             readers: 0,
+            has_uncounted: false,
             is_continued: false,
             read_at: Duration::ZERO,
             changes: 0,

@@ -1,6 +1,10 @@
 //! The responses that wait for one client, and the backpressure that follows from them.
 
-use std::{collections::VecDeque, time::Duration, vec};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+    vec,
+};
 
 use crate::{
     id::Zxid,
@@ -12,25 +16,20 @@ use crate::{
 /// A member's account of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    outgoing: VecDeque<(ServerMessage, Charge)>,
-    /// The sum of the charges in `outgoing`.
+    /// Each message with the size of its event data.
+    outgoing: VecDeque<(ServerMessage, usize)>,
+    /// The sum of those sizes.
     event_bytes: usize,
-    /// The large transaction that is not charged, and the number of its messages in `outgoing`.
-    exempt: Option<(Zxid, usize)>,
+    /// The part of that sum that is in large messages, by transaction.
+    large: BTreeMap<Zxid, usize>,
+    /// The confirmations of keep-alives. They go first, so that events cannot cost a lease.
+    renewals: VecDeque<ServerMessage>,
     /// The rest of a message that is being sent in parts. It precedes `outgoing`.
     rest: Option<Parts>,
     /// Whether the client takes the events of a transaction in several messages.
     takes_parts: bool,
     /// The number of unanswered requests.
     in_flight: usize,
-}
-
-/// The share of a queued message in the limit on events.
-#[derive(Clone, Copy, Debug)]
-enum Charge {
-    Bytes(usize),
-    /// One transaction of any size must get through, or its watch could never pass it.
-    Exempt,
 }
 
 /// The events of one transaction for one watch, which are encoded as the connection takes them.
@@ -70,8 +69,12 @@ impl Backlog {
                 | ServerPayload::Armed { .. }
         );
         self.in_flight = self.in_flight.saturating_sub(usize::from(is_answer));
-        let charge = self.charge(&message.what);
-        self.outgoing.push_back((message, charge));
+        let bytes = match &message.what {
+            ServerPayload::Renewed => return self.renewals.push_back(message),
+            ServerPayload::Events { zxid, events } => self.charge(*zxid, events),
+            _ => 0,
+        };
+        self.outgoing.push_back((message, bytes));
     }
 
     /// Appends queued messages to `frame` until it has at least `bytes` bytes.
@@ -83,50 +86,59 @@ impl Backlog {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.outgoing.is_empty() && self.rest.is_none()
+        self.len() == 0 && self.rest.is_none()
     }
 
     /// Returns whether more requests may be read.
     pub(crate) fn takes_more(&self) -> bool {
-        self.in_flight < IN_FLIGHT_MAX && self.outgoing.len() < IN_FLIGHT_MAX
+        self.in_flight < IN_FLIGHT_MAX && self.len() < IN_FLIGHT_MAX
     }
 
     /// Returns whether so much event data is queued that the connection must be closed. The client
     /// resumes its watches on a new one.
     pub(crate) fn has_too_many_events(&self) -> bool {
-        self.event_bytes > EVENT_BYTES_MAX
+        // One transaction of any size must get through, or its watch could never pass it.
+        let exempt = self.large.values().max().filter(|_| self.takes_parts).unwrap_or(&0);
+        self.event_bytes - exempt > EVENT_BYTES_MAX
     }
 
     /// Returns whether so many messages are queued that the connection must be closed.
     pub(crate) fn is_overlong(&self) -> bool {
-        self.outgoing.len() > OUTGOING_MAX
+        self.len() > OUTGOING_MAX
     }
 
-    fn charge(&mut self, what: &ServerPayload) -> Charge {
-        let ServerPayload::Events { zxid, events } = what else { return Charge::Bytes(0) };
+    fn len(&self) -> usize {
+        self.outgoing.len() + self.renewals.len()
+    }
+
+    /// Counts the data of `events` against the limit, and returns its size.
+    fn charge(&mut self, zxid: Zxid, events: &[Event]) -> usize {
         let bytes = events.iter().map(data_bytes).sum();
-        if self.takes_parts && bytes > PART_BYTES {
-            let (exempt, messages) = self.exempt.get_or_insert((*zxid, 0));
-            if exempt == zxid {
-                *messages += 1;
-                return Charge::Exempt;
-            }
-        }
         self.event_bytes += bytes;
-        Charge::Bytes(bytes)
+        if bytes > LARGE_BYTES {
+            *self.large.entry(zxid).or_default() += bytes;
+        }
+        bytes
+    }
+
+    fn discharge(&mut self, zxid: Zxid, bytes: usize) {
+        self.event_bytes -= bytes;
+        if bytes > LARGE_BYTES {
+            let rest = self.large.remove(&zxid).expect("the message was charged") - bytes;
+            self.large.extend((rest > 0).then_some((zxid, rest)));
+        }
     }
 
     fn next_message(&mut self) -> Option<ServerMessage> {
+        if let Some(renewal) = self.renewals.pop_front() {
+            return Some(renewal);
+        }
         if let Some(parts) = self.rest.take() {
             return Some(self.next_part(parts));
         }
-        let (ServerMessage { number, what }, charge) = self.outgoing.pop_front()?;
-        match charge {
-            Charge::Bytes(bytes) => self.event_bytes -= bytes,
-            Charge::Exempt => {
-                let exempt = self.exempt.map(|(zxid, messages)| (zxid, messages - 1));
-                self.exempt = exempt.filter(|(_, messages)| *messages > 0);
-            }
+        let (ServerMessage { number, what }, bytes) = self.outgoing.pop_front()?;
+        if let ServerPayload::Events { zxid, .. } = what {
+            self.discharge(zxid, bytes);
         }
         Some(match what {
             ServerPayload::Events { zxid, events } if self.takes_parts && events.len() > 1 => {
@@ -166,7 +178,13 @@ const IN_FLIGHT_MAX: usize = 1_024;
 const OUTGOING_MAX: usize = 65_536;
 /// The limit of event data queued for one client. Events keep old values in memory.
 const EVENT_BYTES_MAX: usize = 32 << 20;
+/// The event data above which a message can be exempt from that limit. Tracking every message
+/// would slow down the usual ones.
+const LARGE_BYTES: usize = EVENT_BYTES_MAX / 512;
 /// The size after which the events of a transaction continue in another message.
 const PART_BYTES: usize = 1 << 20;
 /// The approximate encoded size of an event without its path and data.
 const EVENT_OVERHEAD: usize = 128;
+
+#[cfg(test)]
+mod tests;

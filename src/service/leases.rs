@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Service, inner::Inner, writes::Origin};
 use crate::{
-    client::{Completion, Error, Lease},
+    client::{Completion, Error, Lease, Written, lease::WriteQueue},
+    op::Txn,
     request::RequestError,
     task::unless,
 };
@@ -51,8 +52,23 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
                 continue;
             }
         };
-        let session = Arc::clone(lease.session().cell());
-        let queue = move |txn| service.txn(Origin::Session(Arc::clone(&session)), txn);
-        return Ok(lease.writing_through(queue));
+        let origin = Origin::Session(Arc::clone(lease.session().cell()));
+        return Ok(lease.writing_through(ServiceQueue { service, origin }));
+    }
+}
+
+/// The queue of a service, for writes that are bound to one of its sessions.
+struct ServiceQueue {
+    service: Arc<Inner>,
+    origin: Origin,
+}
+
+impl WriteQueue for ServiceQueue {
+    fn submit(&self, txn: Txn) -> Completion<Written> {
+        self.service.txn(self.origin.clone(), txn)
+    }
+
+    fn flush(&self) -> Completion<()> {
+        self.service.flush()
     }
 }

@@ -202,3 +202,13 @@ fn watches_can_pass_the_largest_recent_transaction_until_it_is_old() {
     assert!(fixture.ns.expire_overflow(15, 10).is_some());
     assert_eq!((fixture.ns.watch_floor(), kept(&fixture.ns)), (fixture.ns.history_floor(), 10));
 }
+
+#[test]
+fn a_large_transaction_does_not_hide_an_earlier_gap() {
+    let mut fixture = Fixture::with(Parameters { history_count_max: 10, ..parameters() });
+    (0..20).for_each(|_| _ = fixture.plain(put("/a", "x")));
+    let floor = fixture.ns.history_floor();
+    fixture.plain(Txn::all(vec![put("/a", "x"); 100]));
+    assert_eq!(fixture.ns.watch_floor(), floor);
+    assert!(fixture.ns.changes_after(Zxid::new(floor.as_u64() - 1)).is_none());
+}

@@ -207,3 +207,14 @@ fn a_snapshot_is_dropped_when_its_last_scan_ends_early() {
     member.scans.end(snapshot.1);
     assert_eq!(member.dropped(), 1);
 }
+
+#[test]
+fn scans_that_have_failed_over_keep_their_snapshot_if_one_of_them_ends() {
+    let mut member = Member::new(3);
+    let snapshot = member.begin();
+    member.scans.clear();
+    (0..2).for_each(|_| assert_eq!(member.next(snapshot, "a").unwrap(), "old"));
+    member.scans.end(snapshot.1);
+    (0..2).for_each(|_| member.overwrite());
+    assert_eq!(member.next(snapshot, "b").unwrap(), "old");
+}

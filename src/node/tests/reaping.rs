@@ -68,6 +68,22 @@ fn reaping_keeps_up_with_creation_far_above_reaps_max() {
 }
 
 #[test]
+fn reaping_keeps_up_with_ttls_that_are_put_on_existing_znodes() {
+    let mut cluster = cluster(4);
+    for tick in 0..200 {
+        for item in 0..20 {
+            let path: crate::Path = format!("/{tick}-{item}").parse().expect("valid");
+            let put = Op::Put { path: path.clone(), data: Bytes::new() };
+            let expire = Op::PutWithTtl { path, data: Bytes::new(), ttl: LIFETIME };
+            cluster.submit(id(1), plain(Txn::all([put, expire])));
+        }
+        cluster.run(1);
+    }
+    let count = znodes(&cluster, id(1));
+    assert!((20 * 5..=20 * 40).contains(&count), "{count} znodes");
+}
+
+#[test]
 fn a_burst_is_reaped_within_a_few_ticks_by_default() {
     let mut cluster = cluster(Limits::default().reaps_max);
     create_burst(&mut cluster, id(1), 3_000);

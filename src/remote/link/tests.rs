@@ -1,5 +1,7 @@
 //! Tests of the link's choice of cluster and member, and of its state across a failover.
 
+mod parts;
+
 use std::time::Duration;
 
 use bytes::BytesMut;

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use super::{Link, LinkEvent, check_caller};
+use super::{ConnectionState, Link, LinkEvent, check_caller};
 use crate::{
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
@@ -250,6 +250,10 @@ impl Link {
     pub(super) fn first_events(&mut self, number: u64, events: Vec<Event>) {
         if let Some(its) = self.watches.get_mut(&number) {
             its.first_events.extend(events);
+        }
+        // The response to a probe is behind the rest, and the next member would start over.
+        if let ConnectionState::Up { probe: Some((_, waits_since)), .. } = &mut self.connection {
+            *waits_since = self.now;
         }
     }
 

@@ -63,7 +63,7 @@ pub(crate) enum ServerPayload {
         zxid: Zxid,
         events: Vec<Event>,
     },
-    /// Events of a transaction that the next message continues.
+    /// Events of a transaction that the next message of the watch continues.
     FirstEvents {
         zxid: Zxid,
         events: Vec<Event>,

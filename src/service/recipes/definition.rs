@@ -10,8 +10,7 @@ use crate::{
     path::Path,
     recipes::layout::sequence,
     request::Consistency,
-    service::writer::Writer,
-    service::{inner::Inner, writes::Origin},
+    service::{inner::Inner, writer::Writer},
 };
 
 /// The znodes that a recipe needs.
@@ -35,10 +34,15 @@ impl Definition {
     ///
     /// This is not cancelled, because a container is only deleted after it has had a child.
     pub(super) fn ensure(&self, service: &Arc<Inner>) -> Completion<Bytes> {
-        let (definition, shared) = (self.clone(), Arc::clone(service));
-        service.client.run(async move {
+        self.ensure_with(Writer::Service(Arc::clone(service)))
+    }
+
+    /// Like [`ensure`](Self::ensure), with the fence of `writer` if it has one.
+    pub(super) fn ensure_with(&self, writer: Writer) -> Completion<Bytes> {
+        let definition = self.clone();
+        writer.client().clone().run(async move {
             loop {
-                if let Some(data) = definition.try_ensure(&shared).await? {
+                if let Some(data) = definition.try_ensure(&writer).await? {
                     return Ok(data);
                 }
             }
@@ -52,8 +56,8 @@ impl Definition {
     }
 
     /// Takes one step. Returns `None` if the znodes must be read again.
-    async fn try_ensure(&self, service: &Arc<Inner>) -> Result<Option<Bytes>, Error> {
-        let writer = Writer::Service(Arc::clone(service));
+    async fn try_ensure(&self, writer: &Writer) -> Result<Option<Bytes>, Error> {
+        let service = &writer.service()?;
         // The marker is written before the parts, so it must be read after them.
         let mut present = Vec::new();
         let mut missing = Vec::new();
@@ -99,7 +103,7 @@ impl Definition {
             ops.extend(restart_grace(part)?);
         }
         let txn = ops.into_iter().fold(txn, Txn::then);
-        let Err(error) = service.txn(Origin::Service, txn).await else { return Ok(Some(data)) };
+        let Err(error) = writer.txn(txn).await else { return Ok(Some(data)) };
         match (error.op_cause(), self.path.parent()) {
             (Some(OpError::NoNode { .. }), Some(parent)) if stat.is_none() => {
                 writer.create_all(parent, Bytes::new(), CreateMode::Container).await.map(|_| None)

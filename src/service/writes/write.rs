@@ -22,6 +22,7 @@ pub(super) struct Write {
 }
 
 /// The session that a write belongs to.
+#[derive(Clone)]
 pub(in crate::service) enum Origin {
     /// The service's session at the time of sending.
     Service,

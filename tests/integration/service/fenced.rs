@@ -12,7 +12,7 @@ use super::fixture::{Access, SECOND, Sim, on_member_and_remote, path, value};
 type Write = fn(&Term) -> BoxFuture<'static, Result<(), Error>>;
 
 /// Each write, with a path whose value it changes.
-const WRITES: [(&str, Write); 13] = [
+const WRITES: [(&str, Write); 14] = [
     ("/a", |term| term.put("/a", "new").boxed()),
     ("/b", |term| term.put_with_ttl("/b", "new", 60 * SECOND).boxed()),
     ("/new", |term| term.create("/new", "new").map_ok(drop).boxed()),
@@ -26,6 +26,7 @@ const WRITES: [(&str, Write); 13] = [
     ("/j", |term| term.counter("/j").add(1).map_ok(drop).boxed()),
     ("/group/owners", |term| term.grow_partitions("/group", 2).boxed()),
     ("/slots", |term| term.set_semaphore_limit("/slots", 2).boxed()),
+    ("/new-slots", |term| term.set_semaphore_limit("/new-slots", 2).boxed()),
 ];
 
 fn prepare(sim: &mut Sim, service: &Service) {

@@ -84,6 +84,17 @@ fn a_refused_write_under_a_lease_fails_no_other() {
 }
 
 #[test]
+fn a_lease_is_read_after_its_earlier_writes() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let lease = sim.wait(service.grant_lease(10 * SECOND)).unwrap();
+        drop(lease.create(&path("/large"), vec![0; 2 << 20]));
+        drop(lease.create(&path("/small"), ""));
+        assert_eq!(sim.wait(lease.owned(None)).unwrap().paths, [path("/small")]);
+    });
+}
+
+#[test]
 fn one_caller_creates_a_value_on_the_parent_of_a_lock() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);

@@ -92,7 +92,7 @@ impl Writer {
             let definition = &semaphore.znodes.definition;
             if service.read(definition.path.clone()).await?.is_none_or(|(data, _)| data.is_empty())
             {
-                definition.ensure(&service).await?;
+                definition.ensure_with(self.clone()).await?;
             }
             let change = |old: Option<Bytes>| {
                 old.map(|old| semaphore.limit(&old)).transpose()?;

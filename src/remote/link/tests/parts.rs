@@ -1,0 +1,64 @@
+//! Transactions whose events arrive in several messages.
+
+use super::*;
+use crate::op::{Event, EventKind};
+
+const ZXID: Zxid = Zxid::new(9);
+
+/// Returns a link with an armed watch, and the number of that.
+fn watching() -> (Link, u64) {
+    let mut link = link();
+    fail_over(&mut link);
+    let WatchId(number) = link.watch(Watch::of(Filter::Subtree(path("/")), 10)).unwrap();
+    arm(&mut link, number);
+    (link, number)
+}
+
+fn arm(link: &mut Link, number: u64) {
+    let lineage = Lineage::from_bytes([1; 16]);
+    tell(link, number, ServerPayload::Armed { zxid: Zxid::ZERO, lineage });
+}
+
+fn events(at: &str) -> Vec<Event> {
+    vec![Event {
+        zxid: ZXID,
+        kind: EventKind::Deleted,
+        path: path(at),
+        czxid: ZXID,
+        before: None,
+        after: None,
+        acl: None,
+        acl_above: None,
+    }]
+}
+
+#[test]
+fn a_transaction_that_is_cut_off_is_delivered_once() {
+    let (mut link, number) = watching();
+    let first = || ServerPayload::FirstEvents { zxid: ZXID, events: events("/a") };
+    tell(&mut link, number, first());
+    fail_over(&mut link);
+    arm(&mut link, number);
+    tell(&mut link, number, first());
+    tell(&mut link, number, ServerPayload::Events { zxid: ZXID, events: events("/b") });
+    let delivered = std::iter::from_fn(|| link.next_event()).flat_map(|event| match event {
+        LinkEvent::Output(Output::Events { events, .. }) => events,
+        _ => Vec::new(),
+    });
+    assert_eq!(Vec::from_iter(delivered.map(|event| event.path)), [path("/a"), path("/b")]);
+}
+
+#[test]
+fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
+    let (mut link, number) = watching();
+    for second in 1..60 {
+        link.begin_turn(Duration::from_secs(second));
+        if second < 30 {
+            let part = ServerPayload::FirstEvents { zxid: ZXID, events: events("/a") };
+            tell(&mut link, number, part);
+        }
+        link.tick();
+        assert!(second >= 30 || link.leaves().is_none(), "{second}: {:?}", link.leaves());
+    }
+    assert!(link.leaves().is_some());
+}
