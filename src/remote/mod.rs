@@ -19,7 +19,9 @@ pub(crate) mod protocol;
 
 pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
 pub(crate) use channel::{Channel, ClientChannels, Packet};
-pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, STAGGER, SocketId};
+#[cfg(feature = "tcp")]
+pub(crate) use dialer::STAGGER;
+pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
 pub(crate) use link::{Link, LinkEvent, LinkOptions};
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,

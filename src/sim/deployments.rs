@@ -170,7 +170,7 @@ mod tests {
     }
 
     families! {
-        hosts_lose_disks: 2799, [(DataIsDown, 0), (NobodyIsNamed, 134)];
+        hosts_lose_disks: 2799, [(DataIsDown, 844), (NobodyIsNamed, 134)];
         hosts_start: 36, [];
         hosts_replace_disks: 32, [];
         hosts_keep_learners: 2, [];

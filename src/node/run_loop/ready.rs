@@ -276,7 +276,7 @@ impl Restored {
     }
 }
 
-#[cfg(any(feature = "tcp", feature = "zookeeper"))]
+#[cfg(feature = "driver")]
 impl Restored {
     /// Returns whether this is a founder's store, or `None` if no node has used it yet.
     #[cfg(feature = "tcp")]
