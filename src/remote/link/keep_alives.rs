@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::Link;
+use super::{Link, watches::LinkWatch};
 use crate::{
     id::{LeaseId, SessionId},
     mutant::Mutant,
@@ -194,7 +194,13 @@ impl Link {
         let leases = self.sessions.values().flat_map(|its| its.leases.values());
         let ttls = leases.filter(|kept| kept.is_kept(now)).map(|kept| kept.ttl);
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
-        if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
+        let slack = self.liveness.renewal_slack();
+        // A confirmation cannot overtake the parts of a transaction that are in the network.
+        let is_delayed = || {
+            self.watches.values().any(LinkWatch::has_first_events)
+                && !self.has_overdue_keep_alive(slack.max(self.ttl_min / 3))
+        };
+        if self.has_overdue_keep_alive(slack) && !is_delayed() {
             self.leave("a keep-alive timed out");
         }
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {

@@ -65,6 +65,11 @@ impl LinkWatch {
         if self.is_replaying { self.watch.credit.min(REPLAY_WINDOW) } else { self.watch.credit }
     }
 
+    /// Returns whether a transaction has arrived in part.
+    pub(super) fn has_first_events(&self) -> bool {
+        !self.first_events.is_empty()
+    }
+
     pub(super) fn is_requested(&self) -> bool {
         self.is_requested
     }

@@ -62,3 +62,19 @@ fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
     }
     assert!(link.leaves().is_some());
 }
+
+#[test]
+fn a_keep_alive_may_be_later_behind_a_transaction_but_leaves_time_to_fail_over() {
+    let mut link = link();
+    let session = open_session(&mut link, Duration::from_secs(6), Duration::ZERO);
+    let WatchId(number) = link.watch(Watch::of(Filter::Subtree(path("/")), 10)).unwrap();
+    arm(&mut link, number);
+    link.keep_alive(session, 1, 0).unwrap();
+    let left_at = (1..100).find(|tenths| {
+        link.begin_turn(Duration::from_millis(100 * tenths));
+        tell(&mut link, number, ServerPayload::FirstEvents { zxid: ZXID, events: events("/a") });
+        link.tick();
+        link.leaves().is_some()
+    });
+    assert_eq!(left_at, Some(30));
+}
