@@ -187,6 +187,13 @@ impl ClientHost {
             None => simulated_now(&self.context.shared.clock),
         }
     }
+
+    /// Checks the invariants of the link, the dialer and the channel, between turns.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        self.host.link.check_invariants()?;
+        self.channels.check_invariants(&self.host.link)
+    }
 }
 
 impl Drop for ClientHost {
@@ -206,4 +213,22 @@ fn at_least(setting: &'static str, value: usize, min: usize) -> Result<(), Confi
         return Ok(());
     }
     Err(ConfigError::OutOfRange { setting, value: value as u64, min: min as u64, max: u64::MAX })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            ClientHost::new(ClusterId::named("test"), NodeId::new(1), 1_200).expect("it is valid")
+        };
+        assert_detected::<ClientHost>(
+            valid,
+            ClientHost::check_invariants,
+            &[("connected without a socket", |client| client.host.link.connected())],
+        );
+    }
 }

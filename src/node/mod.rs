@@ -38,6 +38,7 @@
 //! from a peer, a client or a disk. After a fatal error it stops, and [`Ended`] gives the cause.
 
 mod cluster;
+mod invariants;
 mod replication;
 mod reporting;
 mod requests;
@@ -109,6 +110,7 @@ use crate::{
         cluster::peers::Refusals,
         cluster::releases::Releases,
         cluster::strangers::Strangers,
+        invariants::LogEnd,
         replication::leader::Leadership,
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
@@ -140,6 +142,7 @@ pub struct Node {
     config: Config,
     clock: Clock,
     disk: Disk,
+    log_end: LogEnd,
     /// Connection states, as reported by the driver.
     peers: BTreeMap<NodeId, Peer>,
     drain: Drain,
@@ -176,6 +179,8 @@ pub struct Node {
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
     ended: Option<Ended>,
+    /// The violated invariant that has stopped the node. Nothing is written or applied after it.
+    violation: Option<String>,
     /// The error with which a test makes the node refuse all requests.
     #[cfg(test)]
     pub(crate) forced_refusal: Option<SubmitError>,
@@ -202,6 +207,7 @@ impl Node {
         self.consensus.missed_ticks(self.clock.missed_ticks(now, self.config.tick_interval));
         let previous = self.clock.now.mono;
         let passed_us = self.clock.advance(now, self.config.tick_interval);
+        debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
         self.clock.last_index = self.consensus.last_index();
         self.tick_freshness(previous);
         self.drain.is_due = true;

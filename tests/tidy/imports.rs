@@ -15,6 +15,7 @@ const ROWS: [&[&str]; 16] = [
         "record",
         "release",
         "mutant",
+        "invariant",
         "platform",
         "random",
         "small_file",

@@ -4,6 +4,7 @@
 //! samples that violate its rule, to show that it can fail.
 
 mod imports;
+mod invariants;
 mod manual;
 mod names;
 mod references;
@@ -183,6 +184,11 @@ fn programs_print_the_sentence_of_an_error() {
 #[test]
 fn every_error_and_wait_documents_its_remedy() {
     report(core().iter().flat_map(manual::undocumented).collect());
+}
+
+#[test]
+fn every_invariant_of_the_core_names_its_check() {
+    report(core().iter().flat_map(|file| invariants::unchecked(file, core())).collect());
 }
 
 #[test]

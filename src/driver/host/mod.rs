@@ -236,6 +236,13 @@ impl Host {
         self.id
     }
 
+    /// Checks the invariants of the node, and of the channels to its clients.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        self.node.check_invariants()?;
+        self.server.check_invariants()
+    }
+
     /// Returns the node, so that the simulator can corrupt its memory.
     #[cfg(feature = "sim")]
     pub(crate) fn node_mut(&mut self) -> &mut Node {
@@ -533,3 +540,21 @@ const CALLS_PER_TURN: usize = 8192;
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks for which views are published after the last one was read.
 const PUBLISH_TICKS: u32 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::Trio;
+
+    #[test]
+    fn a_violated_invariant_ends_the_host() {
+        let mut trio = Trio::new();
+        let mono = *trio.now.lock().expect("it is not poisoned");
+        let host = trio.hosts[0].as_mut().expect("it runs");
+        assert_eq!(host.check_invariants(), Ok(()));
+        host.node.end_with_violation("a gap".to_owned());
+        let ended = host.turn(Now { mono, wall_ms: 7 }).ended.expect("it has ended");
+        assert!(ended.to_string().contains("a gap"), "{ended}");
+        assert_eq!(host.check_invariants(), Err("a gap".to_owned()));
+    }
+}

@@ -14,6 +14,8 @@ use std::{
 
 use bytes::Bytes;
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::Transport,
@@ -231,6 +233,21 @@ impl Channels {
             transport.flush();
         }
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let count = self.connections.len();
+        let tokens = self.tokens.len();
+        ensure!(count == tokens, "{count} connections have {tokens} tokens");
+        for token in self.active.iter().take(SCAN_MAX) {
+            ensure!(self.connections.contains_key(token), "closed connection {token} is active");
+        }
+        for Connection { client, channel, .. } in self.connections.values().take(SCAN_MAX) {
+            let result = channel.as_ref().map_or(Ok(()), Channel::check_invariants);
+            result.map_err(|why| format!("the channel to client {client}: {why}"))?;
+        }
+        Ok(())
+    }
 }
 
 impl Connection {
@@ -264,3 +281,26 @@ const CONNECTIONS_PER_CLIENT_MAX: usize = 8;
 /// The size up to which queued responses are batched into one frame.
 const FRAME_BYTES: usize = 16 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut channels = Channels::new(1_200, 0);
+            channels.accept(NodeId::new(9).expect("not 0"), 1, 1_200, Duration::ZERO);
+            channels
+        };
+        assert_detected::<Channels>(
+            valid,
+            Channels::check_invariants,
+            &[
+                ("1 connections have 0 tokens", |channels| channels.tokens.clear()),
+                ("closed connection 5", |channels| channels.active.extend([5])),
+            ],
+        );
+    }
+}

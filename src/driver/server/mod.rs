@@ -138,4 +138,9 @@ impl Server {
             Protocol::Remote => self.remote.has(id),
         }
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        self.channels.check_invariants()
+    }
 }

@@ -1,7 +1,7 @@
 //! The rule for starting a cluster (docs/design/identity.md, "The bootstrap check").
 //!
 //! Invariant: there is no permit until every founder has answered as exactly one empty process, and
-//! none while a known process reports a cluster's data or other founders.
+//! none while a known process reports a cluster's data or other founders. Asserted in `decide`.
 //!
 //! The owner asks every process that its configuration names, and reports each answer and each
 //! contact. A node does that with frames, and a `Member` with introductions.
@@ -14,7 +14,7 @@ use std::{
 
 use slog::{Logger, info, warn};
 
-use crate::{id::NodeId, mutant::Mutant};
+use crate::{id::NodeId, invariant::ensure, mutant::Mutant};
 
 /// The evidence from which an empty process decides whether it may bootstrap a cluster.
 #[derive(Debug)]
@@ -244,6 +244,7 @@ impl BootstrapCheck {
                 return Err(Wait::Listening(period));
             }
         }
+        debug_assert_eq!(self.check_permit(now), Ok(()));
         Ok(Permit { founder, silent: self.silent.iter().cloned().collect() })
     }
 
@@ -261,6 +262,22 @@ impl BootstrapCheck {
         let is_shared =
             move |founder: &Founder| founder.shared_at.is_some_and(|at| now <= at + time);
         self.founders.iter().filter(move |(_, founder)| is_shared(founder)).map(|(name, _)| name)
+    }
+
+    /// Checks the evidence that every permit needs, whatever the options.
+    fn check_permit(&self, now: Duration) -> Result<(), String> {
+        if let Some(wait) = self.met.as_ref().or(self.standing_objection(now)) {
+            return Err(format!("a permit ignores the objection {wait:?}"));
+        }
+        let process_of = |founder: &Founder| founder.answer.map(|(process, _)| process);
+        for (name, founder) in &self.founders {
+            let process = process_of(founder);
+            ensure!(process.is_some(), "{name} has not answered as an empty process");
+            let names = self.founders.values().filter(|other| process_of(other) == process).count();
+            ensure!(names == 1, "the process of {name} answers for {names} founders");
+        }
+        let shared = self.shared_names(now, RECENT).next();
+        shared.map_or(Ok(()), |name| Err(format!("several processes answer as {name}")))
     }
 
     fn standing_objection(&self, now: Duration) -> Option<&Wait> {

@@ -1,11 +1,17 @@
 //! Holds back the appends and forwarded commands that have overtaken earlier ones
 //! (docs/design/frames.md, "Order").
 //!
-//! Invariant: frames are only delayed or dropped, as the network may do, and are bounded in
-//! number, size and age.
+//! Invariant: frames are only delayed or dropped, as the network may do, and are bounded in number
+//! and size. The first frame of each sender is bounded in age, and the others wait only for it.
+//! Checked by `check_invariants`.
 
 use std::collections::BTreeMap;
 
+#[cfg(any(test, feature = "sim"))]
+use crate::{
+    config::Config,
+    invariant::{SCAN_MAX, check_total, ensure},
+};
 use crate::{
     consensus::is_append,
     id::{Incarnation, NodeId},
@@ -17,7 +23,7 @@ use crate::{
 pub(in crate::node) struct Order {
     /// The frames by sender, position and order of arrival.
     held: BTreeMap<(NodeId, u64, u64), Held>,
-    /// Invariant: the total size of `held`.
+    /// Invariant: the total size of `held`. Checked by `check_invariants`.
     bytes: usize,
     arrivals: u64,
     /// For the senders in `held`, the tick at which any frame of theirs has last arrived.
@@ -143,6 +149,33 @@ impl Node {
     }
 }
 
+impl Order {
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(
+        &self,
+        config: &Config,
+        tick: u64,
+    ) -> Result<(), String> {
+        let count = self.held.len();
+        let bytes = self.bytes;
+        ensure!(count <= FRAMES_MAX, "{count} frames are held, more than {FRAMES_MAX}");
+        ensure!(bytes <= FRAME_BYTES_MAX, "{bytes} bytes are held, more than {FRAME_BYTES_MAX}");
+        check_total(
+            "the size of the held frames",
+            bytes,
+            self.held.values().map(|held| held.bytes),
+        )?;
+        let mut previous = None;
+        for (&(peer, ..), held) in self.held.iter().take(SCAN_MAX) {
+            let is_first = previous.replace(peer) != Some(peer);
+            let ticks = tick - held.tick;
+            let has_expired = is_first && config.link_ticks(ticks) > REPAIR_LINK_TICKS;
+            ensure!(!has_expired, "a frame of member {peer} has been held for {ticks} ticks");
+        }
+        Ok(())
+    }
+}
+
 impl Request {
     fn of(frame: &Frame) -> Option<Self> {
         let (Body::Forward(Forward { term, number, .. })
@@ -164,3 +197,31 @@ const FRAMES_MAX: usize = 8_192;
 const REORDERING_TICKS: u64 = 1;
 /// It covers a lost piece and a lost request for it, on the longest supported round trip.
 const REPAIR_LINK_TICKS: u64 = 30;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+    use crate::node::tests::{Cluster, id};
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let mut cluster = Cluster::new(1);
+        let config = cluster.config(id(1));
+        let message = cluster.node(id(1)).frame(id(2), Body::DigestAsk { index: 1 });
+        let valid = || {
+            let frame = Frame::decode(&message.bytes, usize::MAX).expect("it is valid");
+            let held = Held { frame, bytes: 10, tick: 100, incomplete: None };
+            Order { held: [((id(1), 5, 1), held)].into(), bytes: 10, ..Order::default() }
+        };
+        assert_detected::<Order>(
+            valid,
+            |order| order.check_invariants(&config, 100),
+            &[
+                ("recorded as 11, but is 10", |order| order.bytes += 1),
+                ("bytes are held", |order| order.bytes += FRAME_BYTES_MAX),
+                ("for 100 ticks", |order| order.held.values_mut().for_each(|held| held.tick = 0)),
+            ],
+        );
+    }
+}

@@ -29,11 +29,17 @@ impl Node {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return;
         };
+        if self.violation.is_some() {
+            return;
+        }
         // Most pending commands are about to be answered, so avoid repeated reallocation.
         self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
         let count = entries.len();
         for entry in entries {
             let (index, bytes) = (entry.index, entry.data.len());
+            if let Err(violation) = self.check_next_entry(index) {
+                return self.end_with_violation(violation);
+            }
             let covered = self.integrity.covers(index);
             if entry.term > self.log.term && !covered {
                 self.log.term = entry.term;

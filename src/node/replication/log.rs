@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{check_consecutive, check_total, ensure};
 use crate::{
     id::NodeId,
     node::{
@@ -26,9 +28,10 @@ pub(in crate::node) struct AppliedLog {
 /// The sizes of the applied entries in memory.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Tail {
-    /// Invariant: the indexes are consecutive.
+    /// Invariant: the indexes are consecutive. Checked by `check_invariants`, and in every build by
+    /// `Node::check_next_entry`.
     entries: VecDeque<InMemory>,
-    /// Invariant: the total size of `entries`.
+    /// Invariant: the total size of `entries`. Checked by `check_invariants`.
     pub(in crate::node) bytes: usize,
 }
 
@@ -56,6 +59,17 @@ impl AppliedLog {
         self.schedule = Schedule::new(bytes, tick);
         self.tail = Tail::default();
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
+        let entries = self.tail.entries.iter();
+        check_consecutive("the entries of the log tail", entries.clone().map(|entry| entry.index))?;
+        check_total("the size of the log tail", self.tail.bytes, entries.map(|entry| entry.bytes))?;
+        let last = self.tail.last_index().unwrap_or(0);
+        let applied = self.applied;
+        ensure!(last <= applied, "the log tail ends at {last}, after the applied index {applied}");
+        Ok(())
+    }
 }
 
 impl Tail {
@@ -63,6 +77,10 @@ impl Tail {
         let bytes = data_bytes + ENTRY_OVERHEAD;
         self.entries.push_back(InMemory { index, bytes });
         self.bytes += bytes;
+    }
+
+    pub(in crate::node) fn last_index(&self) -> Option<u64> {
+        self.entries.back().map(|entry| entry.index)
     }
 
     /// Drops the oldest entries until the rest fit into `bytes_max`, but none after `index_max`.

@@ -8,6 +8,8 @@ use std::{collections::VecDeque, mem, time::Duration};
 
 use thiserror::Error;
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::Config,
     mutant::Mutant,
@@ -88,7 +90,8 @@ pub(in crate::node) struct Freshness {
     /// Whether `current_at` has had a value since the member started.
     has_been_current: bool,
     /// The read indexes that have not been applied yet, each with the time at which its round
-    /// began. Invariant: the times are distinct, ascending, and at most `limit` apart.
+    /// began. Invariant: the times are distinct, ascending, and at most `limit` apart. Checked by
+    /// `check_invariants`.
     awaited: VecDeque<(u64, Duration)>,
     /// The commit index at the last tick.
     commit: u64,
@@ -260,8 +263,46 @@ impl Freshness {
         }
         self.committed_at.is_some_and(is_old).then_some(Lag { entries: 0, limit: self.limit })
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
+        let times = self.awaited.iter().map(|&(_, began)| began);
+        let is_ascending = times.take(SCAN_MAX).is_sorted_by(|earlier, later| earlier < later);
+        ensure!(is_ascending, "the awaited read indexes are out of order: {:?}", self.awaited);
+        if let Some((&(_, first), &(_, last))) = self.awaited.front().zip(self.awaited.back()) {
+            let span = last.saturating_sub(first);
+            let limit = self.limit;
+            ensure!(span <= limit, "the awaited read indexes span {span:?}, more than {limit:?}");
+        }
+        Ok(())
+    }
 }
 
 /// The time by which the tree of a ready member may be behind, in election timeouts. It covers the
 /// interval between idle rounds on both the member and the leader, two round trips and a commit.
 const LAG_ELECTIONS: u32 = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+    use crate::node::tests::{Cluster, id};
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut freshness = Freshness::new(&Cluster::new(1).config(id(1)));
+            freshness.confirmed(5, Duration::from_secs(1));
+            freshness.confirmed(6, Duration::from_secs(2));
+            freshness
+        };
+        assert_detected::<Freshness>(
+            valid,
+            Freshness::check_invariants,
+            &[
+                ("out of order", |freshness| freshness.awaited[1].1 = freshness.awaited[0].1),
+                ("span", |freshness| freshness.awaited[1].1 += freshness.limit),
+            ],
+        );
+    }
+}

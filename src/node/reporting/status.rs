@@ -385,8 +385,8 @@ pub enum Ended {
         /// The first release that can apply it, if the entry names it.
         needs: Option<Release>,
     },
-    /// The log or a message from the leader contradicts the committed state of this member. Keep a
-    /// copy of the directory, report a bug, and
+    /// The log or a message from the leader contradicts the committed state of this member, or an
+    /// internal invariant is violated. Keep a copy of the directory, report a bug, and
     /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error("{why}")]
     Consensus {

@@ -8,6 +8,8 @@
 
 use std::{collections::VecDeque, mem};
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::check_total;
 use crate::{
     id::Lineage,
     node::{
@@ -23,7 +25,7 @@ use crate::{
 pub(in crate::node) struct EarlyRequests {
     /// Oldest first.
     waiting: VecDeque<EarlyRequest>,
-    /// Invariant: the total size of `waiting`.
+    /// Invariant: the total size of `waiting`. Checked by `check_invariants`.
     bytes: usize,
     /// The requests that were refused after they had waited, until the host takes them.
     refused: Vec<(Ticket, SubmitError)>,
@@ -147,5 +149,26 @@ impl EarlyRequests {
         let first = self.waiting.pop_front().expect("the caller has checked the first request");
         self.bytes -= first.bytes;
         first
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
+        let sizes = self.waiting.iter().map(|request| request.bytes);
+        check_total("the size of the early requests", self.bytes, sizes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        assert_detected::<EarlyRequests>(
+            EarlyRequests::default,
+            EarlyRequests::check_invariants,
+            &[("recorded as 1, but is 0", |early| early.bytes += 1)],
+        );
     }
 }

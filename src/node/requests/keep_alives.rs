@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     command::KeepAlive,
     id::{LeaseId, SessionId},
@@ -22,7 +24,8 @@ pub(crate) struct KeepAlives {
     renewals: BTreeMap<(SessionId, Option<LeaseId>), Renewals>,
     /// The keep-alives to send to the leader.
     pub(in crate::node) outbox: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
-    /// Invariant: has the `resend_at` of each entry of `renewals` that has one.
+    /// Invariant: exactly the `resend_at` of each entry of `renewals` that has one. Checked by
+    /// `check_invariants`.
     resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
     /// The time within which a keep-alive commits, unless it is lost.
     commit_timeout: Duration,
@@ -194,9 +197,53 @@ impl KeepAlives {
         let all = self.renewals.range((session, None)..);
         all.map_while(move |(&(of, lease), _)| (of == session).then_some(lease)).flatten()
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        for (&(session, lease), renewals) in self.renewals.iter().take(SCAN_MAX) {
+            let is_scheduled = |at| self.resends.contains(&(at, session, lease));
+            ensure!(
+                renewals.resend_at.is_none_or(is_scheduled),
+                "the keep-alive of session {session}, lease {lease:?} lacks its resend"
+            );
+        }
+        for &(at, session, lease) in self.resends.iter().take(SCAN_MAX) {
+            let renewals = self.renewals.get(&(session, lease));
+            ensure!(
+                renewals.is_some_and(|renewals| renewals.resend_at == Some(at)),
+                "the keep-alive of session {session}, lease {lease:?} has a stale resend at {at:?}"
+            );
+        }
+        Ok(())
+    }
 }
 
 /// The maximum number of uncommitted keep-alives tracked per session or lease.
 const SENT_MAX: usize = 32;
 /// Keeps the next copy of a keep-alive out of the current tick, however short the TTL is.
 const RESEND_DELAY_MIN: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let session = SessionId::new(7).expect("not 0");
+            let mut keep_alives = KeepAlives::default();
+            keep_alives.begin(session, None, 1, 1_000_000);
+            keep_alives.ask(session, None, 0, Duration::ZERO);
+            keep_alives
+        };
+        assert_detected::<KeepAlives>(
+            valid,
+            KeepAlives::check_invariants,
+            &[
+                ("lacks its resend", |keep_alives| keep_alives.resends.clear()),
+                ("stale resend", |keep_alives| keep_alives.renewals.clear()),
+            ],
+        );
+    }
+}

@@ -19,6 +19,8 @@ use self::{
     session_queue::SessionQueue,
     window::Window,
 };
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::{Config, Limits},
     id::{LeaseId, SessionId, Zxid},
@@ -35,13 +37,14 @@ use crate::{
 pub(crate) struct PendingCommands {
     /// The queues of the sessions attached to this member.
     sessions: BTreeMap<SessionId, SessionQueue>,
-    /// Invariant: exactly the sessions that have pending commands.
+    /// Invariant: exactly the sessions that have pending commands. Checked by `check_invariants`.
     waiting: BTreeSet<SessionId>,
     /// Sessionless commands, by ticket.
     plain: BTreeMap<u64, PlainCommand>,
     /// The pending membership change.
     pub(in crate::node) change: Option<PendingChange>,
-    /// Invariant: the number and total size of the commands in `sessions` and `plain`.
+    /// Invariant: the number and total size of the commands in `sessions` and `plain`. Checked by
+    /// `check_invariants`.
     count: usize,
     bytes: usize,
     /// Sessions whose commands in flight must be resent.
@@ -384,6 +387,36 @@ impl PendingCommands {
             None => Output::Reply { ticket, zxid, result: Err(error) },
         });
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        self.window.check_invariants()?;
+        self.keep_alives.check_invariants()?;
+        for (session, queue) in self.sessions.iter().take(SCAN_MAX) {
+            let is_missing = queue.is_waiting() && !self.waiting.contains(session);
+            ensure!(!is_missing, "session {session} has commands, but is not listed as waiting");
+        }
+        let mut count = self.plain.len();
+        let mut bytes = 0;
+        for session in self.waiting.iter().take(SCAN_MAX) {
+            let Some(queue) = self.sessions.get(session).filter(|queue| queue.is_waiting()) else {
+                return Err(format!("session {session} is listed as waiting, but has no command"));
+            };
+            queue.check_invariants().map_err(|why| format!("session {session}: {why}"))?;
+            let (queued, queued_bytes) = queue.totals();
+            count += queued;
+            bytes += queued_bytes;
+        }
+        if self.waiting.len() > SCAN_MAX {
+            return Ok(());
+        }
+        ensure!(count == self.count, "{count} commands are pending, not {}", self.count);
+        if self.plain.len() <= SCAN_MAX {
+            bytes += self.plain.values().map(|plain| plain.command.len()).sum::<usize>();
+            ensure!(bytes == self.bytes, "{bytes} bytes are pending, not {}", self.bytes);
+        }
+        Ok(())
+    }
 }
 
 /// Returns [`SubmitError::Overloaded`] if `is_full` is set.
@@ -395,5 +428,33 @@ pub(in crate::node) fn refuse_if(
     match is_full {
         true => Err(SubmitError::Overloaded { what, max: max as u64 }),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let session = SessionId::new(7).expect("not 0");
+            let mut pending = PendingCommands::default();
+            pending.attach(session, 1, 1_000_000, 0);
+            pending.push_seq(Ticket(1), &Seq { session, epoch: 1, seq: 1, acked: 0 }, "abc".into());
+            pending.push_plain(Ticket(2), None, "de".into());
+            pending
+        };
+        assert_detected::<PendingCommands>(
+            valid,
+            PendingCommands::check_invariants,
+            &[
+                ("is not listed as waiting", |pending| pending.waiting.clear()),
+                ("has no command", |pending| pending.sessions.clear()),
+                ("2 commands are pending, not 3", |pending| pending.count += 1),
+                ("5 bytes are pending, not 4", |pending| pending.bytes -= 1),
+            ],
+        );
     }
 }

@@ -12,6 +12,8 @@ use std::{
     time::Duration,
 };
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::{Config, MEMBERS_MAX},
     id::NodeId,
@@ -31,7 +33,8 @@ pub(in crate::node) struct ReadRounds {
     forming_remote: BTreeMap<NodeId, Context>,
     /// Whether a round is needed even if `forming` is empty.
     is_due: bool,
-    /// The unconfirmed rounds. Invariant: in the order of their numbers.
+    /// The unconfirmed rounds. Invariant: in the order of their numbers. Checked by
+    /// `check_invariants`.
     out: VecDeque<Round>,
     last_number: u64,
     /// The tick at which the last round began.
@@ -204,6 +207,16 @@ impl ReadRounds {
     fn repeat_ticks(&self) -> u64 {
         self.election_ticks / 2 + 1
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
+        let mut later = self.last_number;
+        for &Round { number, .. } in self.out.iter().rev().take(SCAN_MAX) {
+            ensure!(number <= later, "read round {number} precedes round {later}");
+            later = number;
+        }
+        Ok(())
+    }
 }
 
 impl Round {
@@ -232,3 +245,31 @@ fn split(context: Context) -> (u64, u64) {
 const IDLE_ELECTIONS: u64 = 2;
 /// The election timeouts for which a round without reads waits for its response.
 const KEPT_ELECTIONS: u64 = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+    use crate::node::tests::{Cluster, id};
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut cluster = Cluster::new(1);
+            let mut rounds = ReadRounds::new(&cluster.config(id(1)), 0);
+            for _ in 0..2 {
+                rounds.repeat();
+                rounds.begin(&cluster.node(id(1)).clock, false).expect("it is due");
+            }
+            rounds
+        };
+        assert_detected::<ReadRounds>(
+            valid,
+            ReadRounds::check_invariants,
+            &[
+                ("2 precedes round 1", |rounds| rounds.out.swap(0, 1)),
+                ("2 precedes round 0", |rounds| rounds.last_number = 0),
+            ],
+        );
+    }
+}

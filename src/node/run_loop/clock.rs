@@ -6,7 +6,8 @@ use crate::time::{Now, as_micros};
 
 #[derive(Debug)]
 pub(in crate::node) struct Clock {
-    /// The time that the driver last reported. Invariant: `mono` never decreases.
+    /// The time that the driver last reported. Invariant: `mono` never decreases. Asserted in
+    /// `Node::tick`.
     pub(in crate::node) now: Now,
     /// The number of ticks so far. Timeouts are measured in ticks.
     pub(in crate::node) tick: u64,

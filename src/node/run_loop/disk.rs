@@ -13,8 +13,11 @@ use std::{
     time::Duration,
 };
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, check_consecutive};
 use crate::{
     id::{Boot, NodeId},
+    invariant::ensure,
     node::{
         Misuse,
         reporting::status::DiskUse,
@@ -37,6 +40,7 @@ pub(in crate::node) struct Disk {
     /// The ticks that the last commits took, newest first.
     commit_ticks: VecDeque<u64>,
     /// The writes in flight. Invariant: oldest first, and only the last one can be a barrier.
+    /// Checked by `check_invariants`, and in every build by `check_next_write`.
     out: VecDeque<InFlightWrite>,
     /// A write held back until the next `Ready`, so that earlier outputs do not wait for it.
     pub(in crate::node) held: Option<(Write, Effects)>,
@@ -105,10 +109,6 @@ impl Disk {
     /// Issues the held write, if any, with its token.
     pub(in crate::node) fn hand_out(&mut self, tick: u64) -> Option<(Write, Token)> {
         let (write, effects) = self.held.take()?;
-        debug_assert!(
-            self.out.back().is_none_or(|last| last.number == self.last_number),
-            "writes in flight are ordered oldest first"
-        );
         self.last_number += 1;
         let number = self.last_number;
         let bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
@@ -162,6 +162,17 @@ impl Disk {
             true => Err(Misuse::WriteOut),
             false => Ok(()),
         }
+    }
+
+    /// Checks that another write may be issued behind those in flight.
+    pub(in crate::node) fn check_next_write(&self) -> Result<(), String> {
+        let next = self.last_number + 1;
+        ensure!(self.held.is_none(), "write {next} would be replaced before it was issued");
+        if let Some(InFlightWrite { number, effects, .. }) = self.out.back() {
+            ensure!(number + 1 == next, "write {next} would follow write {number}");
+            ensure!(!effects.barrier, "write {next} would be issued behind a barrier");
+        }
+        Ok(())
     }
 
     pub(in crate::node) fn is_token_dropped(&self) -> bool {
@@ -251,6 +262,18 @@ impl Disk {
     pub(in crate::node) fn waited(&self, tick: u64) -> u64 {
         self.out.front().map_or(0, |out| tick - out.tick)
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
+        check_consecutive("the writes in flight", self.out.iter().map(|out| out.number))?;
+        let issued = self.last_number;
+        let newest = self.out.back().map_or(issued, |out| out.number);
+        ensure!(newest == issued, "the newest write in flight is {newest} instead of {issued}");
+        for InFlightWrite { number, effects, .. } in self.out.iter().rev().skip(1).take(SCAN_MAX) {
+            ensure!(!effects.barrier, "write {number} is a barrier, but not the last in flight");
+        }
+        Ok(())
+    }
 }
 
 /// The log space reserved for terms and votes on a full disk.
@@ -264,3 +287,56 @@ const COMMITS_KEPT: usize = 8;
 const SYNCS_PER_WRITE_MAX: u64 = 8;
 /// The number of writes in flight at which a leader stops proposing.
 const PROPOSALS_AHEAD: usize = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    fn effects() -> Effects {
+        Effects {
+            barrier: false,
+            own_snapshot: false,
+            raft: true,
+            local_record: false,
+            staged: false,
+            install: None,
+        }
+    }
+
+    fn two_writes_in_flight() -> Disk {
+        let owner = (NodeId::new(1).expect("not 0"), Boot { counter: 1, nonce: 1 });
+        let mut disk = Disk::new(owner, 10, Write::default());
+        for _ in 0..2 {
+            disk.held = Some((Write::default(), effects()));
+            disk.hand_out(0).expect("it is held").1.spend();
+        }
+        disk
+    }
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        assert_detected::<Disk>(
+            two_writes_in_flight,
+            Disk::check_invariants,
+            &[
+                ("not consecutive", |disk| disk.out.swap(0, 1)),
+                ("is 2 instead of 3", |disk| disk.last_number += 1),
+                ("write 1 is a barrier", |disk| disk.out[0].effects.barrier = true),
+            ],
+        );
+    }
+
+    #[test]
+    fn a_write_that_must_not_be_issued_is_detected() {
+        assert_detected::<Disk>(
+            two_writes_in_flight,
+            Disk::check_next_write,
+            &[
+                ("3 would follow write 1", |disk| disk.out.swap(0, 1)),
+                ("behind a barrier", |disk| disk.out[1].effects.barrier = true),
+                ("would be replaced", |disk| disk.held = Some((Write::default(), effects()))),
+            ],
+        );
+    }
+}

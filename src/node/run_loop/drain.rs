@@ -265,6 +265,9 @@ impl Node {
             });
         }
         self.apply_all(batch.committed);
+        if self.violation.is_some() {
+            return None;
+        }
         for (context, index) in batch.reads {
             self.confirm_round(context, index);
         }
@@ -282,8 +285,12 @@ impl Node {
 
     /// Assembles the next write.
     fn collect_write(&mut self, raft: Option<RaftWrite>) {
-        if matches!(self.ended, Some(Ended::TokenDropped | Ended::DiskFailed { .. })) {
+        let has_failed = matches!(self.ended, Some(Ended::TokenDropped | Ended::DiskFailed { .. }));
+        if has_failed || self.violation.is_some() {
             return;
+        }
+        if let Err(violation) = self.admit_write(raft.as_ref()) {
+            return self.end_with_violation(violation);
         }
         let mut write = mem::take(&mut self.disk.next);
         let whole = |step: &SnapshotWrite| matches!(step, SnapshotWrite::Finish { .. });

@@ -28,6 +28,7 @@ use crate::{
             releases::Releases,
             strangers::Strangers,
         },
+        invariants::LogEnd,
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
@@ -224,6 +225,7 @@ impl Node {
         };
         let consensus = &node.consensus;
         node.identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
+        node.log_end = LogEnd::of(consensus);
         node.log.schedule.recovered(&node.config);
         Ok(node)
     }
@@ -241,6 +243,7 @@ impl Node {
         Self {
             clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0, last_index: 0 },
             disk: Disk::new(owner, config.election_ticks, next_write),
+            log_end: LogEnd::default(),
             drain: Drain { is_due: true, ..Drain::default() },
             fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce),
             order: Order::default(),
@@ -270,6 +273,7 @@ impl Node {
             #[cfg(feature = "metrics")]
             counts: crate::node::reporting::counts::Counts::default(),
             ended: None,
+            violation: None,
             #[cfg(test)]
             forced_refusal: None,
             identity,

@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::Config,
     node::snapshot::transfer::{SnapshotId, Source, Stream},
@@ -23,7 +25,7 @@ pub(crate) struct Outgoing {
     /// The offset of the last pull that was served.
     pulled: Option<u64>,
     /// The encoded chunks from `pulled` on. Invariant: they are contiguous, and end at the offset
-    /// of `stream`.
+    /// of `stream`. Checked by `check_invariants`.
     chunks: VecDeque<Chunk>,
     /// How many of `chunks` have been sent since the last loss.
     in_flight: usize,
@@ -160,6 +162,21 @@ impl Outgoing {
         self.chunks.push_back(Chunk { index, term, offset, bytes, crc });
         true
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        let index = self.id.index;
+        let mut next = self.stream.offset();
+        for Chunk { offset, bytes, .. } in self.chunks.iter().rev().take(SCAN_MAX) {
+            let end = offset + bytes.len() as u64;
+            ensure!(end == next, "a chunk of snapshot {index} ends at {end} instead of {next}");
+            next = *offset;
+        }
+        let sent = self.in_flight;
+        let count = self.chunks.len();
+        ensure!(sent <= count, "{sent} of {count} chunks of snapshot {index} are in flight");
+        Ok(())
+    }
 }
 
 impl Window {
@@ -193,3 +210,33 @@ const WINDOW_CHUNKS_MIN: usize = 2;
 const BURST_CHUNKS_MAX: usize = 3;
 /// The maximum number of chunks that one pull encodes and discards to reach its offset.
 const SKIPPED_CHUNKS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+    use crate::node::tests::{Cluster, id};
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let mut cluster = Cluster::new(1);
+        let mut config = cluster.config(id(1));
+        config.limits.snapshot_chunk_bytes = 16;
+        let source = cluster.node(id(1)).source();
+        let valid = || {
+            let snapshot = SnapshotId { index: 1, term: 1 };
+            let mut outgoing = Outgoing::new(snapshot, source.clone(), &config, 0);
+            outgoing.pull(0, 0);
+            outgoing
+        };
+        assert_detected::<Outgoing>(
+            valid,
+            Outgoing::check_invariants,
+            &[
+                ("ends at", |outgoing| outgoing.chunks[0].offset += 1),
+                ("ends at", |outgoing| drop(outgoing.stream.next(16))),
+                ("are in flight", |outgoing| outgoing.in_flight += 1),
+            ],
+        );
+    }
+}

@@ -358,6 +358,7 @@ impl Cluster {
             }
             self.outputs.get_mut(&member).expect("started").extend(ready.outputs);
         }
+        assert_eq!(node.check_invariants(), Ok(()), "member {member}");
         for message in messages {
             if self.record {
                 self.sent.push(message.bytes.clone());

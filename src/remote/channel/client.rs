@@ -6,6 +6,8 @@ use bytes::Bytes;
 use slog::Logger;
 
 use super::{Channel, Packet};
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::ensure;
 use crate::{
     id::NodeId,
     remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
@@ -181,6 +183,15 @@ impl ClientChannels {
             self.dialer.failed(connection.id, why, link, now);
         }
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self, link: &Link) -> Result<(), String> {
+        self.dialer.check_invariants(link)?;
+        let used = self.connection.as_ref().map(|connection| connection.id);
+        let chosen = self.dialer.current();
+        ensure!(used == chosen, "the link uses {used:?}, but the dialer has chosen {chosen:?}");
+        self.connection.as_ref().map_or(Ok(()), |connection| connection.channel.check_invariants())
+    }
 }
 
 impl Dial {
@@ -203,3 +214,31 @@ impl Connection {
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// The size up to which queued requests are batched into one frame.
 const FRAME_BYTES: usize = 16 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+    use crate::remote::LinkOptions;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let link = Link::new(LinkOptions::DEFAULT, Duration::ZERO, || None);
+        let valid = || {
+            let logger = Logger::root(slog::Discard, slog::o!());
+            ClientChannels::new(&[NodeId::new(1).expect("not 0")], 1_200, 1_200, logger, || 0)
+        };
+        assert_detected::<ClientChannels>(
+            valid,
+            |channels| channels.check_invariants(&link),
+            &[("the dialer has chosen None", |channels| {
+                channels.connection = Some(Connection {
+                    id: SocketId(1),
+                    member: NodeId::new(1).expect("not 0"),
+                    channel: Channel::new(7, 1_200, Duration::ZERO),
+                    first_frame: None,
+                });
+            })],
+        );
+    }
+}

@@ -2,7 +2,9 @@
 //! reorder messages (docs/design/remote.md, "Over a message transport").
 //!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
-//! limit. At most a window of segments and one incomplete frame are buffered in each direction.
+//! limit. At most a window of segments and one incomplete frame are buffered in each direction. The
+//! first is asserted in `next_frame`, the second is asserted in `transmit`, and the third is
+//! checked by `check_invariants`.
 
 mod client;
 mod packet;
@@ -20,6 +22,8 @@ use self::{
     packet::{Ack, HEADER_BYTES, PACKET_BYTES_MAX, Segment, WINDOW},
     sender::Sender,
 };
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::ensure;
 
 /// One end of an established connection.
 #[derive(Debug)]
@@ -68,6 +72,7 @@ impl Channel {
     /// Returns the next complete frame. The peer has to pause if this is not called.
     pub(crate) fn next_frame(&mut self, bytes_max: usize) -> Result<Option<Bytes>, FrameTooLong> {
         while let Some(segment) = self.received.remove(&self.next) {
+            debug_assert_eq!(segment.number, self.next, "a segment is consumed out of order");
             self.next += 1;
             self.owes_ack = true;
             if self.frame.len() + segment.bytes.len() > bytes_max {
@@ -92,7 +97,13 @@ impl Channel {
         let is_bare_ack = mem::take(&mut self.owes_ack) && segments.is_empty();
         let ack = Ack::new(self.next, self.received.keys().copied());
         let contents = segments.into_iter().map(Some).chain(is_bare_ack.then_some(None));
-        contents.map(|segment| Packet::Data { token: self.token, ack, segment }.encode()).collect()
+        let encode = |segment| {
+            let packet = Packet::Data { token: self.token, ack, segment }.encode();
+            let bytes_max = self.sender.segment_bytes + HEADER_BYTES;
+            debug_assert!(packet.len() <= bytes_max, "a packet exceeds {bytes_max} bytes");
+            packet
+        };
+        contents.map(encode).collect()
     }
 
     /// Returns whether [`next_frame`](Self::next_frame) would consume a segment.
@@ -103,5 +114,16 @@ impl Channel {
     /// Returns the time of the next retransmission, if any segment is outstanding.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.sender.deadline()
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        let window = self.next..self.next + WINDOW as u64;
+        let ends =
+            self.received.first_key_value().into_iter().chain(self.received.last_key_value());
+        for (number, _) in ends {
+            ensure!(window.contains(number), "segment {number} is buffered outside {window:?}");
+        }
+        self.sender.check_invariants()
     }
 }

@@ -5,10 +5,12 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 
 use super::packet::{Ack, Segment, WINDOW};
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{check_consecutive, ensure};
 
 #[derive(Debug)]
 pub(super) struct Sender {
-    segment_bytes: usize,
+    pub(super) segment_bytes: usize,
     /// The rest of the frame that is being sent.
     unsent: Option<Bytes>,
     /// The segments that the peer has not consumed, with consecutive numbers.
@@ -199,6 +201,17 @@ impl Sender {
     fn timeout_at(&self) -> Option<Duration> {
         self.window.front().map(|_| self.progress_at.saturating_add(self.round_trip.timeout()))
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let count = self.window.len();
+        ensure!(count <= WINDOW, "{count} segments are outstanding, more than {WINDOW}");
+        let next = self.next_number;
+        let end = self.window.back().map_or(next, |sent| sent.segment.number + 1);
+        ensure!(end == next, "the outstanding segments end at {end} instead of {next}");
+        let numbers = self.window.iter().map(|sent| sent.segment.number);
+        check_consecutive("the outstanding segments", numbers)
+    }
 }
 
 impl RoundTrip {
@@ -257,3 +270,32 @@ const REORDERING_MIN: Duration = Duration::from_millis(2);
 /// The least time beyond the round trip that the peer's loop gets to respond.
 const MARGIN_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut sender = Sender::new(1, Duration::ZERO);
+            let mut frame = Some(Bytes::from("abc"));
+            sender.transmit(Duration::ZERO, || frame.take());
+            sender
+        };
+        assert_detected::<Sender>(
+            valid,
+            Sender::check_invariants,
+            &[
+                ("end at 3 instead of 4", |sender| sender.next_number += 1),
+                ("not consecutive", |sender| sender.window.swap(0, 1)),
+                ("more than", |sender| {
+                    for _ in 0..WINDOW {
+                        sender.extend_window(|| Some("d".into()));
+                    }
+                }),
+            ],
+        );
+    }
+}

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::invariant::assert_detected;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const LIMIT: usize = 1_200;
@@ -66,6 +67,7 @@ impl Pair {
             }
             let data = self.ends[0].transmit(self.now, || self.unsent.pop_front());
             let acks = self.ends[1].transmit(self.now, || None);
+            assert_eq!(self.ends.iter().try_for_each(Channel::check_invariants), Ok(()));
             self.send(1, data);
             self.send(0, acks);
             let arrival = self.flying.keys().next().map(|(at, _)| *at);
@@ -169,4 +171,24 @@ fn packets_survive_encoding_and_damaged_ones_are_ignored() {
         }
     }
     assert_eq!(Packet::decode(&Packet::Open { nonce: 1, bytes_max: 255 }.encode()), None);
+}
+
+#[test]
+fn broken_invariants_are_detected() {
+    let valid = || {
+        let mut channel = Channel::new(7, LIMIT, MILLISECOND);
+        let segment = Segment { number: 1, bytes: "a".into(), ends_frame: true };
+        channel.receive(Ack::default(), Some(segment), Duration::ZERO);
+        channel
+    };
+    assert_detected::<Channel>(
+        valid,
+        Channel::check_invariants,
+        &[
+            ("segment 1 is buffered outside", |channel| channel.next = 2),
+            ("is buffered outside", |channel| {
+                channel.received.insert(WINDOW as u64, channel.received[&1].clone());
+            }),
+        ],
+    );
 }

@@ -5,7 +5,7 @@
 //! carries out the actions of [`Dialer::poll`].
 //!
 //! Invariant: the link uses at most one socket. The others stay open until its member serves it,
-//! because the first member to respond may be one that cannot.
+//! because the first member to respond may be one that cannot. Checked by `check_invariants`.
 
 mod candidates;
 #[cfg(test)]
@@ -20,6 +20,8 @@ use std::{
 use slog::{Logger, debug, info, warn};
 
 use self::candidates::{Candidates, Failure};
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::ensure;
 use crate::{mutant::Mutant, remote::Link};
 
 /// The search for a member that serves a link.
@@ -251,6 +253,30 @@ impl Dialer {
         debug!(self.logger, "no connection to a member"; "address" => &address, "why" => &why);
         self.candidates.fail(&address, failure, why, now, (self.random)());
         link.tried(self.candidates.describe_failures());
+    }
+
+    /// Returns the socket that the link uses.
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn current(&self) -> Option<SocketId> {
+        self.current
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self, link: &Link) -> Result<(), String> {
+        let Some(id) = self.current else {
+            ensure!(!link.is_connected(), "the link is connected without a socket");
+            ensure!(!self.is_settled, "the search has ended without a socket");
+            return Ok(());
+        };
+        ensure!(link.is_connected(), "the link is disconnected, but has {id:?}");
+        let is_established = self.sockets.get(&id).is_some_and(|socket| socket.dial_time.is_some());
+        ensure!(is_established, "the link uses {id:?}, which is not established");
+        if self.is_settled {
+            ensure!(!link.awaits_state(), "the search has ended before the member has responded");
+            let count = self.sockets.len();
+            ensure!(count == 1, "{count} sockets are open after the search has ended");
+        }
+        Ok(())
     }
 }
 

@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use bytes::BytesMut;
 
-use super::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
+use super::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Socket, SocketId};
 use crate::{
     Lineage,
+    invariant::assert_detected,
     remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
 };
 
@@ -114,6 +115,7 @@ impl Scene {
         while let Some(action) = self.dialer.poll(&mut self.link, self.now) {
             self.act(action);
         }
+        assert_eq!(self.dialer.check_invariants(&self.link), Ok(()));
         assert!(self.dialer.next_at(&self.link) > self.now, "the owner would spin");
     }
 
@@ -287,4 +289,22 @@ fn overloaded_members_without_a_leader_are_dialed_one_at_a_time() {
         scene.step();
         assert!(scene.dials.len() <= 1);
     }
+}
+
+#[test]
+fn broken_invariants_are_detected() {
+    assert_detected::<Scene>(
+        || Scene::connected(1, Vec::new(), 0),
+        |scene| scene.dialer.check_invariants(&scene.link),
+        &[
+            ("connected without a socket", |scene| scene.dialer.current = None),
+            ("is disconnected", |scene| scene.link.disconnected()),
+            ("not established", |scene| scene.dialer.sockets.clear()),
+            ("before the member has responded", |scene| scene.link.connected()),
+            ("2 sockets are open", |scene| {
+                let socket = Socket { address: "b".into(), opened_at: scene.now, dial_time: None };
+                scene.dialer.sockets.insert(SocketId(9), socket);
+            }),
+        ],
+    );
 }

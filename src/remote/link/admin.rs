@@ -52,6 +52,7 @@ impl Link {
         let request =
             PendingAdminRequest { what, sent: false, chunks: Vec::new(), last_received: self.now };
         self.admin_requests.insert(number, request);
+        self.unanswered += 1;
         self.send_admin_requests();
         Ticket(number)
     }

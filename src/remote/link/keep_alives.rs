@@ -1,11 +1,14 @@
 //! The keep-alives of sessions and of their leases (rules 3 and 4).
 //!
 //! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
-//! one confirms it. Waiting for the next one instead would use up a third of the TTL.
+//! one confirms it. Waiting for the next one instead would use up a third of the TTL. Checked by
+//! `check_invariants`.
 
 use std::time::Duration;
 
 use super::{Link, watches::LinkWatch};
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::ensure;
 use crate::{
     id::{LeaseId, SessionId},
     mutant::Mutant,
@@ -25,6 +28,8 @@ pub(super) struct KeptLease {
     sent_at: Duration,
     /// The time since which the current member owes a confirmation.
     waiting_since: Option<Duration>,
+    /// The send time of the newest renewal that a member has confirmed.
+    confirmed_at: Duration,
 }
 
 /// A keep-alive in flight.
@@ -37,7 +42,14 @@ pub(super) struct Renewal {
 
 impl KeptLease {
     pub(super) fn new(ttl: Duration, now: Duration) -> Self {
-        Self { ttl, requested_at: now, is_due: false, sent_at: now, waiting_since: None }
+        Self {
+            ttl,
+            requested_at: now,
+            is_due: false,
+            sent_at: now,
+            waiting_since: None,
+            confirmed_at: now,
+        }
     }
 
     pub(super) fn disconnected(&mut self) {
@@ -47,6 +59,7 @@ impl KeptLease {
     /// Records a renewal by an attach request that was sent at `sent_at`.
     pub(super) fn attached(&mut self, sent_at: Duration) {
         self.is_due &= self.requested_at > sent_at;
+        self.confirmed_at = self.confirmed_at.max(sent_at);
     }
 
     /// Returns whether the handles still renew the lease. They do not say when they stop.
@@ -58,6 +71,17 @@ impl KeptLease {
     fn is_overdue(&self, now: Duration, slack: Duration) -> bool {
         let patience = (self.ttl / 6).max(RENEWAL_MAX.min(self.ttl / 12 * 5));
         self.waiting_since.is_some_and(|since| now.saturating_sub(since) >= patience + slack)
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self, is_connected: bool) -> Result<(), String> {
+        let is_in_flight = is_connected && self.waiting_since.is_some();
+        ensure!(
+            self.requested_at <= self.confirmed_at || self.is_due || is_in_flight,
+            "the keep-alive from {:?} is not confirmed, due or in flight",
+            self.requested_at
+        );
+        Ok(())
     }
 }
 
@@ -145,6 +169,7 @@ impl Link {
         let epoch = its.reported_epoch();
         let Some(kept) = its.leases.get_mut(&lease) else { return };
         kept.waiting_since = (kept.sent_at > sent_at).then_some(kept.sent_at);
+        kept.confirmed_at = kept.confirmed_at.max(sent_at);
         let ttl = kept.ttl;
         let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
         let until = self.earliest_end(from, ttl);

@@ -3,11 +3,14 @@
 //! It owns no socket, clock or source of randomness. The owner of the socket reports connects and
 //! disconnects, passes in received frames, and sends outgoing ones.
 //!
-//! Invariant: each submitted request is answered exactly once. A session's writes keep their
-//! sequence numbers across connections until answered. A write without a session is never resent.
+//! Invariants: each submitted request other than a keep-alive is answered exactly once, and a
+//! session's writes keep their sequence numbers across connections until answered. Both are checked
+//! by `Link::check_invariants`. A write without a session is never resent. Asserted in `send`.
 
 mod admin;
 mod affinity;
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod keep_alives;
 mod liveness;
 mod pages;
@@ -81,6 +84,8 @@ pub(crate) struct Link {
     liveness: Liveness,
     pending: BTreeMap<u64, Pending>,
     pending_bytes: usize,
+    /// The number of accepted requests whose response the host has not taken yet.
+    unanswered: usize,
     pages: pages::PageWindow,
     /// The session and sequence number of each write whose caller still waits.
     awaited: BTreeSet<(SessionId, u64)>,
@@ -199,6 +204,7 @@ impl Link {
             liveness: Liveness::default(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
+            unanswered: 0,
             pages: pages::PageWindow::default(),
             awaited: BTreeSet::new(),
             sessions: BTreeMap::new(),
@@ -327,6 +333,7 @@ impl Link {
             }
             ask.put(&mut frame);
             if let Some(pending) = self.pending.get_mut(&ask.number) {
+                debug_assert!(!pending.sent || pending.is_repeatable(), "{pending:?} is resent");
                 pending.sent = true;
             }
         }
@@ -334,7 +341,12 @@ impl Link {
     }
 
     pub(crate) fn next_event(&mut self) -> Option<LinkEvent> {
-        self.link_events.pop_front()
+        let event = self.link_events.pop_front()?;
+        if event.is_response() {
+            debug_assert!(self.unanswered > 0, "{event:?} answers no request");
+            self.unanswered = self.unanswered.saturating_sub(1);
+        }
+        Some(event)
     }
 
     /// Times out overdue requests, and abandons an unresponsive member.
@@ -586,6 +598,22 @@ impl Link {
 
     fn emit(&mut self, output: Output) {
         self.link_events.push_back(LinkEvent::Output(output));
+    }
+}
+
+impl LinkEvent {
+    /// Returns whether this is the final event of a request.
+    fn is_response(&self) -> bool {
+        match self {
+            Self::Output(output) => {
+                matches!(
+                    output,
+                    Output::Reply { .. } | Output::Read { .. } | Output::Session { .. }
+                )
+            }
+            Self::Refused(..) | Self::Withheld(_) | Self::Learned(..) => true,
+            Self::Armed { .. } | Self::Content { .. } | Self::Unarmed(..) => false,
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Requests that a member refuses (docs/design/remote.md, "Refusals").
 //!
 //! Invariant: a session's write that has timed out is applied before its later ones, or the session
-//! ends. It is never dropped.
+//! ends. It is never dropped. Asserted in `drop_unapplied`.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ impl Link {
                 return self.session_over(session, Detach::Moved);
             }
         }
-        self.remove(number);
+        self.drop_unapplied(number);
         self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
         match place {
             // The session is no longer being renewed.
@@ -117,10 +117,16 @@ impl Link {
             }
         }
         for number in behind {
-            self.remove(number);
+            self.drop_unapplied(number);
             self.link_events.push_back(LinkEvent::Withheld(Ticket(number)));
         }
         close.into_iter().for_each(|close| self.send_request(close));
+    }
+
+    /// Removes a request that has had no effect.
+    fn drop_unapplied(&mut self, number: u64) {
+        let has_timed_out = self.remove(number).is_some_and(|pending| pending.given_up);
+        debug_assert!(!has_timed_out, "write {number} is dropped after it has timed out");
     }
 }
 

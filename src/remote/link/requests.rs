@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct Pending {
     pub(super) what: Operation,
     pub(super) requested_at: Duration,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// Whether it may have reached a member.
     pub(super) sent: bool,
     /// Whether it was sent to the current member, or is queued for it.
@@ -46,7 +46,7 @@ pub(super) struct Pending {
 
 impl Pending {
     /// Returns whether the request may be sent to another member after it has reached one.
-    fn is_repeatable(&self) -> bool {
+    pub(super) fn is_repeatable(&self) -> bool {
         match &self.what {
             // A retry with the same secret could move the session that it has opened.
             Operation::Request(Request::OpenSession { .. }) => self.draws_again,
@@ -222,6 +222,7 @@ impl Link {
             is_superseded: false,
         };
         self.pending.insert(number, pending);
+        self.unanswered += 1;
         self.send_request(number);
         if let Some(pending) = self.pending.get_mut(&number) {
             pending.is_delayed = is_throttled || !pending.in_flight;

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::{Link, LinkEvent, LinkOptions};
+use super::{ConnectionState, Link, LinkEvent, LinkOptions};
 use crate::{
     Filter, Lineage, Op, Path, Secret, SessionId, Zxid,
+    invariant::assert_detected,
     op::{Identities, Outcome},
     remote::{
         ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
@@ -151,6 +152,7 @@ fn tell(link: &mut Link, number: u64, what: ServerPayload) {
     let mut frame = BytesMut::new();
     ServerMessage { number, what }.put(&mut frame);
     link.receive(frame.freeze()).expect("valid");
+    assert_eq!(link.check_invariants(), Ok(()));
 }
 
 #[test]
@@ -592,4 +594,31 @@ fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() 
 fn sent(link: &mut Link) -> Vec<Ticket> {
     let messages = link.send(1 << 20).into_iter().flat_map(ClientMessage::all);
     messages.map(|message| Ticket(message.expect("valid").number)).collect()
+}
+
+#[test]
+fn broken_invariants_are_detected() {
+    let valid = || {
+        let mut link = link();
+        let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
+        let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+        let txn = Op::Get { path: path("/a") }.into();
+        link.submit(Request::SessionTxn { seq, txn }).expect("there is room");
+        link.begin_turn(Duration::from_secs(1));
+        link.keep_alive(session, 1, 0).expect("it is attached");
+        link
+    };
+    assert_detected::<Link>(
+        valid,
+        Link::check_invariants,
+        &[
+            ("but 0 wait", |link| link.pending.clear()),
+            ("2 responses", |link| link.link_events.push_back(LinkEvent::Withheld(Ticket(1)))),
+            ("not awaited", |link| link.seq_mut(2).expect("it is the write").seq += 1),
+            ("2 writes are awaited", |link| link.awaited.extend(SessionId::new(8).zip(Some(1)))),
+            ("has outlived", |link| link.sessions.clear()),
+            ("the size of the pending requests", |link| link.pending_bytes += 1),
+            ("not confirmed, due or in flight", |link| link.connection = ConnectionState::Down),
+        ],
+    );
 }

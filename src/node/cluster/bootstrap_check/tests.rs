@@ -1,4 +1,5 @@
 use super::*;
+use crate::invariant::assert_detected;
 
 const OWN: ProcessId = ProcessId(1);
 const OPTIONS: CheckOptions = CheckOptions {
@@ -120,4 +121,30 @@ fn never_found_outranks_found_at_once_but_not_a_restore() {
     restore.contacted(&name("survivor"), Report::Data, seconds(0));
     assert_eq!(decide(&mut restore, 2), Err(Wait::Contacted(name("survivor"))));
     decide(&mut restore, 3).unwrap();
+}
+
+#[test]
+fn a_permit_without_its_evidence_is_detected() {
+    const NOW: Duration = Duration::ZERO;
+    let valid = || {
+        let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
+        decide(&mut check, 0).expect("both founders are empty");
+        check
+    };
+    assert_detected::<BootstrapCheck>(
+        valid,
+        |check| check.check_permit(NOW),
+        &[
+            ("HasMet", |check| check.contacted(&name("c"), Report::Data, NOW)),
+            ("OnlyJoins", |check| check.contacted(&name("c"), Report::OnlyJoins, NOW)),
+            ("c has not answered", |check| {
+                drop(check.founders.insert(name("c"), Founder::default()))
+            }),
+            ("for 2 founders", |check| check.answered(&name("b"), OWN, Report::Empty, NOW)),
+            ("several processes", |check| {
+                check.claimed(&name("b"), ProcessId(3), NOW);
+                check.claimed(&name("b"), ProcessId(2), NOW);
+            }),
+        ],
+    );
 }

@@ -9,6 +9,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, transfer_ticks};
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, check_total, ensure};
 use crate::{
     id::NodeId,
     node::Message,
@@ -19,7 +21,7 @@ use crate::{
 pub(super) struct Incoming {
     tick: u64,
     pub(super) frames: BTreeMap<(NodeId, Split), Incomplete>,
-    /// Invariant: the memory that `frames` use.
+    /// Invariant: the memory that `frames` use. Checked by `check_invariants`.
     pub(super) bytes: usize,
     /// The senders whose pieces have been requested recently.
     pulls: BTreeMap<NodeId, Pull>,
@@ -238,6 +240,23 @@ impl Incoming {
     fn take(&mut self, key: (NodeId, Split)) -> Option<Incomplete> {
         self.frames.remove(&key).inspect(|frame| self.bytes -= frame.bytes)
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let count = self.frames.len();
+        let bytes = self.bytes;
+        ensure!(count <= FRAMES_MAX, "{count} frames are incomplete, more than {FRAMES_MAX}");
+        ensure!(bytes <= BYTES_MAX, "incomplete frames use {bytes} bytes, more than {BYTES_MAX}");
+        for ((from, _), frame) in self.frames.iter().take(SCAN_MAX) {
+            let ticks = self.tick - frame.progress_tick;
+            ensure!(
+                ticks <= RETAINED_TICKS,
+                "a frame of {from} has had no piece for {ticks} ticks"
+            );
+        }
+        let sizes = self.frames.values().map(|frame| frame.bytes);
+        check_total("the size of the incomplete frames", bytes, sizes)
+    }
 }
 
 impl Arrivals {
@@ -324,3 +343,28 @@ const WINDOW_MAX: usize = 32 * MISSING_MAX;
 const ROUND_TRIP_TICKS_MAX: u64 = 8;
 /// The number of repetitions of an unanswered request, after which its frames are abandoned.
 const FAILURES_MAX: u32 = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut incoming = Incoming::default();
+            let key = (NodeId::new(1).expect("not 0"), Split::new(0, 1_000, 256));
+            incoming.add_piece(key, 0, b"piece", &mut Vec::new());
+            incoming
+        };
+        assert_detected::<Incoming>(
+            valid,
+            Incoming::check_invariants,
+            &[
+                ("is recorded as", |incoming| incoming.bytes += 1),
+                ("bytes, more than", |incoming| incoming.bytes += BYTES_MAX),
+                ("has had no piece", |incoming| incoming.tick += RETAINED_TICKS + 1),
+            ],
+        );
+    }
+}

@@ -7,7 +7,8 @@
 //!
 //! All times here are in link ticks, at most 20 per second (`Config::link_ticks`).
 //!
-//! Invariant: retained and incomplete frames are each bounded in number, size and age.
+//! Invariant: retained and incomplete frames are each bounded in number, size and age. Checked by
+//! `check_invariants`.
 
 mod incoming;
 mod outgoing;
@@ -86,6 +87,12 @@ impl Fragments {
     pub(in crate::node) fn tick(&mut self, out: &mut Vec<Message>) {
         self.outgoing.tick();
         self.incoming.tick(out);
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
+        self.outgoing.check_invariants()?;
+        self.incoming.check_invariants()
     }
 }
 

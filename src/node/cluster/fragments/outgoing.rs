@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, transfer_ticks};
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{check_total, ensure};
 use crate::{
     id::NodeId,
     node::Message,
@@ -16,11 +18,12 @@ pub(super) struct Outgoing {
     /// The transport's size limit.
     limit: Option<usize>,
     /// It starts at the boot nonce, so that ids differ between boots. Invariant: it is even.
+    /// Checked by `check_invariants`.
     next_id: u64,
     tick: u64,
     /// The split frames, from the least to the most recently used.
     pub(super) frames: VecDeque<Sent>,
-    /// Invariant: the total size of `frames`.
+    /// Invariant: the total size of `frames`. Checked by `check_invariants`.
     pub(super) bytes: usize,
     /// The peers that have recently lost much of a burst, each with the tick of the last sign of
     /// it.
@@ -119,6 +122,21 @@ impl Outgoing {
     fn forget_oldest(&mut self) {
         self.bytes -= self.frames.pop_front().map_or(0, |sent| sent.frame.len());
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        ensure!(self.next_id % 2 == 0, "the id {} of the next split frame is odd", self.next_id);
+        let count = self.frames.len();
+        let bytes = self.bytes;
+        ensure!(count <= FRAMES_MAX, "{count} frames are retained, more than {FRAMES_MAX}");
+        ensure!(bytes <= BYTES_MAX, "{bytes} bytes are retained, more than {BYTES_MAX}");
+        // A frame expires only after the older ones, which may be larger.
+        let ticks_max = RETAINED_TICKS.max(transfer_ticks(BYTES_MAX));
+        let ticks = self.frames.front().map_or(0, |oldest| self.tick - oldest.used_tick);
+        ensure!(ticks <= ticks_max, "an unused frame has been retained for {ticks} ticks");
+        let sizes = self.frames.iter().map(|sent| sent.frame.len());
+        check_total("the size of the retained frames", bytes, sizes)
+    }
 }
 
 impl Sent {
@@ -138,3 +156,29 @@ impl Sent {
 const PULLED_TICKS: u64 = 20;
 /// The time after a heavy loss for which the link counts as congested.
 const CONGESTED_TICKS: u64 = 200;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut outgoing = Outgoing::new(Some(256), 7);
+            let message = Message::new(NodeId::new(2).expect("not 0"), vec![0; 1_000].into());
+            outgoing.send(message, &mut Vec::new());
+            outgoing
+        };
+        assert_detected::<Outgoing>(
+            valid,
+            Outgoing::check_invariants,
+            &[
+                ("is odd", |outgoing| outgoing.next_id += 1),
+                ("recorded as 1001, but is 1000", |outgoing| outgoing.bytes += 1),
+                ("bytes are retained", |outgoing| outgoing.bytes += BYTES_MAX),
+                ("has been retained", |outgoing| outgoing.tick = u64::MAX),
+            ],
+        );
+    }
+}

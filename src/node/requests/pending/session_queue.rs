@@ -9,6 +9,8 @@ use super::{
     refuse_if,
     window::{Position, Window},
 };
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{check_consecutive, check_total, ensure};
 use crate::{
     config::{Config, Limits},
     id::SessionId,
@@ -24,7 +26,7 @@ pub(crate) struct SessionQueue {
     /// The sequence number up to which all commands have been answered.
     answered: u64,
     acked: u64,
-    /// Invariant: the sequence numbers are consecutive.
+    /// Invariant: the sequence numbers are consecutive. Checked by `check_invariants`.
     pending: VecDeque<SessionCommand>,
     pending_bytes: usize,
     /// The number of commands at the front of `pending` that the current leader has been sent.
@@ -273,5 +275,52 @@ impl SessionQueue {
 
     pub(super) fn into_commands(self) -> VecDeque<SessionCommand> {
         self.pending
+    }
+
+    /// Returns the number and the total size of the pending commands.
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn totals(&self) -> (usize, usize) {
+        (self.pending.len(), self.pending_bytes)
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        check_consecutive("the sequence numbers", self.pending.iter().map(|pending| pending.seq))?;
+        let first = self.pending.front().map_or(self.next_seq, |pending| pending.seq);
+        let count = self.pending.len();
+        let unanswered = self.answered + 1..self.next_seq;
+        let queued = first..first + count as u64;
+        ensure!(queued == unanswered, "commands {queued:?} are queued instead of {unanswered:?}");
+        ensure!(self.in_flight <= count, "{} of {count} commands are in flight", self.in_flight);
+        let sizes = self.pending.iter().map(|pending| pending.command.len());
+        check_total("the size of the commands", self.pending_bytes, sizes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let session = SessionId::new(7).expect("not 0");
+            let mut queue = SessionQueue::new(1, 4);
+            for seq in [5, 6] {
+                queue.push(Ticket(seq), &Seq { session, epoch: 1, seq, acked: 0 }, "abc".into(), 0);
+            }
+            queue
+        };
+        assert_detected::<SessionQueue>(
+            valid,
+            SessionQueue::check_invariants,
+            &[
+                ("not consecutive", |queue| queue.pending[1].seq += 1),
+                ("5..7 are queued instead of 5..8", |queue| queue.next_seq += 1),
+                ("3 of 2 commands", |queue| queue.in_flight = 3),
+                ("the size", |queue| queue.pending_bytes += 1),
+            ],
+        );
     }
 }

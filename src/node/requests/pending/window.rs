@@ -2,9 +2,13 @@
 //! (docs/design/requests.md, "Flow control").
 //!
 //! Invariant: the window never stays shut. A command that is seen releases all that were sent
-//! before it, whatever became of them, and a silence admits a further one.
+//! before it, whatever became of them, and a silence admits a further one. Checked by
+//! `check_invariants`.
 
 use std::{collections::VecDeque, time::Duration};
+
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 
 /// Admits as many bytes as were answered in about the last second, plus a minimum. Commands
 /// therefore queue for about that long on links, disks and the leader, whatever their speed. The
@@ -13,11 +17,12 @@ use std::{collections::VecDeque, time::Duration};
 pub(super) struct Window {
     /// The bytes that have been sent.
     sent: u64,
-    /// The bytes up to the newest command that has been seen. Invariant: at most `sent`.
+    /// The bytes up to the newest command that has been seen. Invariant: at most `sent`. Checked by
+    /// `check_invariants`.
     released: u64,
     /// The bytes that were answered in each recent tick, oldest first.
     answered: VecDeque<(Duration, u64)>,
-    /// Invariant: the sum of `answered`.
+    /// Invariant: the sum of `answered`. Checked by `check_invariants`.
     answered_bytes: u64,
     /// The least time that an answer of the current leader has taken.
     latency_min: Option<Duration>,
@@ -106,6 +111,20 @@ impl Window {
     fn in_flight(&self) -> u64 {
         self.sent - self.released
     }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let &Self { sent, released, answered_bytes, active_at, now, .. } = self;
+        ensure!(released <= sent, "the window has released {released} of {sent} bytes");
+        if self.answered.len() <= SCAN_MAX {
+            let sum: u64 = self.answered.iter().map(|(_, bytes)| bytes).sum();
+            ensure!(sum == answered_bytes, "{sum} bytes were answered, not {answered_bytes}");
+        }
+        ensure!(active_at <= now, "the window's silence begins at {active_at:?}, after {now:?}");
+        let must_admit = released == sent || now - active_at >= SILENCE;
+        ensure!(!must_admit || self.admits(0), "the window is shut although it is idle or silent");
+        Ok(())
+    }
 }
 
 /// Returns the time that a narrow link takes for the part of `bytes` that exceeds the window of an
@@ -127,3 +146,28 @@ const HORIZON_MAX: Duration = Duration::from_millis(2_400);
 const SILENCE: Duration = Duration::from_millis(250);
 /// The rate that is assumed for a link while nothing is answered: 1 Mbit/s.
 const NARROW_BYTES_PER_SECOND: f64 = 128_000.0;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::assert_detected;
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        let valid = || {
+            let mut window = Window::default();
+            let position = window.send(10);
+            window.answer(position);
+            window
+        };
+        assert_detected::<Window>(
+            valid,
+            Window::check_invariants,
+            &[
+                ("released 11 of 10", |window| window.released += 1),
+                ("10 bytes were answered, not 9", |window| window.answered_bytes -= 1),
+                ("silence begins", |window| window.active_at = Duration::MAX),
+            ],
+        );
+    }
+}

@@ -1,0 +1,222 @@
+//! The checks of a node's invariants (docs/design/run-loop.md, "Invariants").
+//!
+//! Those that guard the disk and the applied state run in every build. The simulator runs the rest.
+
+use crate::{
+    consensus::{Consensus, RaftWrite},
+    invariant::ensure,
+    node::{Ended, Node, SnapshotWrite},
+    wire::{HardState, LogEntry},
+};
+
+/// The Raft state that the store has once all writes so far are durable.
+#[derive(Debug, Default)]
+pub(super) struct LogEnd {
+    /// The index of the last entry, or of the snapshot if no entry follows it.
+    index: u64,
+    term: u64,
+    vote: u64,
+}
+
+impl Node {
+    /// Checks that the next write, which includes `raft`, may follow the earlier ones, and records
+    /// where it leaves the log.
+    pub(super) fn admit_write(&mut self, raft: Option<&RaftWrite>) -> Result<(), String> {
+        self.disk.check_next_write()?;
+        if let Some(to) = self.disk.next.compact_to {
+            let covers = |step: &SnapshotWrite| match step {
+                SnapshotWrite::Install { index, .. } => *index >= to,
+                _ => false,
+            };
+            let is_covered = self.disk.next.snapshot.iter().any(covers);
+            ensure!(is_covered, "the log would be compacted to index {to} without a snapshot");
+        }
+        raft.map_or(Ok(()), |raft| self.log_end.advance(raft, self.consensus.applied_index()))
+    }
+
+    /// Checks that the entry at `index` is the next one to apply.
+    pub(super) fn check_next_entry(&self, index: u64) -> Result<(), String> {
+        let applied = self.log.applied;
+        // A state that was copied from a peer is ahead of the log.
+        let is_next =
+            if self.integrity.covers(index) { index <= applied } else { index == applied + 1 };
+        ensure!(is_next, "entry {index} would be applied to the state at index {applied}");
+        if let Some(last) = self.log.tail.last_index() {
+            ensure!(index == last + 1, "entry {index} would follow entry {last} in the log tail");
+        }
+        Ok(())
+    }
+
+    /// Stops the node because an invariant does not hold. Its memory cannot be trusted, so it sends
+    /// no queued message and issues no further write.
+    pub(crate) fn end_with_violation(&mut self, violation: String) {
+        let why = format!(
+            "an internal invariant is violated: {violation}; restart the member, and please report \
+             this as a bug"
+        );
+        self.violation.get_or_insert(violation);
+        self.disk.held = None;
+        self.drain.messages.clear();
+        self.end(Ended::Consensus { why });
+    }
+
+    /// Checks the invariants of all parts. Also fails if a violation has stopped the node.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        self.violation.clone().map_or(Ok(()), Err)?;
+        self.disk.check_invariants()?;
+        self.log.check_invariants()?;
+        self.fragments.check_invariants()?;
+        self.order.check_invariants(&self.config, self.clock.tick)?;
+        self.early.check_invariants()?;
+        self.pending.check_invariants()?;
+        self.reads.rounds.check_invariants()?;
+        self.freshness.check_invariants()?;
+        let mut sent = self.transfers.outgoing.values().chain(self.transfers.states.values());
+        sent.try_for_each(|outgoing| outgoing.check_invariants())
+    }
+}
+
+impl LogEnd {
+    pub(super) fn of(consensus: &Consensus) -> Self {
+        Self { index: consensus.last_index(), term: consensus.term(), vote: consensus.vote() }
+    }
+
+    /// Moves past `write`. Fails if it leaves a gap, replaces an entry up to `applied`, or takes
+    /// back a term or a vote.
+    fn advance(&mut self, write: &RaftWrite, applied: u64) -> Result<(), String> {
+        if let Some(index) = write.install.as_ref().map(|meta| meta.index) {
+            ensure!(index >= applied, "snapshot {index} would replace applied entry {applied}");
+            self.index = index;
+        }
+        if let Some(&LogEntry { index: first, .. }) = write.entries.first() {
+            let end = self.index;
+            ensure!(first <= end + 1, "entry {first} would be written after entry {end}");
+            ensure!(first > applied, "entry {first} would be replaced after it was applied");
+            for (&LogEntry { index, .. }, expected) in write.entries.iter().zip(first..) {
+                ensure!(index == expected, "entry {index} would be written as entry {expected}");
+                self.index = index;
+            }
+        }
+        if let Some(HardState { term, vote, .. }) = write.hard_state {
+            ensure!(term >= self.term, "term {term} would be written after term {}", self.term);
+            let may_vote = term > self.term || self.vote == 0 || vote == self.vote;
+            ensure!(may_vote, "the vote in term {term} would change from {} to {vote}", self.vote);
+            self.term = term;
+            self.vote = vote;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{
+        invariant::{Corruption, assert_detected},
+        node::{
+            Output,
+            tests::{Cluster, create, id, plain},
+        },
+        wire::{EntryKind, SnapshotMeta},
+    };
+
+    fn leader() -> Node {
+        Cluster::elected(1).nodes.remove(&id(1)).expect("it runs")
+    }
+
+    fn assert_stopped(node: &Node, expected: &str) {
+        let why = node.ended().expect(expected).to_string();
+        assert!(why.contains(expected) && why.ends_with("report this as a bug"), "{why}");
+        assert!(node.check_invariants().is_err_and(|why| why.contains(expected)));
+    }
+
+    /// Drains a node that must neither write nor send, although its local record has changed.
+    fn drain_without_writes(node: &mut Node) -> Vec<Output> {
+        node.identity.set_recovering(true);
+        let mut outputs = Vec::new();
+        while let Some(ready) = node.ready() {
+            assert!(ready.write.is_none() && ready.messages.is_empty(), "{ready:?}");
+            outputs.extend(ready.outputs);
+        }
+        outputs
+    }
+
+    #[test]
+    fn a_write_that_would_damage_the_log_stops_the_node_instead() {
+        let corruptions: [Corruption<Node>; 3] = [
+            ("would be written after entry", |node| node.log_end.index -= 1),
+            ("would be written after term", |node| node.log_end.term += 1),
+            ("without a snapshot", |node| node.disk.next.compact_to = Some(2)),
+        ];
+        for (expected, corrupt) in corruptions {
+            let mut node = leader();
+            node.submit(plain(create("/a"))).expect("there is room");
+            corrupt(&mut node);
+            let outputs = drain_without_writes(&mut node);
+            assert!(matches!(outputs[..], [Output::Reply { result: Err(_), .. }]), "{outputs:?}");
+            assert_stopped(&node, expected);
+        }
+    }
+
+    #[test]
+    fn an_entry_out_of_order_stops_the_node_before_it_is_applied() {
+        let corruptions: [Corruption<Node>; 3] = [
+            ("would be applied to the state", |node| node.log.applied -= 1),
+            ("would be applied to the state", |node| node.log.applied += 1),
+            ("in the log tail", |node| node.log.tail.push(node.log.applied + 1, 0)),
+        ];
+        for (expected, corrupt) in corruptions {
+            let mut node = leader();
+            node.submit(plain(create("/a"))).expect("there is room");
+            let (_, token) = node.ready().and_then(|ready| ready.write).expect("its entry");
+            node.confirm(token).expect("its own token");
+            node.submit(plain(create("/b"))).expect("there is room");
+            let zxid = node.zxid();
+            corrupt(&mut node);
+            assert_eq!(drain_without_writes(&mut node).len(), 2);
+            assert_eq!(node.zxid(), zxid);
+            assert_stopped(&node, expected);
+        }
+    }
+
+    #[test]
+    fn a_write_must_continue_the_log_the_term_and_the_vote() {
+        let valid = || {
+            let entry = |index| LogEntry::new(index, 3, EntryKind::Normal, Bytes::new());
+            let hard_state = Some(HardState::new(3, 1, 7));
+            RaftWrite { entries: vec![entry(8), entry(9)], hard_state, ..RaftWrite::default() }
+        };
+        let check = |write: &RaftWrite| LogEnd { index: 9, term: 3, vote: 1 }.advance(write, 7);
+        assert_detected::<RaftWrite>(
+            valid,
+            check,
+            &[
+                ("11 would be written after entry 9", |write| write.entries[0].index = 11),
+                ("7 would be replaced", |write| write.entries[0].index = 7),
+                ("10 would be written as entry 9", |write| write.entries[1].index = 10),
+                ("after term 3", |write| write.hard_state = Some(HardState::new(2, 1, 7))),
+                ("from 1 to 2", |write| write.hard_state = Some(HardState::new(3, 2, 7))),
+                ("snapshot 0 would replace", |write| write.install = Some(SnapshotMeta::default())),
+            ],
+        );
+    }
+
+    #[test]
+    fn broken_invariants_are_detected() {
+        assert_detected::<Node>(
+            leader,
+            Node::check_invariants,
+            &[
+                ("the size of the log tail", |node| node.log.tail.bytes += 1),
+                ("after the applied index", |node| node.log.tail.push(node.log.applied + 1, 0)),
+                ("are not consecutive", |node| {
+                    node.log.tail.push(1, 0);
+                    node.log.tail.push(1, 0);
+                }),
+            ],
+        );
+    }
+}
