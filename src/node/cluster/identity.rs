@@ -40,9 +40,7 @@ pub(crate) struct Identity {
     backup: Option<u32>,
     /// The founding members, while this member is a founder.
     founders: Option<BTreeSet<NodeId>>,
-    founded: bool,
-    /// Whether the store of this founder had not completed its bootstrap at the start of this boot.
-    bootstraps: bool,
+    stage: BootstrapStage,
     /// Whether the bootstrap check lets this founder agree to the bootstrap.
     is_permitted: bool,
     /// Whether the store has met a cluster while it had no data. It then never bootstraps one.
@@ -88,6 +86,17 @@ pub(crate) struct Identity {
     unrecorded: BTreeSet<NodeId>,
     /// The number of records that are being written.
     records_out: usize,
+}
+
+/// The progress of the bootstrap in this boot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum BootstrapStage {
+    /// This member is a founder without a cluster.
+    Pending,
+    /// This boot has completed the bootstrap.
+    Completed,
+    /// An earlier boot has completed the bootstrap, or this member joins its cluster.
+    NotNeeded,
 }
 
 /// The reason why the local record in a store is rejected.
@@ -174,8 +183,11 @@ impl Identity {
             opening: Opening::default(),
             bootstrap,
             backup,
-            founded: founders.is_none(),
-            bootstraps: founders.is_some(),
+            stage: if founders.is_some() {
+                BootstrapStage::Pending
+            } else {
+                BootstrapStage::NotNeeded
+            },
             is_permitted: false,
             has_met_cluster: false,
             founders,
@@ -241,8 +253,9 @@ impl Identity {
         before.into_iter().for_each(|pin| self.opening.before.push(pin.incarnation.boot));
         self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
         self.pins.insert(self.id, self.own);
-        self.founded |= record.founded;
-        self.bootstraps &= !record.founded;
+        if record.founded {
+            self.stage = BootstrapStage::NotNeeded;
+        }
         self.has_met_cluster = record.has_met_cluster;
         self.recovering |= record.recovering;
         self.diverged_at = record.diverged_at;
@@ -316,7 +329,7 @@ impl Identity {
             version: RECORD_VERSION,
             bootstrap: self.bootstrap,
             founder: self.founders.is_some(),
-            founded: self.founded,
+            founded: self.is_founded(),
             recovering: self.recovering,
             pins: pins.freeze(),
             diverged_at: self.diverged_at,
@@ -423,7 +436,7 @@ impl Identity {
         // Nothing depends on a learner before its promotion, which follows this record in the log.
         // A barrier would silence a leader with a slow disk for longer than an election timeout.
         let is_learner = membership.members.get(&from).is_some_and(|member| !member.voter);
-        if is_first && is_learner && self.founded && self.may_send() {
+        if is_first && is_learner && self.is_founded() && self.may_send() {
             self.amended = true;
         } else {
             self.changed = true;
@@ -556,7 +569,7 @@ impl Identity {
 
     /// Returns `true` if this member may campaign, vote and acknowledge entries.
     pub(crate) fn takes_part(&self) -> bool {
-        self.founded || Mutant::FounderHurries.active()
+        self.is_founded() || Mutant::FounderHurries.active()
     }
 
     /// Returns `true` if the local record needs to be written.
@@ -586,7 +599,7 @@ impl Identity {
         Hello {
             bootstrap: self.bootstrap,
             founder: self.founders.is_some(),
-            founded: self.founded,
+            founded: self.is_founded(),
             pins: pins_of(&self.durable).collect(),
             reply,
             opening: self.opening.clone(),

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Identity, is_newer_or_same};
+use super::{BootstrapStage, Identity, is_newer_or_same};
 use crate::{
     id::{Incarnation, NodeId, StoreId},
     node::reporting::waiting::Waiting,
@@ -33,7 +33,7 @@ impl Identity {
     ) -> Result<(), Refusal> {
         let is_new = hello.is_some() && !self.replaced.contains(&sender.store);
         let has_room = self.replaced.len() < REPLACED_MAX;
-        if self.founded || !self.is_founder(from) || !is_new || !has_room {
+        if self.is_founded() || !self.is_founder(from) || !is_new || !has_room {
             return Err(Refusal::Wiped);
         }
         self.replaced.extend(self.pins.insert(from, sender).map(|known| known.store));
@@ -56,7 +56,7 @@ impl Identity {
         let Some(founders) = self.founders.as_ref() else {
             return Ok(());
         };
-        if self.founded || !hello.founder || !founders.contains(&from) {
+        if self.is_founded() || !hello.founder || !founders.contains(&from) {
             return Ok(());
         }
         if hello.bootstrap != self.bootstrap {
@@ -113,7 +113,8 @@ impl Identity {
 
     /// Completes the bootstrap if every founder has durably pinned every store.
     pub(super) fn try_complete_bootstrap(&mut self) {
-        let Some(founders) = self.founders.as_ref().filter(|_| !self.founded && self.is_permitted)
+        let Some(founders) =
+            self.founders.as_ref().filter(|_| !self.is_founded() && self.is_permitted)
         else {
             return;
         };
@@ -128,7 +129,7 @@ impl Identity {
     }
 
     fn found(&mut self) {
-        self.founded = true;
+        self.stage = BootstrapStage::Completed;
         self.changed = true;
         self.replaced.clear();
         self.unlisted_by.clear();
@@ -136,7 +137,7 @@ impl Identity {
 
     /// Completes the bootstrap of a sole founder, which needs no agreement.
     pub(crate) fn found_alone(&mut self) {
-        if !self.founded && self.unconfirmed().is_empty() {
+        if !self.is_founded() && self.unconfirmed().is_empty() {
             self.found();
         }
     }
@@ -160,7 +161,12 @@ impl Identity {
 
     /// Returns `true` if this boot has started as that of a founder without a cluster.
     pub(crate) fn bootstraps(&self) -> bool {
-        self.bootstraps
+        self.stage != BootstrapStage::NotNeeded
+    }
+
+    /// Returns `true` unless this member is a founder that has yet to complete the bootstrap.
+    pub(super) fn is_founded(&self) -> bool {
+        self.stage != BootstrapStage::Pending
     }
 
     /// Returns `true` if another founder has not greeted this boot.
@@ -181,12 +187,12 @@ impl Identity {
 
     /// Returns `true` if this member bootstrapped its cluster as the only founder.
     pub(crate) fn founded_alone(&self) -> bool {
-        self.founded && self.founders.as_ref().is_some_and(|founders| founders.len() == 1)
+        self.is_founded() && self.founders.as_ref().is_some_and(|founders| founders.len() == 1)
     }
 
     /// Records that the founder `from` does not list this member.
     pub(crate) fn set_unlisted_by(&mut self, from: NodeId) {
-        if !self.founded && self.is_founder(from) {
+        if !self.is_founded() && self.is_founder(from) {
             self.unlisted_by.insert(from);
         }
     }
@@ -210,7 +216,7 @@ impl Identity {
     /// Returns the other founders while the bootstrap is in progress.
     pub(crate) fn unconfirmed(&self) -> Vec<NodeId> {
         match &self.founders {
-            Some(founders) if !self.founded => {
+            Some(founders) if !self.is_founded() => {
                 founders.iter().copied().filter(|&id| id != self.id).collect()
             }
             _ => Vec::new(),
@@ -218,13 +224,13 @@ impl Identity {
     }
 
     pub(crate) fn waiting(&self) -> Option<Waiting> {
-        if let Some(peer) = self.other_bootstrap.filter(|_| !self.founded) {
+        if let Some(peer) = self.other_bootstrap.filter(|_| !self.is_founded()) {
             return Some(Waiting::OtherBootstrap(peer));
         }
         if !self.unlisted_by.is_empty() {
             return Some(Waiting::Unlisted(self.unlisted_by.iter().copied().collect()));
         }
-        if !self.founded {
+        if !self.is_founded() {
             let unconfirmed = self.unconfirmed().into_iter();
             let mut missing: Vec<_> =
                 unconfirmed.filter(|id| !self.confirmed.contains(id)).collect();
