@@ -73,6 +73,7 @@ mutants! {
     ReadyBeforeVote, "ready-before-vote", "bootstrap", "a replacement is ready before it votes";
     LateCopyBelieved, "late-copy-believed", "bootstrap", "old frames show that an old id is alive";
     // Membership.
+    HalfMayStop, "half-may-stop", "membership", "a voter may stop if half of the voters remain";
     PromotesFirst, "promotes-first", "membership", "a replacement is promoted beside a dead voter";
     KeepsVote, "keeps-vote", "membership", "an instance keeps a founder address that it has lost";
     RescuesTwice, "rescues-twice", "membership", "a rescue ignores an earlier one";
@@ -153,6 +154,10 @@ mutants! {
     ClosesFirst, "closes-first", "remote", "a close does not wait for earlier responses";
     AnsweredBeforeWatch, "answered-before-watch", "remote", "failover puts replies before events";
     DialsOneByOne, "dials-one-by-one", "remote", "a client dials a stale list, one at a time";
+    PaceStaysLow, "pace-stays-low", "remote", "a session's pace does not grow after a refusal";
+    ReusesTokens, "reuses-tokens", "remote", "a restarted member gives workers the same tokens";
+    // ZooKeeper clients.
+    ReplacedConnectionWrites, "replaced-connection-writes", "zookeeper", "a stale resume is served";
     // Recipes.
     OrderOfNames, "order-of-names", "recipes", "contenders queue by name, not by number";
     HeldPastLease, "held-past-lease", "recipes", "a holder ignores its lease deadline";

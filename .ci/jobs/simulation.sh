@@ -24,7 +24,8 @@ swarm() {
     build_checked --example swarm --example simulated_app
     "$output/checked/examples/simulated_app"
     local program=$output/checked/examples/swarm mix
-    "$program" --seeds 200
+    # The seeds take the three kinds of machine in turn.
+    "$program" --seeds 240
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done

@@ -8,7 +8,10 @@
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
 //! `--outside 1` uses remote clients in all runs, and `--outside 0` in none (one run in four).
-//! `--small-messages` does the same for a transport limit of 256 bytes (one run in eight).
+//! `--workers` does the same for `ClientHost`s (one run in eight), `--zookeeper` for ZooKeeper
+//! clients (one in three), and `--small-messages` for a limit of 256 bytes (one in eight).
+//! `--machines host`, `healing` or `member` runs only the swarm, and only on that kind of machine.
+//! `--keep-going 1` prints every failure as it is, instead of shrinking the first.
 //! `--ideal 1` uses short links and fast disks in all runs, instead of those that each seed draws.
 //! `--dense 1` injects only pauses, and `--dense 2` only slow disks and partitions, about every
 //! second. That exercises the failover of remote clients far more than the usual mixes do.
@@ -73,6 +76,9 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     if let Ok(text) = env::var("QUORATE_SIM") {
         return reproduce::replay(&swarm, &text);
     }
+    if options.or("--keep-going", 0) != 0 {
+        return list_failures(&swarm, &batch);
+    }
     let (totals, failure) = run(&swarm, &batch);
     totals.table();
     if let Some(failure) = failure {
@@ -81,7 +87,7 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     for kind in totals.check_coverage(&options)? {
         coverage::inject_alone(kind, &options)?;
     }
-    if Mix::from_options(&options)? != Mix::Random {
+    if Mix::from_options(&options)? != Mix::Random || options.machines.is_some() {
         return Ok(());
     }
     instances::table(&batch)?;
@@ -97,6 +103,9 @@ fn configure(options: &Options) -> Result<Swarm, String> {
     swarm.faulty = Duration::from_secs(options.or("--seconds", 40));
     swarm.faults = Mix::from_options(options)?.faults();
     swarm.outside = options.get("--outside").map(|value| value != 0);
+    swarm.machines = options.machines;
+    swarm.workers = options.get("--workers").map(|value| value != 0);
+    swarm.zookeeper = options.get("--zookeeper").map(|value| value != 0);
     swarm.small_messages = options.get("--small-messages").map(|value| value != 0);
     swarm.harsh_world = options.or("--ideal", 0) == 0;
     swarm.checks_progress = options.fault.is_none_or(FaultKind::is_survivable);
@@ -116,9 +125,25 @@ fn run(swarm: &Swarm, batch: &Batch) -> (Totals, Option<Failure>) {
     (totals.into_inner().expect("no panic"), failure.map(|(_, failure)| failure))
 }
 
+/// Runs all seeds, and prints each failure.
+fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
+    let totals = Mutex::new(Totals::of(batch.count()));
+    batch.first_failure(|seed| {
+        match reproduce::attempt(swarm, &Plan::new(seed)) {
+            Ok(report) => totals.lock().expect("no panic").add(seed, &report),
+            Err(failure) => println!("{failure}\n"),
+        }
+        Ok::<(), ()>(())
+    });
+    let totals = totals.into_inner().expect("no panic");
+    totals.table();
+    let failures = batch.count() - totals.runs;
+    if failures == 0 { Ok(()) } else { Err(format!("{failures} seeds have failed")) }
+}
+
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 13] = [
+const OPTIONS: [&str; 17] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -128,7 +153,11 @@ const OPTIONS: [&str; 13] = [
     "--dense",
     "--fault",
     "--ideal",
+    "--machines",
     "--outside",
+    "--workers",
+    "--zookeeper",
+    "--keep-going",
     "--small-messages",
     "--instances",
     "--numbered",

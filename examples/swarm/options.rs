@@ -2,14 +2,16 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use quorate::sim::FaultKind;
+use quorate::sim::{FaultKind, swarm::MachineKind};
 
-/// Numeric options by name, and the value of `--fault`.
+/// Numeric options by name, and the values of `--fault` and `--machines`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options {
     numbers: BTreeMap<String, u64>,
     /// The only kind of fault to inject.
     pub(super) fault: Option<FaultKind>,
+    /// The only kind of machine to run.
+    pub(super) machines: Option<MachineKind>,
 }
 
 impl Options {
@@ -27,6 +29,10 @@ impl Options {
             let value = pair.get(1).map_or("", String::as_str);
             if name == "--fault" {
                 options.fault = Some(parse_fault(value)?);
+                continue;
+            }
+            if name == "--machines" {
+                options.machines = Some(parse_machines(value)?);
                 continue;
             }
             let number = value.replace('_', "").parse();
@@ -61,6 +67,9 @@ impl fmt::Display for Options {
                 write!(f, " {name} {number}")?;
             }
         }
+        if let Some((name, _)) = MACHINES.iter().find(|(_, kind)| Some(*kind) == self.machines) {
+            write!(f, " --machines {name}")?;
+        }
         self.fault.map_or(Ok(()), |kind| write!(f, " --fault {kind}"))
     }
 }
@@ -78,9 +87,29 @@ fn parse_fault(name: &str) -> Result<FaultKind, String> {
     found.ok_or_else(|| format!("unknown fault {name:?}: must be one of {}", names.join(", ")))
 }
 
+fn parse_machines(name: &str) -> Result<MachineKind, String> {
+    let found = MACHINES.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
+    let names: Vec<&str> = MACHINES.iter().map(|(known, _)| *known).collect();
+    found.ok_or_else(|| format!("unknown machines {name:?}: must be one of {}", names.join(", ")))
+}
+
+const MACHINES: [(&str, MachineKind); 3] = [
+    ("host", MachineKind::Host),
+    ("healing", MachineKind::HealingHost),
+    ("member", MachineKind::Member),
+];
 /// The numeric options that affect the course of a run.
-const RUN_OPTIONS: [&str; 7] =
-    ["--nodes", "--seconds", "--calm", "--dense", "--ideal", "--outside", "--small-messages"];
+const RUN_OPTIONS: [&str; 9] = [
+    "--nodes",
+    "--seconds",
+    "--calm",
+    "--dense",
+    "--ideal",
+    "--outside",
+    "--workers",
+    "--zookeeper",
+    "--small-messages",
+];
 
 #[cfg(test)]
 impl Options {
@@ -97,7 +126,7 @@ mod tests {
 
     #[test]
     fn the_options_that_affect_a_run_are_printed() {
-        let options = Options::of("--fault rollback --seeds 1_000 --nodes 5 --threads 1");
-        assert_eq!(options.to_string(), " --nodes 5 --fault rollback");
+        let options = Options::of("--fault rollback --seeds 1_000 --nodes 5 --machines member");
+        assert_eq!(options.to_string(), " --nodes 5 --machines member --fault rollback");
     }
 }

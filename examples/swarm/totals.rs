@@ -56,6 +56,9 @@ impl Totals {
         total.service_calls += report.service_calls;
         total.service_jobs += report.service_jobs;
         total.recipe_results += report.recipe_results;
+        total.zookeeper_answers += report.zookeeper_answers;
+        total.zookeeper_locks += report.zookeeper_locks;
+        total.healed += report.healed;
         total.killed += report.killed;
         total.cut += report.cut;
         total.progress.time += report.progress.time;
@@ -117,6 +120,11 @@ impl Totals {
             self.total.exchanged, self.total.shown
         );
         println!("{} locks won, {} sessions moved", self.total.acquired, self.total.moves);
+        println!(
+            "{} responses to ZooKeeper clients, {} of their writes under a lock",
+            self.total.zookeeper_answers, self.total.zookeeper_locks
+        );
+        println!("{} machines healed", self.total.healed);
         println!("{} service calls, {} jobs", self.total.service_calls, self.total.service_jobs);
         println!("{} results of recipes", self.total.recipe_results);
         println!("{} membership changes", self.total.changes);

@@ -23,7 +23,7 @@ use crate::{
             writes::WriteQueues,
         },
     },
-    id::Zxid,
+    id::{Lineage, Zxid},
     namespace::View,
     task::{Clock, Executor, HostSignal, Timers},
 };
@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) writes: WriteQueues,
     /// Followers that no node has adopted yet.
     pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
+    /// The newest state that the handles may have read on a node that has stopped.
+    pub(crate) read_position: Mutex<Option<(Lineage, Zxid)>>,
     /// The time after which a request fails. Set by the host.
     pub(crate) request_timeout: Mutex<Duration>,
     pub(crate) write_latency: WriteLatency,
@@ -63,6 +65,7 @@ impl Shared {
             request_timeout: Mutex::new(Duration::from_secs(10)),
             write_latency: WriteLatency::default(),
             followed: Mutex::default(),
+            read_position: Mutex::default(),
             next_id: AtomicU64::new(1),
             handles: None,
         }

@@ -78,6 +78,8 @@ pub struct Config {
     pub(crate) owner_permits: Option<bool>,
     /// Whether the policy for numbered servers changes the membership.
     pub(crate) heals: bool,
+    /// Whether the transport names each member by its id modulo `id_modulus`.
+    pub(crate) addresses_by_number: bool,
     pub(crate) upgrade_delay: Duration,
     /// The latest release whose rules this member can apply. Tests set an earlier one.
     pub(crate) release: Release,
@@ -308,6 +310,7 @@ impl ConfigBuilder {
                 never_found: false,
                 owner_permits: None,
                 heals: false,
+                addresses_by_number: false,
                 upgrade_delay: Duration::from_secs(3600),
                 release: Release::OWN,
                 logger: default_logger(),

@@ -180,6 +180,12 @@ impl ClientHost {
         self.context.inbox.clone()
     }
 
+    /// Returns the member that it uses, for the simulator's checks.
+    #[cfg(feature = "sim")]
+    pub(crate) fn member(&self) -> Option<NodeId> {
+        self.channels.member()
+    }
+
     /// Reads the clocks, for [`turn`](Self::turn).
     pub fn now(&self) -> Now {
         match self.turn_clock {

@@ -139,7 +139,7 @@ impl Inbox {
     }
 
     /// Reports that `peer` is in the middle of a frame that takes long to arrive.
-    #[cfg(feature = "tcp")]
+    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn partial_frame(&self, peer: NodeId) {
         // The host takes this with its next turn, which is at the latest the one of its next tick.
         add_peer(&mut self.queue.lock().arrivals.sending, peer);

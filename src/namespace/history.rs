@@ -15,6 +15,7 @@ use imbl::Vector;
 
 use crate::{
     config::Parameters,
+    cost::{self, Unit},
     id::Zxid,
     mutant::Mutant,
     namespace::{
@@ -126,6 +127,7 @@ impl History {
 
     /// Appends a change. Call [`trim`](Self::trim) once its transaction is complete.
     pub(super) fn push(&mut self, change: Change) {
+        cost::count(Unit::Change, 1);
         self.bytes += change.weight();
         self.sum.add(change.hash);
         self.changes.push_back(change);

@@ -3,6 +3,7 @@
 use std::{array, collections::VecDeque};
 
 use crate::{
+    cost::{self, Unit},
     namespace::{
         look_ahead::PATHS_AHEAD,
         tree::Tree,
@@ -53,6 +54,7 @@ impl Tree {
             if progress.is_paused {
                 break true;
             }
+            cost::count(Unit::Visit, 1);
             let has_next = cursor.advance();
             if is_full || !has_next {
                 break has_next;

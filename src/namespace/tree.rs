@@ -15,6 +15,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::{
     config::Parameters,
+    cost::{self, Unit},
     id::{LeaseId, Zxid},
     mutant::Mutant,
     namespace::{
@@ -316,6 +317,7 @@ impl Tree {
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&Znode> {
+        cost::count(Unit::Visit, 1);
         self.nodes.get(path)
     }
 
@@ -385,6 +387,7 @@ impl Tree {
     /// Undoes the latest change. The deadline index and the digest are not updated, so the tree is
     /// only fit for reading until they are restored.
     pub(super) fn undo(&mut self, change: &Change) {
+        cost::count(Unit::Change, 1);
         let path = change.path.shared();
         let bytes = |value: &Option<Value>| value.as_ref().map_or(0, |it| it.data().len());
         let (before, after) = (bytes(&change.before), bytes(&change.after));

@@ -95,6 +95,7 @@ pub type Member = MemberEntry;
 use crate::{
     config::Config,
     consensus::Consensus,
+    cost::{self, Unit},
     id::{Lineage, NodeId, SessionId, Zxid},
     mutant::Mutant,
     namespace::{Namespace, Past, Scans, View},
@@ -304,7 +305,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns a [`SubmitError`] if the read was not accepted.
-    pub fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+    pub fn read(&mut self, mut read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         self.check_no_conflict()?;
         let max = self.config.limits.pending_count_max;
@@ -322,6 +323,10 @@ impl Node {
                 position
             }
         };
+        if read.consistency == Consistency::Local {
+            read.consistency =
+                self.unreached_floor().map_or(read.consistency, Consistency::AtLeast);
+        }
         let ticket = self.pending.take_ticket();
         self.drain.is_due = true;
         self.reads.push(ticket, read, position, self.clock.tick);
@@ -574,7 +579,9 @@ impl Node {
             incarnation: self.identity.own,
             body,
         };
-        Message::new(to, frame.encode())
+        let bytes = frame.encode();
+        cost::count(Unit::Byte, bytes.len());
+        Message::new(to, bytes)
     }
 
     fn send(&mut self, to: NodeId, body: Body) {

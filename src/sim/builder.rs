@@ -5,7 +5,10 @@ use std::{fmt, num::NonZeroU64, time::Duration};
 use crate::{
     config::{Config, ConfigBuilder, ConfigError},
     id::{ClusterId, NodeId},
-    sim::{Application, Cluster, Faults, Plan, Rng, application::Idle, links::Links},
+    sim::{
+        Application, Cluster, Faults, Plan, Rng, application::Idle, clients::ClientKind,
+        links::Links,
+    },
 };
 
 /// A builder for a [`Cluster`].
@@ -16,7 +19,9 @@ pub struct Builder {
     pub(super) faults: Faults,
     pub(super) grace: Option<Duration>,
     pub(super) disk_thread: bool,
-    pub(super) outside: bool,
+    pub(super) kind: MachineKind,
+    pub(super) clients: ClientKind,
+    pub(super) has_costs: bool,
     pub(super) links: Links,
     pub(super) commit_latency: Duration,
     pub(super) has_hashed_ids: bool,
@@ -24,6 +29,28 @@ pub struct Builder {
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
     pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
     pub(super) invariants: Vec<Invariant>,
+}
+
+/// The way in which the machines run quorate.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum MachineKind {
+    /// A [`Host`](crate::Host) with a transport, as under a `Driver`.
+    Host,
+    /// A [self-healing](crate::driver::HostBuilder::self_healing) host on the application's loop.
+    HealingHost,
+    /// A [`Member`](crate::Member).
+    #[cfg(feature = "tcp")]
+    Member,
+}
+
+impl MachineKind {
+    /// All kinds.
+    pub const ALL: &'static [Self] = &[
+        Self::Host,
+        Self::HealingHost,
+        #[cfg(feature = "tcp")]
+        Self::Member,
+    ];
 }
 
 /// A check that runs after each step. Its error has the name of the failed check and the reason.
@@ -40,7 +67,9 @@ impl Builder {
             faults: Faults::none(),
             grace: None,
             disk_thread: true,
-            outside: false,
+            kind: MachineKind::Host,
+            clients: ClientKind::Local,
+            has_costs: false,
             links: Links::new(),
             commit_latency: Duration::ZERO,
             has_hashed_ids: false,
@@ -99,7 +128,24 @@ impl Builder {
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub fn outside(mut self, are_outside: bool) -> Self {
-        self.outside = are_outside;
+        self.clients = if are_outside { ClientKind::Remote } else { ClientKind::Local };
+        self
+    }
+
+    /// Sets the way in which the machines run quorate. Only plain hosts have hashed ids.
+    pub(super) fn machines(mut self, kind: MachineKind) -> Self {
+        self.kind = kind;
+        self
+    }
+
+    pub(super) fn clients(mut self, kind: ClientKind) -> Self {
+        self.clients = kind;
+        self
+    }
+
+    /// Sets whether the work of a turn takes time.
+    pub(super) fn costs(mut self, has_costs: bool) -> Self {
+        self.has_costs = has_costs;
         self
     }
 
@@ -125,8 +171,8 @@ impl Builder {
         self
     }
 
-    /// Sets the bandwidth of each link between members, in each direction. Frames queue behind each
-    /// other. Default: 0, which is unlimited.
+    /// Sets the bandwidth of each link between members, and of each connection of a remote client,
+    /// in each direction. Frames queue behind each other. Default: 0, which is unlimited.
     pub fn bandwidth(mut self, bits_per_second: u64) -> Self {
         self.links.bandwidth = NonZeroU64::new(bits_per_second);
         self
@@ -203,15 +249,17 @@ impl Builder {
     /// # Errors
     ///
     /// Fails if the configuration is invalid.
-    pub fn build(self) -> Result<Cluster, ConfigError> {
+    pub fn build(mut self) -> Result<Cluster, ConfigError> {
+        let is_plain = self.kind == MachineKind::Host;
+        self.has_hashed_ids &= is_plain;
         let id = |position| member_id(self.plan.seed(), position, self.has_hashed_ids);
         let ids: Vec<NodeId> = (0..self.nodes).map(id).collect();
         let cluster = ClusterId::named(CLUSTER);
         let mut configs = Vec::new();
         for id in &ids {
             let config = Config::founding(cluster, *id, ids.iter().copied());
-            configs
-                .push((self.configure)(config.found_at_once(true).seed(self.plan.seed())).build()?);
+            let config = config.found_at_once(is_plain).seed(self.plan.seed());
+            configs.push((self.configure)(config).build()?);
         }
         Ok(Cluster::new(self, configs))
     }
@@ -254,6 +302,6 @@ pub(super) fn member_id(seed: u64, position: u64, is_hashed: bool) -> NodeId {
     NodeId::new(if is_hashed { hash } else { position + 1 }).expect("it has 62 bits and is not 0")
 }
 
-const CLUSTER: &str = "simulated";
+pub(super) const CLUSTER: &str = "simulated";
 const HOUR: Duration = Duration::from_secs(3_600);
 const IDS: u64 = 0x54 << 32;

@@ -61,7 +61,8 @@ impl Cluster {
             (None, Some((id, _))) => vec![Step::Promote(*id)],
             (None, None) => {
                 let leaver = self.leaver(&status, draw);
-                let machines = self.members.iter().filter(|member| !self.is_temporary(member.id));
+                let machines =
+                    self.machines.iter().filter(|machine| !self.is_temporary(machine.id));
                 let is_full = machines.count() >= MACHINES_MAX;
                 let new = match ((draw >> 8) & 3, &leaver) {
                     (0, Some(_)) => None,
@@ -143,23 +144,6 @@ impl Cluster {
     /// stop making progress.
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.operator.removed.contains(&node)
-    }
-
-    /// Returns the members of the cluster according to its leader or, without a leader, the member
-    /// with the highest applied index.
-    pub fn members(&self) -> Vec<NodeId> {
-        let knows = self.leader().or_else(|| self.most_applied());
-        let status = knows.and_then(|node| self.status(node));
-        status.map_or_else(|| self.nodes(), |status| status.members.keys().copied().collect())
-    }
-
-    /// Returns the voters among those members.
-    pub(super) fn voters(&self) -> Vec<NodeId> {
-        let knows = self.leader().or_else(|| self.most_applied());
-        let status = knows.and_then(|node| self.status(node));
-        status.map_or_else(Vec::new, |status| {
-            status.members.iter().filter(|(_, it)| it.voter).map(|(id, _)| *id).collect()
-        })
     }
 
     /// Returns the number of membership changes that the simulated operator has completed.

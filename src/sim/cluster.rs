@@ -1,34 +1,33 @@
-//! The simulated world: members, the network between them, and time.
+//! The event loop of every simulation: machines, the network between them, and time.
 //!
-//! The simulation advances from one event to the next, on one thread, in an order that depends only
-//! on the seed.
+//! It advances from one event to the next, on one thread, in an order that depends only on the
+//! seed.
 
 use std::{collections::BTreeMap, time::Duration};
 
+#[cfg(feature = "tcp")]
+use crate::sim::names::Names;
 use crate::{
-    client::Client,
     config::{Config, ConfigBuilder},
-    driver::HostError,
     id::NodeId,
-    namespace::View,
-    node::{DiskFault, Ended, Status},
+    op::Identities,
     sim::{
         Application, Builder, Deed, FaultEvent, FaultId, FaultKind, Plan, Rng, Strengths,
         Violation,
-        builder::Invariant,
-        check::Agreement,
+        builder::{Invariant, MachineKind},
+        check::Histories,
         churn::Operator,
+        clients::{ClientKind, Outside, Streams, worker_address},
         disk::Disk,
         faults::Schedule,
         inject::Undo,
         learners::Learners,
         load::Load,
-        member::{Member, Process, State, TurnOutput},
+        machine::{Machine, Setup, State},
         network::Network,
-        remote_client::{Connection, Direction, Environment, Presence},
+        packet::{Packet, Payload},
         rng::mix,
     },
-    wal::WalError,
 };
 
 /// A simulated cluster with an application on each member.
@@ -48,8 +47,23 @@ pub struct Cluster {
     pub(super) now: Duration,
     pub(super) plan: Plan,
     pub(super) rng: Rng,
-    pub(super) members: Vec<Member>,
+    /// The founders, followed by the machines that were added later.
+    pub(super) machines: Vec<Machine>,
+    pub(super) founders: usize,
+    pub(super) kind: MachineKind,
+    pub(super) clients: ClientKind,
+    /// The machine on which each member has run.
+    pub(super) homes: BTreeMap<NodeId, NodeId>,
     pub(super) network: Network,
+    #[cfg(feature = "tcp")]
+    pub(super) names: Names,
+    pub(super) zookeeper: Option<Streams>,
+    /// The probability that a remote client's connection breaks, for each frame that it sends.
+    pub(super) break_ppm: u32,
+    /// Whether work takes time.
+    pub(super) has_costs: bool,
+    /// The interval at which an idle application is polled.
+    pub(super) poll_interval: Duration,
     pub(super) schedule: Option<Schedule>,
     pub(super) strengths: Strengths,
     /// The time at which the fault schedule starts.
@@ -68,16 +82,15 @@ pub struct Cluster {
     pub(super) intervenes_at: Option<Duration>,
     pub(super) learners: Option<Learners>,
     pub(super) load: Option<Load>,
-    pub(super) commit_latency: Duration,
+    commit_latency: Duration,
     pub(super) has_hashed_ids: bool,
-    pub(super) disk_thread: bool,
-    outside: bool,
+    disk_thread: bool,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
-    application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
-    pub(super) agreement: Agreement,
+    pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
+    pub(super) histories: Histories,
     invariants: Vec<Invariant>,
-    trace: u64,
-    turns: u64,
+    pub(super) trace: u64,
+    pub(super) turns: u64,
 }
 
 impl Cluster {
@@ -89,28 +102,26 @@ impl Cluster {
     pub(super) fn new(builder: Builder, configs: Vec<Config>) -> Self {
         let grace = builder.grace_period();
         let seed = builder.plan.seed();
-        let mut rng = Rng::stream(seed, WORLD);
-        let disk = || Disk::new().with_commit_latency(builder.commit_latency);
-        let members: Vec<Member> = configs
-            .into_iter()
-            .map(|config| Member::new(config, rng.next(), disk(), builder.disk_thread))
-            .collect();
-        let mut victims: Vec<NodeId> = members.iter().map(|member| member.id).collect();
-        while victims.len() > (members.len() - 1) / 2 {
-            victims.swap_remove(rng.below(victims.len() as u64) as usize);
-        }
-        let mut network = Network::new(Rng::stream(seed, NETWORK), builder.links);
-        members.iter().for_each(|member| network.add_machine(member.id));
         let learners = builder
             .learner_interval
             .map(|interval| Learners::new(interval, grace, Rng::stream(seed, LEARNERS)));
         let drawn = builder.faults.drawn(seed);
-        Self {
+        let mut cluster = Self {
             now: Duration::ZERO,
             plan: builder.plan,
-            rng,
-            members,
-            network,
+            rng: Rng::stream(seed, WORLD),
+            machines: Vec::new(),
+            founders: configs.len(),
+            kind: builder.kind,
+            clients: builder.clients,
+            homes: BTreeMap::new(),
+            network: Network::new(Rng::stream(seed, NETWORK), builder.links),
+            #[cfg(feature = "tcp")]
+            names: Names::new(Rng::stream(seed, NAMES)),
+            zookeeper: None,
+            break_ppm: BREAK_PPM,
+            has_costs: builder.has_costs,
+            poll_interval: POLL_INTERVAL,
             schedule: Some(Schedule::new(&drawn, seed)),
             strengths: drawn.strengths,
             grace,
@@ -118,7 +129,7 @@ impl Cluster {
             injected: Vec::new(),
             by_hand: Vec::new(),
             counts: BTreeMap::new(),
-            victims,
+            victims: configs.iter().map(Config::id).collect(),
             is_confined: false,
             operator: Operator::default(),
             intervenes_at: None,
@@ -127,14 +138,41 @@ impl Cluster {
             commit_latency: builder.commit_latency,
             has_hashed_ids: builder.has_hashed_ids,
             disk_thread: builder.disk_thread,
-            outside: builder.outside,
             configure: builder.configure,
             application: builder.application,
-            agreement: Agreement::default(),
+            histories: Histories::default(),
             invariants: builder.invariants,
             trace: seed,
             turns: 0,
+        };
+        configs.into_iter().for_each(|config| cluster.add_machine(config));
+        while cluster.victims.len() > (cluster.founders - 1) / 2 {
+            let spared = cluster.rng.below(cluster.victims.len() as u64) as usize;
+            cluster.victims.swap_remove(spared);
         }
+        cluster
+    }
+
+    /// Adds a machine, which starts in the next step.
+    pub(super) fn add_machine(&mut self, config: Config) {
+        let setup = match self.kind {
+            MachineKind::Host => Setup::Host,
+            MachineKind::HealingHost => Setup::HealingHost { uses_store: false },
+            #[cfg(feature = "tcp")]
+            MachineKind::Member => {
+                let ip = self.names.unused_ip();
+                let mut settings =
+                    super::process::InstanceSettings::new(self.machines.len(), self.founders, ip);
+                settings.advertises = self.names.are_advertised;
+                Setup::Instance(Box::new(settings))
+            }
+        };
+        let disk = Disk::new().with_commit_latency(self.commit_latency);
+        let mut machine = Machine::new(setup, config, self.rng.next(), disk);
+        machine.disk_thread = self.disk_thread;
+        machine.state = State::Down(self.now);
+        self.network.add_machine(machine.id);
+        self.machines.push(machine);
     }
 
     /// Runs the simulation for `time` of virtual time.
@@ -176,17 +214,22 @@ impl Cluster {
 
     /// Advances to the next event, but not past `end`.
     fn step(&mut self, end: Duration) -> Result<(), Violation> {
-        let members = self.members.iter().filter_map(Member::next_at);
+        let machines = self.machines.iter().filter_map(Machine::next_at);
         let faults = self.schedule.as_ref().and_then(Schedule::next_at);
         let faults = faults.map(|at| at + self.grace);
-        let undo = self.undo.first_key_value().map(|((at, _), _)| *at);
-        let learners = self.learners.as_ref().map(|learners| learners.next_at);
-        let load = self.load.as_ref().map(|load| load.next_at);
-        let others = [self.network.next_at(), faults, undo, self.operator_at(), learners, load];
-        let next = members.chain(others.into_iter().flatten()).min();
+        let others = [
+            self.network.next_at(),
+            faults,
+            self.undo.first_key_value().map(|((at, _), _)| *at),
+            self.operator_at(),
+            self.learners.as_ref().map(|learners| learners.next_at),
+            self.load.as_ref().map(|load| load.next_at),
+            self.zookeeper.as_ref().and_then(|streams| streams.next_at(&self.machines)),
+        ];
+        let next = machines.chain(others.into_iter().flatten()).min();
         self.now = self.now.max(next.unwrap_or(end)).min(end);
-        for member in &self.members {
-            member.clock.advance(self.now);
+        for machine in &self.machines {
+            machine.clock.advance(self.now);
         }
         self.end_faults();
         if faults.is_some_and(|at| at <= self.now) {
@@ -197,193 +240,75 @@ impl Cluster {
         self.manage_learners();
         self.apply_load();
         self.connect();
-        while let Some(frame) = self.network.arrived(self.now) {
-            self.record(&[frame.from.as_u64(), frame.to.as_u64(), frame.bytes.len() as u64]);
-            self.record(&[crc32c::crc32c(&frame.bytes).into()]);
-            let now = self.now;
-            if let Some(process) = self.member_mut(frame.to).and_then(Member::process_mut) {
-                process.deliver(now, frame.from, frame.bytes);
-            }
+        while let Some(packet) = self.network.arrived(self.now) {
+            self.deliver(packet);
         }
-        for at in 0..self.members.len() {
-            self.run_member(at)?;
-        }
-        if self.outside {
-            (0..self.members.len()).for_each(|at| self.run_outside(at));
-        }
+        (0..self.machines.len()).try_for_each(|at| self.run_machine(at))?;
+        (0..self.machines.len()).try_for_each(|at| self.run_outside(at))?;
+        self.run_zookeeper();
         self.check_invariants()
-    }
-
-    /// Exchanges the messages of the remote client on machine `at`.
-    fn run_outside(&mut self, at: usize) {
-        let (now, own) = (self.now, self.members[at].id);
-        if self.members[at].paused_until > now {
-            return;
-        }
-        let Some(mut outside) = self.members[at].process_mut().and_then(|it| it.outside.take())
-        else {
-            return;
-        };
-        let presence = |member: &Member| match member.state {
-            State::Up(_) => (member.id, Presence::Running(member.lives)),
-            State::Down(_) => (member.id, Presence::Refusing),
-            State::Dead(_) => (member.id, Presence::Silent),
-        };
-        let machines: Vec<(NodeId, Presence)> = self.members.iter().map(presence).collect();
-        let Self { members, network, .. } = self;
-        let clock = members[at].clock.clone();
-        let passes = |to: NodeId, way| match way {
-            Direction::ToMember => network.passes((own, to)),
-            Direction::ToClient => network.passes((to, own)),
-        };
-        let mut connection_event = |line: &Connection, connection_event| {
-            let member = members.iter_mut().find(|it| it.id == line.to);
-            if let Some(process) = member.and_then(Member::process_mut) {
-                process.connection_events(now, &line.remote_queue, (line.number, connection_event));
-            }
-        };
-        let told = outside.run(&mut Environment {
-            now,
-            own,
-            shown: clock.show(now).mono,
-            when: &|mono| clock.when(mono),
-            machines: &machines,
-            passes: &passes,
-            latency: &|to| network.latency((own, to)),
-            connection_event: &mut connection_event,
-        });
-        if let Some(process) = self.members[at].process_mut() {
-            process.give_back(outside, now, told);
-        }
     }
 
     /// Notifies the network of the processes that have stopped or started.
     fn connect(&mut self) {
-        for at in 0..self.members.len() {
-            let member = &mut self.members[at];
-            let life = if member.process().is_some() { member.lives } else { 0 };
-            if std::mem::replace(&mut member.connected, life) == life {
+        for at in 0..self.machines.len() {
+            let machine = &mut self.machines[at];
+            let life = if machine.process().is_some() { machine.lives } else { 0 };
+            if std::mem::replace(&mut machine.connected, life) == life {
                 continue;
             }
-            let (id, lost_power) = (member.id, std::mem::take(&mut member.lost_power));
+            let id = machine.id;
+            let lost_power = std::mem::take(&mut machine.lost_power);
             self.network.restarted(self.now, id, life > 0);
             if life == 0 && lost_power {
                 self.network.silence(id);
-            } else if life == 0 {
-                for peer in self.members.iter().filter(|it| it.id != id) {
-                    self.network.notify_closed(self.now, (id, peer.id));
+            } else if let Some(sender) = machine.address().filter(|_| life == 0) {
+                for peer in self.machines.iter().filter(|peer| peer.id != id) {
+                    self.network.notify_closed(self.now, (id, peer.id), sender);
                 }
             }
         }
     }
 
-    fn run_member(&mut self, at: usize) -> Result<(), Violation> {
-        let (now, member) = (self.now, &mut self.members[at]);
-        if member.next_at().is_none_or(|next| next > now) {
-            return Ok(());
-        }
-        match &member.state {
-            State::Down(_) => return self.start(at),
-            State::Dead(_) => return Ok(()),
-            State::Up(_) => {}
-        }
-        let id = member.id;
-        if let Some(TurnOutput { sent, ended }) = member.turn(now) {
-            self.turns += 1;
-            self.note_strikes(at);
-            let dark = self.members[at].disk.is_dark();
-            // A node that is blocked on its disk or has ended is not bound by non-durable state.
-            let holds = ended.is_none()
-                && self.members[at].process().is_some_and(|it| !it.node().is_blocked());
-            for (after, message) in sent {
-                if self.members[at]
-                    .config
-                    .frame_bytes_max
-                    .is_some_and(|it| message.bytes.len() > it)
-                {
-                    let why = format!("{message:?} of member {id} exceeds the transport's limit");
-                    return Err(self.violation("message size", why));
-                }
-                // Otherwise the member's status is observed directly, below.
-                if dark || !holds {
-                    self.agreement.sent(id, &message.bytes);
-                }
-                self.agreement.spreads(id, message.to, &message.bytes);
-                self.network.send(after, id, message);
-            }
-            if dark {
-                self.power_off(at);
-                return Ok(());
-            }
-            let member = &self.members[at];
-            if let Some(process) = member.process().filter(|_| holds) {
-                let seen = process.node().basic_status();
-                let observed = self.agreement.observe(id, member.lives, &seen, process.node());
-                self.record(&[id.as_u64(), seen.term, seen.commit, seen.applied, seen.zxid]);
-                observed.map_err(|(check, why)| self.violation(check, why))?;
-                if self.members[at].wiped && seen.term > FOUNDING_TERM {
-                    let why = format!("member {id} participates although it has lost its disk");
-                    return Err(self.violation("identity", why));
-                }
-            }
-            if let Some(ended) = ended {
-                return self.ended(at, &ended);
-            }
-        }
-        self.members[at].poll(now);
-        Ok(())
-    }
-
-    /// Starts a member's process.
-    fn start(&mut self, at: usize) -> Result<(), Violation> {
-        let (now, id) = (self.now, self.members[at].id);
-        if self.members[at].destroyed {
-            // Its earlier state no longer binds it.
-            self.agreement.forget(id);
-        }
-        let application = (self.application)(id);
-        self.members[at].disk.begin_turn();
-        let started = self.members[at].start(now, application, self.outside);
-        self.record(&[id.as_u64(), self.members[at].lives]);
-        self.note_strikes(at);
-        let Err(error) = started else {
-            return Ok(());
-        };
-        let member = &mut self.members[at];
-        if member.disk.is_dark() {
-            self.power_off(at);
-            return Ok(());
-        }
-        match &error {
-            HostError::Wal(WalError::Io { .. } | WalError::NoSpace { .. }) => {
-                member.state = State::Down(now + RESTART);
-                Ok(())
-            }
-            _ if member.destroyed => {
-                member.state = State::Dead(error.to_string());
-                Ok(())
-            }
-            _ => Err(self.violation("opening", format!("member {id}: {error}"))),
-        }
-    }
-
-    /// Handles a node that has ended: restarts its process, unless a restart would not help.
-    fn ended(&mut self, at: usize, ended: &Ended) -> Result<(), Violation> {
+    /// Passes a packet that has arrived to the process on its machine.
+    pub(super) fn deliver(&mut self, Packet { link, payload, .. }: Packet) {
         let now = self.now;
-        let member = &mut self.members[at];
-        if matches!(ended, Ended::DiskFailed { fault: DiskFault::Failed, .. }) {
-            member.disk.crash(None);
-            member.state = State::Down(now + RESTART);
-            return Ok(());
+        let (from, to) = link;
+        self.record(&[from.as_u64(), to.as_u64(), payload.len() as u64]);
+        if let Payload::Frame { message, .. } = &payload {
+            self.record(&[crc32c::crc32c(&message.bytes).into()]);
         }
-        let (id, destroyed) = (member.id, member.destroyed);
-        let taken_in = member.wiped && matches!(ended, Ended::Consensus { .. });
-        member.state = State::Dead(ended.to_string());
-        let left = matches!(ended, Ended::Removed { .. }) && self.is_leaving(id);
-        match (destroyed && !taken_in) || left {
-            true => Ok(()),
-            false => Err(self.violation("ending", format!("member {id}: {ended}"))),
+        #[cfg(feature = "tcp")]
+        if let Payload::Probe(step) = payload {
+            return self.deliver_probe(link, step);
         }
+        let worker = self.position(from).map(worker_address);
+        let Some(machine) = self.machine_mut(to) else { return };
+        let address = machine.address();
+        let Some(process) = machine.process_mut() else { return };
+        match (payload, &mut process.outside) {
+            // The transport of an instance drops the connections to its earlier ids.
+            (Payload::Frame { sender, message }, _) if address == Some(message.to) => {
+                process.inbox.deliver(sender, message.bytes);
+            }
+            (Payload::Partial { sender }, _) => process.inbox.partial_frame(sender),
+            (Payload::Closed { sender }, _) => process.inbox.disconnected(sender),
+            (Payload::FromWorker(bytes), _) => {
+                let worker = worker.expect("only a machine sends");
+                process.inbox.deliver_from_client(worker, Identities::none(), bytes);
+            }
+            (Payload::ToWorker(bytes), Some(Outside::Worker(own))) => own.deliver(now, from, bytes),
+            _ => {}
+        }
+        process.futile_turns = 0;
+        process.notice_input(now);
+    }
+
+    /// Runs for `time`, after a scenario has made calls from outside the applications.
+    pub(super) fn run_script_for(&mut self, time: Duration) -> Result<(), String> {
+        let processes = self.machines.iter_mut().filter_map(Machine::process_mut);
+        processes.for_each(|process| process.wake(self.now));
+        self.run_for(time).map_err(|found| format!("{}: {}", found.check, found.why))
     }
 
     fn check_invariants(&mut self) -> Result<(), Violation> {
@@ -409,131 +334,6 @@ impl Cluster {
         Violation::new(&self.plan, self.now, check, why, self.injected.clone())
     }
 
-    /// Describes the state of all members in one line.
-    fn describe_members(&self) -> String {
-        let tell = |member: &Member| match &member.state {
-            State::Down(_) => format!("{} is down", member.id),
-            State::Dead(why) => format!("{} is dead ({why})", member.id),
-            State::Up(process) => {
-                let status = process.node().status();
-                let Status { role, term, commit, applied, last_index, .. } = status;
-                let waits =
-                    status.waiting.map_or(String::new(), |it| format!(", waits for {it:?}"));
-                let log = format!("applied {applied}, committed {commit} of {last_index}");
-                let state = status.divergence.map_or(String::new(), |it| format!(", {it:?}"));
-                let digest = status.digest;
-                format!(
-                    "{} is {role:?} of term {term}, {log}, digest {digest:016x}{state}{waits}",
-                    member.id
-                )
-            }
-        };
-        let told: Vec<String> = self.members.iter().map(tell).collect();
-        told.join("; ")
-    }
-
-    /// Returns the virtual time since the start of the run.
-    pub fn now(&self) -> Duration {
-        self.now
-    }
-
-    /// Returns the ids of all machines, including those that have left the cluster.
-    pub fn nodes(&self) -> Vec<NodeId> {
-        self.members.iter().map(|member| member.id).collect()
-    }
-
-    /// Returns a client of a member, if its process is running.
-    pub fn client(&self, node: NodeId) -> Option<Client> {
-        Some(self.process(node)?.client().clone())
-    }
-
-    /// Returns the tree that a member has applied, if its process is running.
-    pub fn view(&self, node: NodeId) -> Option<View> {
-        Some(self.process(node)?.node().view())
-    }
-
-    /// Returns the status of a member, if its process is running.
-    pub fn status(&self, node: NodeId) -> Option<Status> {
-        Some(self.process(node)?.node().status())
-    }
-
-    /// Returns whether a member's process is running. A paused process counts as running.
-    pub fn is_up(&self, node: NodeId) -> bool {
-        self.process(node).is_some()
-    }
-
-    /// Returns the reason why a member has stopped permanently, if it has.
-    pub fn is_dead(&self, node: NodeId) -> Option<&str> {
-        match &self.member(node)?.state {
-            State::Dead(why) => Some(why),
-            _ => None,
-        }
-    }
-
-    /// Returns the number of times that a member has started, and the time on its monotonic clock.
-    pub fn clock(&self, node: NodeId) -> Option<(u64, Duration)> {
-        let member = self.member(node)?;
-        Some((member.lives, member.clock.at(self.now)))
-    }
-
-    /// Returns the running leader with the highest term.
-    pub fn leader(&self) -> Option<NodeId> {
-        let nodes = self.members.iter().filter_map(|it| Some((it.process()?.node(), it.id)));
-        let leaders = nodes.filter(|(node, _)| node.is_leader());
-        let latest = leaders.max_by_key(|(node, _)| node.basic_status().term);
-        latest.map(|(_, id)| id)
-    }
-
-    /// Returns whether all of `nodes` are running, and have the same applied index and state.
-    pub fn agree(&self, nodes: &[NodeId]) -> bool {
-        let seen = |node: &NodeId| {
-            let node = self.process(*node)?.node();
-            Some((node.basic_status().applied, node.digest()))
-        };
-        let mut seen = nodes.iter().map(seen);
-        seen.next().is_some_and(|first| first.is_some() && seen.all(|it| it == first))
-    }
-
-    /// Returns the running member with the highest applied index.
-    pub fn most_applied(&self) -> Option<NodeId> {
-        let nodes = self.members.iter().filter_map(|it| Some((it.process()?.node(), it.id)));
-        nodes.max_by_key(|(node, _)| node.basic_status().applied).map(|(_, id)| id)
-    }
-
-    /// Returns the minority that destructive faults may affect.
-    pub fn victims(&self) -> &[NodeId] {
-        &self.victims
-    }
-
-    /// Returns whether a destructive fault has affected a member.
-    pub fn is_destroyed(&self, node: NodeId) -> bool {
-        self.member(node).is_some_and(|member| member.destroyed)
-    }
-
-    /// Returns the faults that have had an effect, in order. A fault that needs a disk write, such
-    /// as [`FaultKind::FailedWrite`], is listed once that write has happened.
-    pub fn faults(&self) -> &[FaultEvent] {
-        &self.injected
-    }
-
-    /// Returns the number of injected faults of each kind.
-    ///
-    /// The first [`FaultKind::Rollback`] of a member is not a rollback yet: it stops the process
-    /// and copies the disk, for the next one to restore.
-    pub fn fault_counts(&self) -> &BTreeMap<FaultKind, u64> {
-        &self.counts
-    }
-
-    /// Returns a hash of all events so far. Runs with the same plan have the same hash.
-    pub fn trace_hash(&self) -> u64 {
-        self.trace
-    }
-
-    /// Returns the total number of turns of all members.
-    pub fn turns(&self) -> u64 {
-        self.turns
-    }
-
     pub(super) fn record(&mut self, what: &[u64]) {
         self.trace = mix(self.trace ^ self.now.as_nanos() as u64);
         for number in what {
@@ -541,16 +341,16 @@ impl Cluster {
         }
     }
 
-    pub(super) fn member(&self, node: NodeId) -> Option<&Member> {
-        self.members.iter().find(|member| member.id == node)
+    pub(super) fn position(&self, node: NodeId) -> Option<usize> {
+        self.machines.iter().position(|machine| machine.id == node)
     }
 
-    pub(super) fn member_mut(&mut self, node: NodeId) -> Option<&mut Member> {
-        self.members.iter_mut().find(|member| member.id == node)
+    pub(super) fn machine(&self, node: NodeId) -> Option<&Machine> {
+        self.machines.iter().find(|machine| machine.id == node)
     }
 
-    fn process(&self, node: NodeId) -> Option<&Process> {
-        self.member(node)?.process()
+    pub(super) fn machine_mut(&mut self, node: NodeId) -> Option<&mut Machine> {
+        self.machines.iter_mut().find(|machine| machine.id == node)
     }
 }
 
@@ -559,15 +359,15 @@ impl std::fmt::Debug for Cluster {
         f.debug_struct("Cluster")
             .field("now", &self.now)
             .field("plan", &self.plan)
-            .field("members", &self.members)
+            .field("machines", &self.machines)
             .finish_non_exhaustive()
     }
 }
 
-/// The initial Raft term of a cluster.
-const FOUNDING_TERM: u64 = 1;
 const WORLD: u64 = 3 << 32;
 const NETWORK: u64 = 4 << 32;
 const LEARNERS: u64 = 0x55 << 32;
-/// The delay before a process that has exited is restarted.
-const RESTART: Duration = Duration::from_millis(700);
+#[cfg(feature = "tcp")]
+const NAMES: u64 = 0x57 << 32;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const BREAK_PPM: u32 = 3_000;

@@ -1,11 +1,13 @@
-//! The simulated disk: a [`MemoryFs`] with latency and additional faults.
+//! The simulated disk: a [`MemoryFs`] or a [`Store`], with latency and additional faults.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
     sim::{FaultEvent, FaultId, FaultKind, Rng},
+    store::{Batch, BoxError, MemoryStore, Store},
     wal::{Fault, Fs, FsFile, Keep, MemoryFs},
 };
 
@@ -13,9 +15,17 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     memory: MemoryFs,
+    store: MemoryStore,
     /// The duration of a sync without faults.
     commit_latency: Duration,
     control: Arc<Mutex<Control>>,
+}
+
+/// The contents of a disk. The default is empty.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Image {
+    memory: MemoryFs,
+    store: MemoryStore,
 }
 
 /// The active and pending faults of a disk.
@@ -60,7 +70,8 @@ impl Control {
 
 impl Disk {
     pub(super) fn new() -> Self {
-        Self { memory: MemoryFs::new(), commit_latency: SYNC, control: Arc::default() }
+        let Image { memory, store } = Image::default();
+        Self { memory, store, commit_latency: SYNC, control: Arc::default() }
     }
 
     /// Sets the duration of a sync without faults.
@@ -69,13 +80,21 @@ impl Disk {
     }
 
     /// Returns a copy of the disk's contents.
-    pub(super) fn image(&self) -> MemoryFs {
-        self.memory.fork()
+    pub(super) fn image(&self) -> Image {
+        let store = MemoryStore::new();
+        store.records().clone_from(&self.store.records());
+        Image { memory: self.memory.fork(), store }
     }
 
     /// Replaces the disk's contents.
-    pub(super) fn replace(&mut self, memory: MemoryFs) {
-        self.memory = memory;
+    pub(super) fn replace(&mut self, image: Image) {
+        self.memory = image.memory;
+        self.store = image.store;
+    }
+
+    /// Returns the duration of a sync that begins now.
+    fn sync_time(&self) -> Duration {
+        self.control.lock().sync_time.max(self.commit_latency)
     }
 
     pub(super) fn is_dark(&self) -> bool {
@@ -222,6 +241,18 @@ impl Disk {
         }
     }
 
+    /// Counts a sync, and returns whether it fails.
+    fn sync(&self) -> bool {
+        self.operation();
+        let time = self.sync_time();
+        let mut control = self.control.lock();
+        control.busy += time;
+        if time > self.commit_latency {
+            control.strike(FaultKind::SlowDisk);
+        }
+        control.strike(FaultKind::FailedSync).is_some()
+    }
+
     /// # Errors
     ///
     /// Fails if the disk is full.
@@ -290,6 +321,26 @@ impl Fs for Disk {
     }
 }
 
+/// A commit is atomic, so a fault decides only whether it has taken effect.
+impl Store for Disk {
+    fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+        self.store.load()
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+        self.transfer();
+        self.take_space()?;
+        if self.is_dark() || self.control.lock().strike(FaultKind::FailedWrite).is_some() {
+            return Err("the write has failed".into());
+        }
+        self.store.commit(batch)?;
+        if self.sync() || self.is_dark() {
+            return Err("the sync has failed".into());
+        }
+        Ok(())
+    }
+}
+
 #[derive(Debug)]
 struct File {
     disk: Disk,
@@ -334,14 +385,9 @@ impl FsFile for File {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.operation();
+        let fails = self.disk.sync();
         let mut control = self.disk.control.lock();
-        let time = control.sync_time.max(self.disk.commit_latency);
-        control.busy += time;
-        if time > self.disk.commit_latency {
-            control.strike(FaultKind::SlowDisk);
-        }
-        if control.strike(FaultKind::FailedSync).is_some() {
+        if fails {
             self.disk.memory.arm(&[Fault::FailSync(1)]);
         } else if control.lying && control.dark.is_none() {
             control.strike(FaultKind::LyingSync);

@@ -4,14 +4,15 @@ use std::{ops::RangeInclusive, path::Path, time::Duration};
 
 use crate::{
     id::NodeId,
-    node::Node,
     node::Waiting,
     sim::{
         Cluster, Distribution, FaultEvent, FaultId, FaultKind, Rng,
+        builder::MachineKind,
+        disk::Image,
         faults::Schedule,
-        member::{DIR, Member, State},
+        machine::{DIR, Machine, State},
     },
-    wal::{Keep, MemoryFs},
+    wal::Keep,
 };
 
 /// The action that ends a lasting fault.
@@ -23,7 +24,7 @@ pub(super) enum Undo {
     /// Restores a machine's clock or disk.
     Machine(NodeId),
     /// Restarts the member on this copy of its disk.
-    Image(FaultEvent, NodeId, MemoryFs),
+    Image(FaultEvent, NodeId, Image),
 }
 
 impl Cluster {
@@ -66,9 +67,9 @@ impl Cluster {
 
     /// Records the armed faults of a member's disk that have triggered.
     pub(super) fn note_strikes(&mut self, at: usize) {
-        for event in self.members[at].disk.take_struck() {
-            self.members[at].destroyed |= event.id.kind.is_destructive();
-            self.members[at].is_torn |= TEARS_WRITES.contains(&event.id.kind);
+        for event in self.machines[at].disk.take_struck() {
+            self.machines[at].destroyed |= event.id.kind.is_destructive();
+            self.machines[at].is_torn |= TEARS_WRITES.contains(&event.id.kind);
             self.happened(event);
         }
     }
@@ -112,7 +113,9 @@ impl Cluster {
             | FaultKind::LyingSync => self.destroy(event, &mut rng),
             FaultKind::Forgery => self.forge(&mut rng),
             FaultKind::MemoryRot => self.rot_memory(&mut rng),
-            FaultKind::Churn => self.begin_change(event.draw),
+            FaultKind::Churn if self.kind == MachineKind::Host => self.begin_change(event.draw),
+            // The others change their membership themselves, when a disk is replaced.
+            FaultKind::Churn => self.destroy(event, &mut rng),
             _ => self.disturb_process(event, &mut rng),
         }
     }
@@ -121,7 +124,7 @@ impl Cluster {
         let Some(at) = self.running(rng) else {
             return false;
         };
-        let id = self.members[at].id;
+        let id = self.machines[at].id;
         match event.id.kind {
             FaultKind::Crash => self.stop(id, None, event.lasts),
             FaultKind::Pause => self.suspend(id, event.lasts),
@@ -135,7 +138,7 @@ impl Cluster {
 
     /// Arms a fault that triggers on a later disk operation.
     fn disturb_disk(&mut self, event: &FaultEvent, at: usize, rng: &mut Rng) {
-        let (id, disk) = (self.members[at].id, &self.members[at].disk);
+        let (id, disk) = (self.machines[at].id, &self.machines[at].disk);
         match event.id.kind {
             FaultKind::PowerLoss => return disk.burn(event, 1 + rng.below(60)),
             FaultKind::SlowDisk => {
@@ -152,12 +155,12 @@ impl Cluster {
 
     fn disturb_clock(&mut self, event: &FaultEvent, rng: &mut Rng) -> bool {
         let now = self.now;
-        let at = rng.below(self.members.len() as u64) as usize;
-        if !self.is_target(self.members[at].id) {
+        let at = rng.below(self.machines.len() as u64) as usize;
+        if !self.is_target(self.machines[at].id) {
             return false;
         }
-        let member = &mut self.members[at];
-        if member.process().is_none() {
+        let machine = &mut self.machines[at];
+        if machine.process().is_none() {
             // The clock of a stopped process is not read, and is reset on restart.
             return false;
         }
@@ -165,8 +168,8 @@ impl Cluster {
             FaultKind::Drift => {
                 let (least, most) = self.strengths.drift_ppm.clone().into_inner();
                 let range = u64::from(least)..=u64::from(most);
-                member.clock.set_drift(now, rng.either_way(&range));
-                let id = member.id;
+                machine.clock.set_drift(now, rng.either_way(&range));
+                let id = machine.id;
                 self.undo_at(now + event.lasts, event.id, Undo::Machine(id));
             }
             FaultKind::ClockJump => {
@@ -176,17 +179,18 @@ impl Cluster {
                 let jump = rng.between(least, longest);
                 // A leader cannot tell that its clock is wrong, and counts up to this much of a
                 // jump. That part must really pass, or the drift would exceed its limit.
-                let counted = member.process().map_or(jump, |it| it.counted_pause_max().min(jump));
-                member.paused_until = member.paused_until.max(now + counted);
-                member.clock.jump(now, jump - counted);
+                let host = machine.process().and_then(|process| process.host());
+                let counted = host.map_or(jump, |host| host.counted_pause_max().min(jump));
+                machine.paused_until = machine.paused_until.max(now + counted);
+                machine.clock.jump(now, jump - counted);
             }
             _ => {
                 let (least, most) = self.strengths.wall_jump.clone().into_inner();
                 let range = least.as_millis() as u64..=most.as_millis() as u64;
-                member.clock.set_wall_skew(rng.either_way(&range));
+                machine.clock.set_wall_skew(rng.either_way(&range));
             }
         }
-        self.members[at].clock_changed(now);
+        self.machines[at].clock_changed(now);
         true
     }
 
@@ -197,22 +201,22 @@ impl Cluster {
         };
         let until = self.now + event.lasts;
         let is_known = self.is_known_to_all(id);
-        let running = |member: &Member| member.id == id && member.process().is_some();
-        let Some(at) = self.members.iter().position(running) else {
+        let running = |machine: &Machine| machine.id == id && machine.process().is_some();
+        let Some(at) = self.machines.iter().position(running) else {
             return false;
         };
-        let is_founding = |member: &Member| {
-            let waiting = member.process().and_then(|process| process.node().status().waiting);
+        let is_founding = |machine: &Machine| {
+            let waiting = machine.node().and_then(|node| node.status().waiting);
             matches!(waiting, Some(Waiting::Founders(_)))
         };
         // Until another founder has completed the bootstrap, a new store may take the place.
-        let is_replaceable = self.members.len() > 1
-            && self.members.iter().filter(|member| member.id != id).all(is_founding);
-        let member = &mut self.members[at];
+        let is_replaceable = self.machines.len() > 1
+            && self.machines.iter().filter(|machine| machine.id != id).all(is_founding);
+        let machine = &mut self.machines[at];
         match event.id.kind {
             FaultKind::BitRot => {
-                let rotten = member.disk.rot(Path::new(DIR), rng);
-                member.destroyed |= rotten;
+                let rotten = machine.disk.rot(Path::new(DIR), rng);
+                machine.destroyed |= rotten;
                 return rotten;
             }
             FaultKind::MisdirectedWrite | FaultKind::LyingSync => {
@@ -221,26 +225,26 @@ impl Cluster {
             }
             FaultKind::Rewind => {
                 // This fault takes effect at its end.
-                let image = member.disk.image();
+                let image = machine.disk.image();
                 self.undo_at(until, event.id, Undo::Image(event.clone(), id, image));
                 return false;
             }
-            FaultKind::Wipe => {
-                member.destroyed = true;
-                member.wiped |= !is_replaceable;
-                member.state = State::Down(until);
-                member.disk.replace(MemoryFs::new());
+            FaultKind::Wipe | FaultKind::Churn => {
+                machine.destroyed = true;
+                machine.wiped |= !is_replaceable;
+                machine.state = State::Down(until);
+                machine.empty_disk();
             }
             // The copy is from an earlier boot, which any peer that saw the later one detects.
-            _ if member.image.is_some() && !is_known => return false,
+            _ if machine.image.is_some() && !is_known => return false,
             _ => {
-                member.state = State::Down(until);
-                member.disk.crash(None);
-                let image = member.disk.image();
-                match member.image.replace(image) {
+                machine.state = State::Down(until);
+                machine.disk.crash(None);
+                let image = machine.disk.image();
+                match machine.image.replace(image) {
                     Some(earlier) => {
-                        (member.destroyed, member.wiped) = (true, false);
-                        member.disk.replace(earlier);
+                        (machine.destroyed, machine.wiped) = (true, false);
+                        machine.replace_disk(earlier);
                     }
                     None => {
                         // The next rollback restores the copy taken now.
@@ -255,13 +259,12 @@ impl Cluster {
 
     /// Returns whether every other live member is running, and has pinned this member's boot.
     fn is_known_to_all(&self, id: NodeId) -> bool {
-        let node = |id| -> Option<&Node> { Some(self.member(id)?.process()?.node()) };
-        let Some(opened) = node(id) else {
+        let Some(opened) = self.node(id) else {
             return false;
         };
-        let alive = |it: &&Member| it.id != id && !matches!(it.state, State::Dead(_));
-        let mut others = self.members.iter().filter(alive);
-        others.all(|other| node(other.id).is_some_and(|other| other.has_pinned(opened)))
+        let alive = |it: &&Machine| it.id != id && !matches!(it.state, State::Dead(_));
+        let mut others = self.machines.iter().filter(alive);
+        others.all(|other| other.node().is_some_and(|other| other.has_pinned(opened)))
     }
 
     /// Immediately delivers a forged frame, which must be rejected.
@@ -269,33 +272,36 @@ impl Cluster {
         let Some((from, to)) = self.link(rng) else {
             return false;
         };
-        let (now, beyond) = (self.now, rng.below(2));
-        let process = |id| self.member(id).and_then(Member::process);
-        let (Some(sender), Some(receiver)) = (process(from), process(to)) else {
+        let beyond = rng.below(2);
+        let address = self.machine(from).and_then(Machine::address);
+        let (Some(sender), Some(receiver), Some(address)) =
+            (self.node(from), self.node(to), address)
+        else {
             return false;
         };
-        let forged = sender.node().forge(to, receiver.node().basic_status().last_index + beyond);
-        let receiver = self.member_mut(to).and_then(Member::process_mut);
-        receiver.into_iter().for_each(|it| it.deliver(now, from, forged.clone()));
+        let forged = sender.forge(receiver.id(), receiver.basic_status().last_index + beyond);
+        let now = self.now;
+        let process = self.machine_mut(to).and_then(Machine::process_mut).expect("it has a node");
+        process.inbox.deliver(address, forged);
+        process.notice_input(now);
         true
     }
 
     /// Corrupts a member's memory, once per run, and only if two other members can outvote it.
     fn rot_memory(&mut self, rng: &mut Rng) -> bool {
-        let (few, victim) = (self.members.len() < 3, rng.pick(&self.victims));
+        let (few, victim) = (self.machines.len() < 3, rng.pick(&self.victims));
         let destroyed = victim.is_none_or(|id| self.is_destroyed(id));
         if few || destroyed || self.counts.contains_key(&FaultKind::MemoryRot) {
             return false;
         }
-        let Some(member) = victim.and_then(|id| self.member_mut(id)) else {
+        let victim = self.machines.iter_mut().find(|machine| Some(machine.id) == victim);
+        let Some(node) = victim.and_then(|machine| machine.process_mut()?.node_mut()) else {
             return false;
         };
-        let id = member.id;
-        let Some(process) = member.process_mut() else {
-            return false;
-        };
-        process.rot_memory();
-        self.agreement.expect_rot(id);
+        node.rot_memory();
+        if let Some(history) = self.histories.of(node) {
+            self.histories.agreement(history).expect_rot(node.id());
+        }
         true
     }
 
@@ -307,11 +313,11 @@ impl Cluster {
             Undo::Machine(node) => self.repair(fault, node),
             Undo::Image(event, node, image) => {
                 let until = self.now + PUT_BACK;
-                if let Some(member) = self.member_mut(node).filter(|it| it.process().is_some()) {
-                    member.destroyed = true;
-                    member.state = State::Down(until);
-                    member.disk.crash(None);
-                    member.disk.replace(image);
+                if let Some(machine) = self.machine_mut(node).filter(|it| it.process().is_some()) {
+                    machine.destroyed = true;
+                    machine.state = State::Down(until);
+                    machine.disk.crash(None);
+                    machine.replace_disk(image);
                     self.happened(event);
                 }
             }
@@ -330,35 +336,35 @@ impl Cluster {
 
     fn repair(&mut self, fault: FaultId, node: NodeId) {
         let (now, goes_on) = (self.now, self.goes_on(fault.kind, Some(node)));
-        let Some(member) = self.member_mut(node) else {
+        let Some(machine) = self.machine_mut(node) else {
             return;
         };
-        let unmet = member.disk.disarm(fault);
+        let unmet = machine.disk.disarm(fault);
         match fault.kind {
             _ if goes_on => {}
-            FaultKind::SlowDisk => member.disk.slow_down(Duration::ZERO, Duration::ZERO),
-            FaultKind::FullDisk => member.disk.set_full(false),
+            FaultKind::SlowDisk => machine.disk.slow_down(Duration::ZERO, Duration::ZERO),
+            FaultKind::FullDisk => machine.disk.set_full(false),
             FaultKind::LyingSync => {
-                member.disk.set_lying(false);
+                machine.disk.set_lying(false);
                 // The power failure loses the data that the disk falsely reported as synced, even
                 // if the process has already ended.
-                if member.process().is_some() {
-                    member.state = State::Down(now + PUT_BACK);
+                if machine.process().is_some() {
+                    machine.state = State::Down(now + PUT_BACK);
                 }
-                member.disk.crash(Some(Keep::Nothing));
+                machine.disk.crash(Some(Keep::Nothing));
                 unmet.into_iter().for_each(|event| self.list(event));
             }
             _ => {
-                member.clock.set_drift(now, 0);
-                member.clock_changed(now);
+                machine.clock.set_drift(now, 0);
+                machine.clock_changed(now);
             }
         }
     }
 
     /// Handles a power failure in the middle of a turn.
     pub(super) fn power_off(&mut self, at: usize) {
-        let (now, member) = (self.now, &mut self.members[at]);
-        let Some(event) = member.disk.power_loss() else {
+        let (now, machine) = (self.now, &mut self.machines[at]);
+        let Some(event) = machine.disk.power_loss() else {
             return;
         };
         let mut rng = Rng::stream(event.draw, POWER);
@@ -367,9 +373,9 @@ impl Cluster {
             1 => Keep::Everything,
             _ => Keep::Random { seed: rng.next() },
         };
-        member.state = State::Down(now + event.lasts);
-        member.lost_power = true;
-        member.disk.crash(Some(keep));
+        machine.state = State::Down(now + event.lasts);
+        machine.lost_power = true;
+        machine.disk.crash(Some(keep));
     }
 
     fn worsen(&mut self, kind: FaultKind, rng: &mut Rng) {
@@ -437,10 +443,10 @@ impl Cluster {
     /// Returns a random running member.
     fn running(&self, rng: &mut Rng) -> Option<usize> {
         let running = |at: &usize| {
-            let member = &self.members[*at];
-            member.process().is_some() && self.is_target(member.id)
+            let machine = &self.machines[*at];
+            machine.process().is_some() && self.is_target(machine.id)
         };
-        let running: Vec<usize> = (0..self.members.len()).filter(running).collect();
+        let running: Vec<usize> = (0..self.machines.len()).filter(running).collect();
         rng.pick(&running)
     }
 

@@ -58,7 +58,7 @@ impl Cluster {
         for (node, _) in voters.into_iter().filter(|(_, ability)| *ability == Ability::Abstains) {
             self.did(node, DeedKind::AcceptCutTail);
             self.stop(node, None, RESTART);
-            self.member_mut(node).expect("it reported its status").accepts_cut_tail = true;
+            self.machine_mut(node).expect("it reported its status").accepts_cut_tail = true;
         }
     }
 
@@ -81,13 +81,13 @@ impl Cluster {
     fn ability(&self, node: NodeId) -> Ability {
         let is_killed =
             self.by_hand.iter().any(|deed| deed.node == node && deed.kind == DeedKind::Kill);
-        let Some(member) = self.member(node).filter(|_| !is_killed) else {
+        let Some(machine) = self.machine(node).filter(|_| !is_killed) else {
             return Ability::Lost;
         };
         match self.status(node).map(|status| status.waiting) {
             Some(None) => Ability::Votes,
-            _ if member.destroyed => Ability::Lost,
-            Some(Some(Waiting::CatchUp | Waiting::CutTail)) if member.is_torn => Ability::Abstains,
+            _ if machine.destroyed => Ability::Lost,
+            Some(Some(Waiting::CatchUp | Waiting::CutTail)) if machine.is_torn => Ability::Abstains,
             Some(Some(Waiting::GoodState)) if self.has_rotted() => Ability::Lost,
             _ => Ability::Votes,
         }

@@ -6,7 +6,7 @@ use crate::{
     client::Completion,
     id::NodeId,
     node::Status,
-    sim::{Cluster, Rng, member::State},
+    sim::{Cluster, Rng, machine::State},
 };
 
 /// The temporary learners of a run, and the operator who adds and removes them.
@@ -109,27 +109,59 @@ impl Cluster {
     /// Moves each learner to its next stage.
     fn advance_learners(&mut self, learners: &mut Learners, leader: &Status) {
         for (id, stage) in learners.stages.clone() {
-            let next = learners.next_stage(stage, leader.members.contains_key(&id), self.now);
+            let is_member = self.machine(id).is_some_and(|machine| machine.entry(leader).is_some());
+            let next = learners.next_stage(stage, is_member, self.now);
             if next == stage {
                 continue;
             }
             learners.stages.insert(id, next);
-            if matches!(next, Stage::Leaving | Stage::Departed) {
-                self.operator.removed.insert(id);
-            }
-            if let Some(member) = self.member_mut(id).filter(|_| next == Stage::Departed) {
-                member.state = State::Dead("departed".into());
-                member.lost_power = true;
-                self.network.silence(id);
-            }
+            self.enter_stage(id, next);
         }
+    }
+
+    fn enter_stage(&mut self, id: NodeId, stage: Stage) {
+        if matches!(stage, Stage::Leaving | Stage::Departed) {
+            self.operator.removed.insert(id);
+        }
+        let machine = self.machine_mut(id).expect("a learner has a machine");
+        #[cfg(feature = "tcp")]
+        if let Some(controller) = machine.controller().filter(|_| stage == Stage::Leaving) {
+            controller.lock().leave();
+        }
+        if stage == Stage::Departed {
+            machine.state = State::Dead("departed".into());
+            machine.lost_power = true;
+            self.network.silence(id);
+        }
+    }
+
+    /// Lets temporary learners come and go from now on, at a mean interval of `interval`.
+    #[cfg(feature = "tcp")]
+    pub(super) fn admit_learners(&mut self, interval: Duration) {
+        let mut learners = Learners::new(interval, self.now, Rng::new(self.rng.next()));
+        learners.stages.extend(self.learners.take().into_iter().flat_map(|old| old.stages));
+        self.learners = Some(learners);
+    }
+
+    /// Stops all temporary learners for good. Those that have not left remain silent members.
+    #[cfg(feature = "tcp")]
+    pub(super) fn dismiss_learners(&mut self) {
+        let Some(mut learners) = self.learners.take() else { return };
+        learners.stop();
+        for (id, stage) in &mut learners.stages {
+            *stage = Stage::Departed;
+            self.enter_stage(*id, *stage);
+        }
+        self.learners = Some(learners);
     }
 
     /// Requests the next change of the membership that the stages of the learners call for.
     fn request_change(&self, learners: &Learners, leader: &Status) -> Option<Completion<()>> {
-        let client = self.client(leader.id)?;
+        let client = self.client(self.leader()?)?;
         learners.stages.iter().find_map(|(&id, stage)| {
-            let is_member = leader.members.contains_key(&id);
+            // An instance joins and leaves by itself.
+            let machine = self.machine(id).filter(|machine| !machine.is_instance())?;
+            let is_member = machine.entry(leader).is_some();
             match stage {
                 Stage::Joining if !is_member && learners.interval.is_some() => {
                     Some(client.add_learner(id))

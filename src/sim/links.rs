@@ -1,6 +1,7 @@
-//! The steady properties of the links between machines: their round trips and their bandwidth.
+//! The steady properties of the links between machines: their round trips, their bandwidth and
+//! their queues.
 
-use std::{collections::BTreeMap, fmt, num::NonZeroU64, time::Duration};
+use std::{collections::BTreeMap, fmt, num::NonZeroU64, ops::Range, time::Duration};
 
 use crate::id::NodeId;
 
@@ -10,6 +11,8 @@ pub(super) struct Links {
     pub(super) round_trip: Box<dyn Fn(usize, usize) -> Duration>,
     /// The bits per second of each link and direction. `None` is unlimited.
     pub(super) bandwidth: Option<NonZeroU64>,
+    /// The longest time for which a frame waits for its link. Later ones are dropped.
+    pub(super) queue: Duration,
     /// The machines, in the order of their creation.
     machines: Vec<NodeId>,
     /// The one-way time of each link (from, to).
@@ -19,11 +22,12 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Creates links without latency or a limit on their bandwidth.
+    /// Creates links without latency, or a limit on their bandwidth or their queues.
     pub(super) fn new() -> Self {
         Self {
             round_trip: Box::new(|_, _| Duration::ZERO),
             bandwidth: None,
+            queue: Duration::MAX,
             machines: Vec::new(),
             latencies: BTreeMap::new(),
             idle_at: BTreeMap::new(),
@@ -41,20 +45,29 @@ impl Links {
         self.machines.push(node);
     }
 
-    /// Queues a frame of `bytes` at `now`, and returns the time until its last bit is transmitted.
+    /// Queues a frame of `bytes` at `now`. Returns the times at which its first and its last bit
+    /// are transmitted, or `None` if the queue is full.
     pub(super) fn transmit(
         &mut self,
         now: Duration,
         link: (NodeId, NodeId),
         bytes: usize,
-    ) -> Duration {
-        let Some(bandwidth) = self.bandwidth else {
-            return Duration::ZERO;
-        };
+    ) -> Option<Range<Duration>> {
+        if self.bandwidth.is_none() || link.0 == link.1 {
+            return Some(now..now);
+        }
         let idle_at = self.idle_at.entry(link).or_default();
-        let nanos = (bytes as u64).saturating_mul(8 * 1_000_000_000) / bandwidth;
-        *idle_at = now.max(*idle_at) + Duration::from_nanos(nanos);
-        *idle_at - now
+        let start = now.max(*idle_at);
+        if start - now > self.queue {
+            return None;
+        }
+        *idle_at = start + transmission_time(bytes, self.bandwidth);
+        Some(start..*idle_at)
+    }
+
+    /// Forgets the frames that wait for the links of a machine, whose connections have closed.
+    pub(super) fn clear_queues(&mut self, node: NodeId) {
+        self.idle_at.retain(|(from, to), _| *from != node && *to != node);
     }
 
     /// Returns the one-way time of a link. It is zero within a machine.
@@ -70,6 +83,12 @@ impl fmt::Debug for Links {
             .field("latencies", &self.latencies)
             .finish_non_exhaustive()
     }
+}
+
+/// Returns the time that `bytes` take at `bandwidth` bits per second.
+pub(super) fn transmission_time(bytes: usize, bandwidth: Option<NonZeroU64>) -> Duration {
+    let bit_nanos = (bytes as u64).saturating_mul(8 * 1_000_000_000);
+    Duration::from_nanos(bandwidth.map_or(0, |bandwidth| bit_nanos / bandwidth))
 }
 
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(3_600);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     op::CreateMode,
     path::Path,
-    sim::{Cluster, member::Member},
+    sim::{Cluster, machine::Machine},
 };
 
 /// The state of the load.
@@ -38,14 +38,14 @@ impl Cluster {
         };
         load.next_at = now + load.interval;
         load.writes += 1;
-        let running = self.members.iter_mut().filter(|member| member.paused_until <= now);
-        let mut running: Vec<_> = running.filter_map(Member::process_mut).collect();
+        let running = self.machines.iter_mut().filter(|machine| machine.paused_until <= now);
+        let mut running: Vec<_> = running.filter_map(Machine::process_mut).collect();
         let Some(turn) = load.writes.checked_rem(running.len()) else {
             return;
         };
         let process = &mut running[turn];
         let data = load.writes.to_string();
-        if matches!(process.node().view().stat(&load.path), Ok(Some(_))) {
+        if process.node().is_some_and(|node| matches!(node.view().stat(&load.path), Ok(Some(_)))) {
             drop(process.client().set(&load.path, data, None));
         } else {
             drop(process.client().create(&load.path, data, CreateMode::Persistent));

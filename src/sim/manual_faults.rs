@@ -4,12 +4,7 @@ use std::{fmt, time::Duration};
 
 use crate::{
     id::NodeId,
-    sim::{
-        Builder, Cluster,
-        builder::member_id,
-        disk::Disk,
-        member::{Member, State},
-    },
+    sim::{Builder, Cluster, builder::member_id, machine::State},
     wal::Keep,
 };
 
@@ -67,32 +62,28 @@ impl Cluster {
 
     pub(super) fn stop(&mut self, node: NodeId, power: Option<Keep>, down: Duration) {
         let until = self.now + down;
-        if let Some(member) = self.member_mut(node).filter(|it| it.process().is_some()) {
-            member.state = State::Down(until);
-            member.lost_power = power.is_some();
-            member.is_torn |= power.is_some();
-            member.disk.crash(power);
+        if let Some(machine) = self.machine_mut(node).filter(|it| it.process().is_some()) {
+            machine.state = State::Down(until);
+            machine.lost_power = power.is_some();
+            machine.is_torn |= power.is_some();
+            machine.disk.crash(power);
         }
     }
 
     /// Adds a machine with a new id, and returns the id. The member waits until the leader adds it
     /// ([`Client::add_learner`](crate::client::Client::add_learner)).
     pub fn join(&mut self) -> NodeId {
-        let id = member_id(self.plan.seed(), self.members.len() as u64, self.has_hashed_ids);
+        let id = member_id(self.plan.seed(), self.machines.len() as u64, self.has_hashed_ids);
         let config = Builder::joining(&*self.configure, self.plan.seed(), id);
-        let disk = Disk::new().with_commit_latency(self.commit_latency);
-        let mut member = Member::new(config, self.rng.next(), disk, self.disk_thread);
-        self.network.add_machine(id);
-        member.state = State::Down(self.now);
-        self.members.push(member);
+        self.add_machine(config);
         id
     }
 
     /// Stops a member permanently.
     pub fn kill(&mut self, node: NodeId) {
         self.did(node, DeedKind::Kill);
-        if let Some(member) = self.member_mut(node) {
-            member.state = State::Dead("killed".into());
+        if let Some(machine) = self.machine_mut(node) {
+            machine.state = State::Dead("killed".into());
         }
     }
 
@@ -120,8 +111,8 @@ impl Cluster {
 
     pub(super) fn suspend(&mut self, node: NodeId, time: Duration) {
         let until = self.now + time;
-        if let Some(member) = self.member_mut(node).filter(|it| it.process().is_some()) {
-            member.paused_until = until.max(member.paused_until);
+        if let Some(machine) = self.machine_mut(node).filter(|it| it.process().is_some()) {
+            machine.paused_until = until.max(machine.paused_until);
         }
     }
 
@@ -154,9 +145,10 @@ impl Cluster {
 
     /// Breaks the connection from one member to another, and drops the frames in flight.
     pub(super) fn disconnect(&mut self, from: NodeId, to: NodeId) {
-        self.network.disconnect(self.now, (from, to));
-        if let Some(member) = self.member_mut(from) {
-            member.disconnects += 1;
+        let Some(machine) = self.machine_mut(from) else { return };
+        machine.disconnects += 1;
+        if let Some(sender) = machine.address() {
+            self.network.disconnect(self.now, (from, to), sender);
         }
     }
 
@@ -186,12 +178,12 @@ impl Cluster {
         self.undo.clear();
         let now = self.now;
         self.network.heal(now);
-        for member in &mut self.members {
-            member.disk.heal();
-            member.paused_until = now;
-            member.clock.set_drift(now, 0);
-            member.clock_changed(now);
-            if let State::Down(until) = &mut member.state {
+        for machine in &mut self.machines {
+            machine.disk.heal();
+            machine.paused_until = now;
+            machine.clock.set_drift(now, 0);
+            machine.clock_changed(now);
+            if let State::Down(until) = &mut machine.state {
                 *until = now;
             }
         }

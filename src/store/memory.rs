@@ -23,7 +23,7 @@ impl MemoryStore {
         Self::default()
     }
 
-    pub(super) fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Bytes>> {
+    pub(crate) fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Bytes>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -21,6 +21,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use crate::{
     client::{GatewayAnswer, GatewayRequest},
     id::{Secret, Zxid},
+    mutant::Mutant,
     node::Attachment,
     op::{Event, Identities, Identity},
     path::Path,
@@ -230,7 +231,7 @@ impl Connection {
     /// or immediately if it is still resuming a session.
     pub fn hang_up(&mut self) {
         self.hung_up = true;
-        if self.is_resuming() {
+        if self.is_resuming() && !Mutant::ReplacedConnectionWrites.active() {
             // The client may have resumed the session elsewhere. This handshake would take it back,
             // and the writes behind the handshake would follow the client's later ones.
             self.asks.clear();
@@ -241,7 +242,7 @@ impl Connection {
     }
 
     /// Returns whether the member has yet to answer a handshake that resumes a session.
-    pub(super) fn is_resuming(&self) -> bool {
+    pub(crate) fn is_resuming(&self) -> bool {
         matches!(self.phase, Phase::Opening { resumes: true, .. })
     }
 

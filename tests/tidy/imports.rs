@@ -16,6 +16,7 @@ const ROWS: [&[&str]; 16] = [
         "release",
         "mutant",
         "invariant",
+        "cost",
         "platform",
         "random",
         "small_file",

@@ -49,7 +49,8 @@ impl Run {
         #[cfg(quorate_mutants)]
         Mutant::choose(self.is_active.then_some(self.mutant));
         let (sender, receiver) = mpsc::channel();
-        let simulate = move || drop(sender.send(Scenario::of(self.mutant).run(self.seed)));
+        let simulate =
+            move || drop(sender.send(Scenario::of(self.mutant).run(self.seed, self.is_active)));
         let outcome = match thread::Builder::new().spawn(simulate) {
             Ok(_detached) => receiver.recv_timeout(RUN_TIME_MAX).unwrap_or_else(|_| {
                 Outcome::Unknown(format!("the run did not end within {RUN_TIME_MAX:?}"))

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use quorate::{
     mutant::Mutant,
-    sim::{FaultKind, Faults, Plan, run_deployment, run_instances, run_numbered, swarm::Swarm},
+    sim::{
+        FaultKind, Faults, Plan, Violation, run_deployment, run_instances, run_numbered,
+        swarm::{MachineKind, Swarm},
+    },
 };
 
 use super::process::Outcome;
@@ -13,7 +16,12 @@ use crate::reproduce::catch_panic;
 /// A simulation with its options. Together with a seed, it determines a run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Scenario {
-    Swarm { setup: Setup, is_remote: bool },
+    Swarm {
+        setup: Setup,
+        is_remote: bool,
+    },
+    /// The swarm on each kind of machine. Each must detect the mutant.
+    EveryMachine,
     Instances,
     Numbered,
     Deployments,
@@ -35,12 +43,22 @@ pub(super) enum Setup {
     RareIsolation,
     /// A client moves to a member with a full disk while its write has no response.
     FullDisks,
+    /// Servers restart often, and their workers return to them.
+    Workers,
+    /// A ZooKeeper client leaves a paused server that has its handshake.
+    ZooKeeper,
+    /// Four voters without random faults.
+    EvenVoters,
 }
 
 impl Scenario {
     pub(super) fn of(mutant: Mutant) -> Self {
         let setup = match mutant {
             Mutant::ServerVotesTwice => return Self::Numbered,
+            Mutant::HeldPastLease => return Self::EveryMachine,
+            Mutant::HalfMayStop => Setup::EvenVoters,
+            Mutant::ReusesTokens => Setup::Workers,
+            Mutant::ReplacedConnectionWrites => Setup::ZooKeeper,
             // The progress check of the recipes detects these.
             Mutant::ForgetsInterruption
             | Mutant::RunsShareTerm
@@ -51,7 +69,9 @@ impl Scenario {
             _ if mutant.source() == "membership" => return Self::Instances,
             Mutant::ReadyWhileBehind => Setup::Progress,
             Mutant::AbandonsReadRound => Setup::Harsh,
-            Mutant::SplitsVotes | Mutant::DialsOneByOne => Setup::HarshAndCalm,
+            Mutant::SplitsVotes | Mutant::DialsOneByOne | Mutant::PaceStaysLow => {
+                Setup::HarshAndCalm
+            }
             Mutant::DropsKeepAlive => Setup::RareIsolation,
             Mutant::LimitsFirst => Setup::FullDisks,
             _ => Setup::Ideal,
@@ -60,11 +80,16 @@ impl Scenario {
         Self::Swarm { setup, is_remote: mutant.source() == "remote" }
     }
 
-    pub(super) fn run(self, seed: u64) -> Outcome {
+    /// Runs one seed. `is_mutated` is whether a mutant is enabled.
+    pub(super) fn run(self, seed: u64, is_mutated: bool) -> Outcome {
         let failed = |check: &str, why| Outcome::Failed { check: check.into(), why };
         let failure = catch_panic(|| match self {
             Self::Swarm { setup, is_remote } => {
                 let violation = setup.swarm(is_remote).run(&Plan::new(seed)).err()?;
+                Some(failed(&violation.check, violation.why.into()))
+            }
+            Self::EveryMachine => {
+                let violation = on_every_machine(seed, is_mutated)?;
                 Some(failed(&violation.check, violation.why.into()))
             }
             Self::Instances => Some(failed("instances", run_instances(seed).err()?)),
@@ -78,12 +103,28 @@ impl Scenario {
     }
 }
 
+/// Runs a few seeds on each kind of machine. With a mutant, the run fails only if it does on every
+/// kind. Without one, any failure counts.
+fn on_every_machine(seed: u64, is_mutated: bool) -> Option<Violation> {
+    let mut failures = MachineKind::ALL.iter().map(|kind| {
+        let mut swarm = Setup::Ideal.swarm(false);
+        swarm.machines = Some(*kind);
+        let mut seeds = seed * SEEDS_PER_KIND..(seed + 1) * SEEDS_PER_KIND;
+        seeds.find_map(|seed| swarm.run(&Plan::new(seed)).err())
+    });
+    if is_mutated {
+        failures.try_fold(None, |_, found| found.map(Some))?
+    } else {
+        failures.flatten().next()
+    }
+}
+
 impl Setup {
     fn swarm(self, is_remote: bool) -> Swarm {
         let mut swarm = Swarm::default();
         swarm.outside = is_remote.then_some(true);
         swarm.harsh_world = matches!(self, Self::Harsh | Self::HarshAndCalm);
-        swarm.checks_progress = !matches!(self, Self::Ideal | Self::FullDisks);
+        swarm.checks_progress = !matches!(self, Self::Ideal | Self::FullDisks | Self::ZooKeeper);
         match self {
             Self::Ideal | Self::Progress | Self::Harsh => {}
             Self::HarshAndCalm => {
@@ -93,6 +134,20 @@ impl Setup {
             Self::RareIsolation => {
                 swarm.nodes = Some(3);
                 swarm.faults = Faults::none().every(FaultKind::Isolation, Duration::from_secs(8));
+            }
+            Self::EvenVoters => {
+                swarm.nodes = Some(4);
+                swarm.faults = Faults::none();
+            }
+            Self::Workers => {
+                swarm.workers = Some(true);
+                let crashes = Faults::none().every(FaultKind::Crash, Duration::from_secs(3));
+                swarm.faults = crashes.outage_max(Duration::from_secs(1));
+            }
+            Self::ZooKeeper => {
+                swarm.zookeeper = Some(true);
+                let pauses = Faults::none().every(FaultKind::Pause, Duration::from_secs(3));
+                swarm.faults = pauses.outage_max(Duration::from_secs(3));
             }
             Self::FullDisks => {
                 let interval = Duration::from_secs(2);
@@ -105,3 +160,5 @@ impl Setup {
         swarm
     }
 }
+
+const SEEDS_PER_KIND: u64 = 4;

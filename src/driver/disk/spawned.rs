@@ -47,6 +47,9 @@ pub(in crate::driver) struct Spawned {
     retry_at: Duration,
     /// Completes when the storage is closed. `None` if the application waits for it.
     closed: Option<Completion<()>>,
+    /// Whether the last job is still running in virtual time.
+    #[cfg(feature = "sim")]
+    pub(in crate::driver) holds_results: bool,
 }
 
 #[derive(Debug)]
@@ -114,7 +117,14 @@ impl Spawned {
         let disk_use = worker.disk_use;
         let state = Mutex::new(State { worker: Some(worker), ends, disk_use, ..State::default() });
         let shared = SharedLog { state, signal, is_closed, _closed: FillOnDrop(Some(promise)) };
-        Self { shared: Some(Arc::new(shared)), executor, retry_at: Duration::ZERO, closed }
+        Self {
+            shared: Some(Arc::new(shared)),
+            executor,
+            retry_at: Duration::ZERO,
+            closed,
+            #[cfg(feature = "sim")]
+            holds_results: false,
+        }
     }
 
     pub(super) fn give(&self, job: Job) {
@@ -161,6 +171,10 @@ impl Spawned {
     }
 
     pub(super) fn ended(&self) -> VecDeque<JobResult> {
+        #[cfg(feature = "sim")]
+        if self.holds_results {
+            return VecDeque::new();
+        }
         mem::take(&mut self.state().ends)
     }
 

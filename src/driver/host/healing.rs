@@ -43,6 +43,7 @@ impl Healing {
         }
         config.id_modulus = Some(MODULUS);
         config.heals = true;
+        config.addresses_by_number = true;
         if config.configured_voters == 0 {
             config.configured_voters = config.configured_members.len();
         }
@@ -66,7 +67,7 @@ impl Healing {
         }
         let config = joined_as.map_or(config, |id| Config { id, ..joining.clone() });
         let healing = Self { joining, controller: None, next_update: Duration::ZERO };
-        Ok((healing, open_node(config, restored)?))
+        Ok((healing, Node::open(config, restored)?))
     }
 }
 
@@ -121,7 +122,7 @@ impl Host {
         };
         let restored = self.node.restored_as_joiner();
         let config = Config { id, ..healing.joining.clone() };
-        self.node = open_node(config, restored).expect("a joining node opens on an empty store");
+        self.node = Node::open(config, restored).expect("a joining node opens on an empty store");
         self.node.set_hosted();
         self.dispatcher.end(&NodeGone::Replaced);
         self.server.end(&NodeGone::Replaced, &mut *self.transport);
@@ -134,12 +135,6 @@ impl Host {
         self.told = true;
         true
     }
-}
-
-fn open_node(config: Config, restored: Restored) -> Result<Node, OpenError> {
-    let mut node = Node::open(config, restored)?;
-    node.address_by_number();
-    Ok(node)
 }
 
 /// The shortest time between two steps of a replacement.

@@ -322,6 +322,14 @@ impl Host {
         self.offload_disk().and_then(crate::driver::Writer::new)
     }
 
+    /// Sets whether the results of disk jobs are hidden, because the simulated disk is still busy.
+    #[cfg(feature = "sim")]
+    pub(crate) fn hold_disk_results(&mut self, is_held: bool) {
+        if let Disk::Spawned(spawned) = &mut self.disk {
+            spawned.holds_results = is_held;
+        }
+    }
+
     /// Fails the requests that have timed out. A running node does this itself, with more precise
     /// errors. A node that waits for its disk takes no input, and its clock does not advance.
     fn give_up(&mut self, now: Duration) {
@@ -478,6 +486,7 @@ impl Host {
         let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
         self.shared.mailbox.detach_host(&gone);
         self.shared.published.publish(None);
+        *self.shared.read_position.lock() = Some(self.node.read_position());
         self.inbox.take_all();
         self.arrivals = Arrivals::default();
         self.calls.drain(..).for_each(|(_, call)| call.fail(Failure::Gone(&gone)));

@@ -157,6 +157,7 @@ impl Host {
             (None, Node::open(config, restored)?)
         };
         node.set_hosted();
+        node.set_read_floor(*shared.read_position.lock());
         let meter = Meter::new(id, &*transport);
         let random = RandomSource::default();
         let dispatcher = Dispatcher::new(Arc::clone(&shared), random.entropy());

@@ -16,6 +16,7 @@ use super::reserved::ReservedZnodes;
 use crate::{
     client::Client,
     id::NodeId,
+    mutant::Mutant,
     node::{Consistency, Status},
     op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
     path::Path,
@@ -233,7 +234,8 @@ impl Remainder {
         let voters = voters(status).count();
         let missing: Vec<NodeId> = others.iter().copied().filter(|id| !is_up(id)).collect();
         let down: Vec<NodeId> = missing.iter().copied().filter(|id| is_down(*id)).collect();
-        let is_quorum_without = |absent: &[NodeId]| (others.len() - absent.len()) * 2 > voters;
+        let quorum = if Mutant::HalfMayStop.active() { voters.div_ceil(2) } else { voters / 2 + 1 };
+        let is_quorum_without = |absent: &[NodeId]| others.len() - absent.len() >= quorum;
         let shortage = |absent: &[NodeId]| {
             let remaining = others.len() - absent.len();
             format!("only {remaining} of {voters} voters would remain, which is not a majority")

@@ -20,6 +20,7 @@ use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::Transport,
     id::NodeId,
+    mutant::Mutant,
     node::Message,
     op::Identities,
     remote::{Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, Packet},
@@ -71,7 +72,7 @@ impl Channels {
     pub(super) fn new(bytes_max: usize, nonce: u64) -> Self {
         Self {
             bytes_max,
-            next_token: nonce,
+            next_token: if Mutant::ReusesTokens.active() { 0 } else { nonce },
             queue: new_queue(),
             connections: BTreeMap::new(),
             tokens: BTreeMap::new(),

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Action, Controller};
+use super::{Action, Controller, LocalNode, NodeStart};
 use crate::{
     id::NodeId,
     member::{
@@ -58,7 +58,7 @@ impl Controller {
         if matches!(self.lifecycle, Lifecycle::Starting | Lifecycle::Stopped { .. }) {
             return false;
         }
-        self.update_dials(actions, now);
+        actions.extend(self.update_dials(now).into_iter().map(Action::Transport));
         if self.announced != self.directory.version() {
             self.announced = self.directory.version();
             self.peers.refresh();
@@ -74,11 +74,18 @@ impl Controller {
         intervals.values().any(|interval| *interval <= SEARCH)
     }
 
-    fn update_dials(&mut self, actions: &mut Vec<Action>, now: Duration) {
-        let Some(status) = self.status() else { return };
-        let own = status.id;
+    /// Returns the dials that are due.
+    pub(in crate::member) fn update_dials(&mut self, now: Duration) -> Vec<TransportAction> {
+        let mut actions = Vec::new();
+        // A restarted node hears from its leader before its first status arrives. Without a
+        // connection of its own, each of its replies would wait for up to a second.
+        let is_known = |node: &&LocalNode| node.status.is_some() || node.start == NodeStart::Resume;
+        let Some(own) = self.node.as_ref().filter(is_known).map(|node| node.id) else {
+            return actions;
+        };
         // A joining node does not know the members yet, and accepts any of them.
-        let wanted = (!status.members.is_empty()).then(|| self.possible_members(status, now));
+        let status = self.status().filter(|status| !status.members.is_empty());
+        let wanted = status.map(|status| self.possible_members(status, now));
         self.directory.expire(|id| wanted.as_ref().is_none_or(|ids| ids.contains(&id)), now);
 
         for (id, location) in self.directory.iter().filter(|(id, _)| *id != own) {
@@ -91,15 +98,15 @@ impl Controller {
             let address = verified.unwrap_or(&location.address);
             if !self.peers.is_itself(address) && self.dialed.get(&id) != Some(address) {
                 self.dialed.insert(id, address.clone());
-                actions.push(Action::Transport(TransportAction::Dial(id, address.clone())));
+                actions.push(TransportAction::Dial(id, address.clone()));
             }
         }
         self.dialed.retain(|id, _| {
             let is_known = self.directory.get(*id).is_some();
-            actions
-                .extend((!is_known).then_some(Action::Transport(TransportAction::Disconnect(*id))));
+            actions.extend((!is_known).then_some(TransportAction::Disconnect(*id)));
             is_known
         });
+        actions
     }
 
     /// Returns the ids that are or may soon be members. The node's own list is not enough: after

@@ -299,6 +299,12 @@ impl Controller {
         self.refresh();
     }
 
+    /// Returns whether the instance has an address to announce, for the simulator's checks.
+    #[cfg(feature = "sim")]
+    pub(crate) fn has_address(&self) -> bool {
+        self.id().is_some_and(|id| self.directory.get(id).is_some())
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving
     }

@@ -245,3 +245,10 @@ fn an_instance_on_all_interfaces_is_bound_only_to_loopback_addresses() {
         assert_eq!(settings().is_bound_to(address), is_own, "{address}");
     }
 }
+
+#[test]
+fn a_restarted_member_dials_before_its_first_status() {
+    let mut controller = controller();
+    controller.directory().set(id(2), Location::at("c:1"));
+    assert!(controller.update_dials(at(0)).contains(&TransportAction::Dial(id(2), "c:1".into())));
+}

@@ -184,6 +184,9 @@ impl Instance {
                 }
             }
         }
+        if output.host.is_some() {
+            output.transport.extend(self.controller.lock().update_dials(now));
+        }
         Ok(output)
     }
 

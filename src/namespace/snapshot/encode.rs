@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 
 use crate::{
+    cost::{self, Unit},
     id::{ClusterId, LeaseId, Lineage, SessionId},
     namespace::{
         Frozen,
@@ -50,6 +51,8 @@ impl Encoder {
         let room = bytes_max.min(ROOM_BYTES_MAX) + RECORD_BYTES;
         self.pending.reserve(room.saturating_sub(self.pending.len()));
         while self.pending.len() < bytes_max && self.put_next() {
+            cost::count(Unit::Visit, 1);
+            cost::count(Unit::Byte, self.record.len());
             self.pending.extend_from_slice(&self.record);
             self.record.clear();
         }

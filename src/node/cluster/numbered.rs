@@ -10,6 +10,7 @@ use std::{
 };
 
 use crate::{
+    config::Config,
     id::NodeId,
     node::{Ended, Node},
     wire::{Body, Promise, Refusal},
@@ -30,6 +31,14 @@ pub(in crate::node) struct Addressing {
 pub(super) type Answers = BTreeMap<NodeId, (NodeId, u64)>;
 
 impl Addressing {
+    pub(in crate::node) fn new(config: &Config) -> Self {
+        if !config.addresses_by_number {
+            return Self::default();
+        }
+        let by_number = Self { modulus: config.id_modulus, own: None };
+        Self { own: Some(by_number.address_of(config.id)), ..by_number }
+    }
+
     /// Returns the address for a frame to `id`, or `None` if that is an earlier id of this server.
     pub(super) fn route(self, id: NodeId) -> Option<NodeId> {
         Some(self.address_of(id)).filter(|address| self.own != Some(*address))
@@ -160,12 +169,6 @@ impl Node {
 
 #[cfg(feature = "driver")]
 impl Node {
-    /// Makes the transport name each member by its id modulo `ConfigBuilder::id_modulus`.
-    pub(crate) fn address_by_number(&mut self) {
-        self.fragments.addressing.modulus = self.config.id_modulus;
-        self.fragments.addressing.own = Some(self.address_of(self.config.id));
-    }
-
     /// Returns the ids that have recently answered at their addresses.
     ///
     /// A probe does not show that its sender has the store of a member, and any frame may be a late

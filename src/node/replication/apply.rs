@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::{
     command::{Command, CommandError, Entry, KeepAlive},
     consensus::MembershipChange,
+    cost::{self, Unit},
     id::{LeaseId, Lineage, Origin as OriginId, SessionId, Zxid},
     mutant::Mutant,
     namespace::{Applied, PageReader, SessionState, page_work},
@@ -40,6 +41,7 @@ impl Node {
             if let Err(violation) = self.check_next_entry(index) {
                 return self.end_with_violation(violation);
             }
+            cost::count(Unit::Byte, bytes);
             let covered = self.integrity.covers(index);
             if entry.term > self.log.term && !covered {
                 self.log.term = entry.term;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    id::{SessionId, Zxid},
+    id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
     namespace::PageReader,
     node::{
@@ -79,9 +79,31 @@ pub(crate) struct Reads {
     /// Per session, the number of deferred reads.
     deferred_counts: BTreeMap<SessionId, usize>,
     count: usize,
+    /// The state that the handles have seen on the node that this one replaces.
+    floor: Option<(Lineage, Zxid)>,
 }
 
 impl Node {
+    /// Returns the newest state that local reads on this node or its predecessors may have seen.
+    #[cfg(feature = "driver")]
+    pub(crate) fn read_position(&self) -> (Lineage, Zxid) {
+        let own = (self.namespace.lineage(), self.namespace.zxid());
+        self.reads.floor.filter(|_| self.unreached_floor().is_some()).unwrap_or(own)
+    }
+
+    /// Makes local reads wait for `position`, because this node replaces one that had reached it.
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_read_floor(&mut self, position: Option<(Lineage, Zxid)>) {
+        self.reads.floor = position;
+    }
+
+    /// Returns the zxid that a local read must wait for. The zxids of another history mean nothing.
+    pub(in crate::node) fn unreached_floor(&self) -> Option<Zxid> {
+        let (lineage, zxid) = self.reads.floor?;
+        let may_continue = [lineage, Lineage::NONE].contains(&self.namespace.lineage());
+        (may_continue && self.namespace.zxid() < zxid).then_some(zxid)
+    }
+
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
         let needs_confirmation = self.freshness.needs_confirmation(self.clock.now.mono);
@@ -116,6 +138,7 @@ impl Reads {
             deferred: VecDeque::new(),
             deferred_counts: BTreeMap::new(),
             count: 0,
+            floor: None,
         }
     }
 

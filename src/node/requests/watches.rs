@@ -13,6 +13,7 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
+    cost::{self, Unit},
     id::{SessionId, Zxid},
     mutant::Mutant,
     namespace::{Change, Lists, Namespace},
@@ -361,6 +362,7 @@ impl Cursor {
             let txn: Vec<&Change> =
                 std::iter::from_fn(|| history.next_if(|change| change.zxid == at)).collect();
             *read += txn.len();
+            cost::count(Unit::Visit, txn.len());
             let (lists, mut events) = (Lists::new(txn.iter().copied()), Vec::new());
             for change in txn.into_iter().filter(|change| self.watch.sees(change)) {
                 events.extend(self.event(&lists, change, namespace));
@@ -375,6 +377,7 @@ impl Cursor {
 
     /// Returns the event for a change, if the ACLs allow the watcher to see it.
     fn event(&self, lists: &Lists<'_>, change: &Change, namespace: &Namespace) -> Option<Event> {
+        cost::count(Unit::Event, 1);
         let may = namespace.learns(lists, change, &self.who)?;
         let mut event = change.event(self.watch.detail.min(may))?;
         if self.who.is_super() {

@@ -16,6 +16,7 @@ use crate::{
     node::{
         Node,
         cluster::fragments::Fragments,
+        cluster::numbered::Addressing,
         cluster::order::Order,
         cluster::{
             configured::ConfiguredPeers,
@@ -245,7 +246,8 @@ impl Node {
             disk: Disk::new(owner, config.election_ticks, next_write),
             log_end: LogEnd::default(),
             drain: Drain { is_due: true, ..Drain::default() },
-            fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce),
+            fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce)
+                .with_addressing(Addressing::new(&config)),
             order: Order::default(),
             mistakes: Mistakes::default(),
             refusals: Refusals::default(),

@@ -147,6 +147,12 @@ impl ClientChannels {
         times.fold(self.dialer.next_at(link), Duration::min)
     }
 
+    /// Returns the member of the channel that the link uses.
+    #[cfg(feature = "sim")]
+    pub(crate) fn member(&self) -> Option<NodeId> {
+        self.connection.as_ref().map(|connection| connection.member)
+    }
+
     fn act(&mut self, action: DialAction, now: Duration) {
         match action {
             DialAction::Open { socket, address, .. } => {

@@ -43,7 +43,7 @@ impl Link {
         Ok(())
     }
 
-    /// Checks that the writes of sessions have the sequence numbers under which they are awaited.
+    /// Checks that exactly the writes of sessions whose callers wait are awaited.
     fn check_session_writes(&self) -> Result<(), String> {
         let mut count = 0;
         for (number, pending) in self.pending.iter().take(SCAN_MAX) {
@@ -51,7 +51,7 @@ impl Link {
             let has_session = self.sessions.contains_key(&session);
             ensure!(has_session, "request {number} has outlived session {session}");
             if !pending.given_up {
-                let is_awaited = self.awaited.contains(&(session, seq));
+                let is_awaited = self.awaited.contains(&(session, *number));
                 ensure!(is_awaited, "write {seq} of session {session} is pending, but not awaited");
                 count += 1;
             }

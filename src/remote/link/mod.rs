@@ -87,7 +87,8 @@ pub(crate) struct Link {
     /// The number of accepted requests whose response the host has not taken yet.
     unanswered: usize,
     pages: pages::PageWindow,
-    /// The session and sequence number of each write whose caller still waits.
+    /// The session and request number of each write whose caller still waits. Sequence numbers are
+    /// not unique: a close can take one that the handles use again.
     awaited: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
     /// The sessions whose backlog the current member takes only slowly, or has just taken.

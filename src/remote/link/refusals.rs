@@ -106,9 +106,6 @@ impl Link {
         for (&number, pending) in all.filter(|(_, its)| its.what.session() == Some(session)) {
             match &mut pending.what {
                 Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
-                    if self.awaited.remove(&(session, seq.seq)) {
-                        self.awaited.insert((session, free));
-                    }
                     seq.seq = free;
                     close = Some(number);
                 }

@@ -137,9 +137,10 @@ impl Link {
 
     /// Returns the highest sequence number whose reply may be acknowledged. A later write can fail
     /// first, for example with a timeout, while an earlier one still needs its retained reply.
-    fn acked_max(&self, session: SessionId) -> u64 {
+    pub(super) fn acked_max(&self, session: SessionId) -> u64 {
         let oldest = self.awaited.range((session, 0)..=(session, u64::MAX)).next();
-        oldest.map_or(u64::MAX, |(_, seq)| seq.saturating_sub(1))
+        let place = oldest.and_then(|(_, number)| self.pending.get(number)?.what.place());
+        place.map_or(u64::MAX, |(_, seq)| seq.saturating_sub(1))
     }
 
     pub(super) fn take_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
@@ -202,8 +203,8 @@ impl Link {
             return Err(overloaded("bytes in flight", PENDING_BYTES_MAX));
         }
         let is_throttled = what.session().is_some_and(|session| self.join_backlog(session));
-        self.awaited.extend(what.place());
         let number = self.next_number();
+        self.awaited.extend(what.place().map(|(session, _)| (session, number)));
         self.pending_bytes += bytes;
         if let Operation::Request(Request::CloseSession { seq }) = &what {
             self.closes(seq.session, number);
@@ -375,9 +376,9 @@ impl Link {
                 (it, false) if it.place().is_some() => RequestError::Unknown(Unknown::TimedOut),
                 (_, false) => RequestError::NoLeader,
             };
-            if let Some(place) = pending.what.place() {
+            if let Some((session, _)) = pending.what.place() {
                 pending.given_up = true;
-                self.awaited.remove(&place);
+                self.awaited.remove(&(session, number));
                 let (ticket, zxid) = (Ticket(number), self.seen);
                 self.emit(Output::Reply { ticket, zxid, result: Err(error) });
             } else if let Some(tried) = self.tried_members.clone().filter(|_| !pending.sent) {
@@ -413,8 +414,8 @@ impl Link {
         if let Some(kind) = pending.what.page() {
             self.pages.remove(number, kind);
         }
-        if let Some(place) = pending.what.place() {
-            self.awaited.remove(&place);
+        if let Some((session, _)) = pending.what.place() {
+            self.awaited.remove(&(session, number));
         }
         debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "the window has leaked");
         Some(pending)

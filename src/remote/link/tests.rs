@@ -404,7 +404,10 @@ fn a_close_that_takes_the_number_of_a_refused_write_is_awaited_under_it() {
     let write = link.submit(Request::SessionTxn { seq: seq(1), txn }).expect("there is room");
     link.submit(Request::CloseSession { seq: seq(2) }).expect("there is room");
     tell(&mut link, write.0, ServerPayload::Refused(SubmitError::Refused { why: String::new() }));
-    assert_eq!(link.awaited, [(session, 1)].into());
+    link.submit(Request::CloseSession { seq: Seq { session, epoch: 1, seq: 1, acked: 0 } })
+        .unwrap();
+    assert_eq!(link.check_invariants(), Ok(()), "the handles use the freed number again");
+    assert_eq!(link.acked_max(session), 0);
 }
 
 /// Rule 4 of docs/design/remote.md.
@@ -614,7 +617,7 @@ fn broken_invariants_are_detected() {
         &[
             ("but 0 wait", |link| link.pending.clear()),
             ("2 responses", |link| link.link_events.push_back(LinkEvent::Withheld(Ticket(1)))),
-            ("not awaited", |link| link.seq_mut(2).expect("it is the write").seq += 1),
+            ("not awaited", |link| link.awaited.clear()),
             ("2 writes are awaited", |link| link.awaited.extend(SessionId::new(8).zip(Some(1)))),
             ("has outlived", |link| link.sessions.clear()),
             ("the size of the pending requests", |link| link.pending_bytes += 1),

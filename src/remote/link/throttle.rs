@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::Link;
-use crate::{id::SessionId, request::SubmitError};
+use crate::{id::SessionId, mutant::Mutant, request::SubmitError};
 
 /// The pace at which a session's waiting requests are sent.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ impl Throttle {
 
     /// Returns how many of the `waiting` requests to send now.
     fn take_batch(&mut self, waiting: usize, now: Duration) -> usize {
-        if now >= self.grows_at {
+        if now >= self.grows_at && !Mutant::PaceStaysLow.active() {
             self.grow(now);
         }
         self.due_at = self.due_at.max(now.saturating_sub(LAG_MAX));

@@ -25,6 +25,7 @@ mod completeness;
 mod election;
 mod exactly_once;
 mod fifo;
+mod histories;
 mod lease;
 mod linear;
 mod lock;
@@ -36,6 +37,7 @@ mod pins;
 mod restore;
 mod state;
 mod transactions;
+mod votes;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,12 +53,14 @@ use crate::{
 pub use acl::Leaks;
 pub use exactly_once::ExactlyOnce;
 pub use fifo::Fifo;
+pub(super) use histories::Histories;
 pub use lease::Leases;
 pub use linear::{Linear, Operation, Seen};
 pub use lock::Locks;
 pub use moves::Moves;
 pub(super) use restore::check_restores;
 pub use transactions::{Test, Told, Transaction, Transactions};
+pub(super) use votes::check_votes;
 pub use watch::Watches;
 
 /// The invariants that hold across members.

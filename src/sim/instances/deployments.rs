@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use super::{Conditions, World, network::Record, run::Run};
+use super::{Conditions, World, run::Run};
 use crate::{
     id::Lineage,
-    sim::deployments::{Family, Fate, Listed, Order, Outcome},
+    sim::{
+        deployments::{Family, Fate, Listed, Order, Outcome},
+        names::Record,
+    },
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -182,7 +185,7 @@ fn run<T: std::fmt::Debug>(
 ) -> Outcome {
     let seed = crc32c::crc32c(format!("{case:?}").as_bytes());
     let mut run = Run::new(founders, machines, Conditions::IDEAL, seed.into());
-    run.world.network.dns_ttl = Duration::ZERO;
+    run.world.cluster.names.dns_ttl = Duration::ZERO;
     run.world.checks.is_quiet = true;
     run.world.checks.voters = 0;
     (0..machines).for_each(|at| run.shut_down(at));
@@ -194,7 +197,11 @@ fn lose_disks(run: &mut Run, case: &Disaster) -> Outcome {
     let machines = fates.len();
     run.world.set_seeds(seeds);
     let old = run.bootstrap(machines)?;
-    run.world.machines.iter_mut().for_each(|machine| machine.never_found = never_found);
+    run.world
+        .cluster
+        .machines
+        .iter_mut()
+        .for_each(|machine| machine.settings_mut().never_found = never_found);
 
     let excuse = Fate::excuse(fates, founders).filter(|_| !never_found);
     match (run.strike(fates, order, old)?, excuse) {
@@ -221,14 +228,14 @@ fn start(run: &mut Run, case: &FirstStart) -> Outcome {
     } else {
         Record::Machines(all, Duration::ZERO)
     };
-    world.network.names.insert(FOUNDER_NAME.to_owned(), record);
+    world.cluster.names.shared.insert(FOUNDER_NAME.to_owned(), record);
     for at in 0..machines {
-        world.machines[at].founders = match names {
+        world.cluster.machines[at].settings_mut().founders = match names {
             Names::Separate(founders) => world.names(0..founders),
             Names::Shared | Names::Balancer => [FOUNDER_NAME.to_owned()].into(),
             Names::Own => world.names(at..at + 1),
         };
-        world.machines[at].starts_at = pause * at as u32;
+        world.cluster.machines[at].start_at(pause * at as u32);
     }
     let mut lineages = BTreeSet::new();
     world.run_until(pause * machines as u32 + 3 * LISTENED, |world| {
@@ -253,7 +260,8 @@ fn add_founders(run: &mut Run, case: &NewFounders) -> Outcome {
     let old = run.bootstrap(1)?;
     run.world.set_seeds(case.seeds);
     for at in new {
-        run.world.machines[at].founders = run.world.names(1..case.founders + 1);
+        run.world.cluster.machines[at].settings_mut().founders =
+            run.world.names(1..case.founders + 1);
     }
     run.start(1..case.founders + 1);
     if case.seeds == Seeds::None && run.watch(2 * LISTENED, old)? {
@@ -270,7 +278,11 @@ fn move_names(run: &mut Run, case: &Phased) -> Outcome {
     run.world.run_for(case.phase)?;
     for at in 0..founders {
         let record = Record::Machines(vec![founders + at], Duration::ZERO);
-        run.world.network.names.insert(run.world.machines[at].name.clone(), record);
+        run.world
+            .cluster
+            .names
+            .shared
+            .insert(run.world.cluster.machines[at].settings().name.clone(), record);
     }
     run.start(founders..2 * founders);
     run.expect_only(LISTENED, old)?;
@@ -282,11 +294,11 @@ fn copy(run: &mut Run, case: &Copies) -> Outcome {
     let copies = originals..originals + case.copies;
     run.bootstrap(originals)?;
     for at in copies.clone() {
-        let image = run.world.machines[at - originals].disk.image();
-        run.world.machines[at].disk.replace(image);
+        let image = run.world.cluster.machines[at - originals].disk.image();
+        run.world.cluster.machines[at].replace_disk(image);
         if case.have_own_list {
             let founders = originals..originals + case.founders.min(case.copies);
-            run.world.machines[at].founders = run.world.names(founders);
+            run.world.cluster.machines[at].settings_mut().founders = run.world.names(founders);
         }
     }
     if case.are_originals_down {
@@ -297,7 +309,7 @@ fn copy(run: &mut Run, case: &Copies) -> Outcome {
     run.write(0, "/after-the-copy")?;
     run.start(copies.clone());
     let is_disturbed = run.world.run_until(LISTENED, |world| {
-        let has_copy = copies.clone().any(|at| world.machines[at].node().is_some());
+        let has_copy = copies.clone().any(|at| world.cluster.machines[at].node().is_some());
         (has_copy || !(0..originals).all(|at| world.is_ready(at))).then_some(())
     })?;
     if is_disturbed.is_some() {
@@ -327,20 +339,22 @@ fn restore(run: &mut Run, case: &Restore) -> Outcome {
     let machines = case.founders + 1;
     run.bootstrap(machines)?;
     let backup: Vec<_> =
-        run.world.machines[0].node().ok_or("it is down")?.image().chunks().collect();
+        run.world.cluster.machines[0].node().ok_or("it is down")?.image().chunks().collect();
     let survivor = if case.is_founder { case.founders - 1 } else { case.founders };
     run.shut_down(survivor);
     let others = (0..machines).filter(|at| *at != survivor);
     for at in others.clone() {
         run.empty(at);
-        run.world.machines[at].never_found = true;
+        run.world.cluster.machines[at].settings_mut().never_found = true;
     }
     if case.is_first {
         run.start(survivor..survivor + 1);
         others.clone().skip(1).for_each(|at| run.start(at..at + 1));
         run.world.run_for(2 * SECOND)?;
     }
-    run.world.machines[0].restore(&backup, run.world.now).map_err(|error| error.to_string())?;
+    run.world.cluster.machines[0]
+        .restore(&backup, run.world.cluster.now)
+        .map_err(|error| error.to_string())?;
     others.clone().for_each(|at| run.start(at..at + 1));
     others.clone().try_for_each(|at| run.wait_until_ready(at..at + 1))?;
     let new = run.world.status(0).ok_or("it is down")?.lineage;
@@ -363,13 +377,13 @@ impl Run {
 
     /// Starts those of `machines` that are down.
     fn start(&mut self, machines: Range<usize>) {
-        let now = self.world.now;
-        self.world.machines[machines].iter_mut().for_each(|machine| machine.starts_at = now);
+        let now = self.world.cluster.now;
+        self.world.cluster.machines[machines].iter_mut().for_each(|machine| machine.start_at(now));
     }
 
     fn empty(&mut self, at: usize) {
         self.shut_down(at);
-        self.world.machines[at].take_disk();
+        self.world.cluster.machines[at].empty_disk();
     }
 
     /// Gives each machine its fate, and starts the empty ones. Returns whether they serve a cluster
@@ -380,15 +394,15 @@ impl Run {
         with(Fate::Empty).for_each(|at| self.empty(at));
         // The last probes of the stopped processes would reach their successors.
         self.world.run_for(SECOND / 4)?;
-        let now = self.world.now;
+        let now = self.world.cluster.now;
         let pause = if order == Order::Staggered { 2 * SECOND } else { Duration::ZERO };
         let mut last_start = Duration::ZERO;
         for (position, at) in (0..).zip(with(Fate::Empty)) {
             last_start = pause * position;
-            self.world.machines[at].starts_at = now + last_start;
+            self.world.cluster.machines[at].start_at(now + last_start);
         }
         if order == Order::EmptyFirst {
-            with(Fate::Kept).for_each(|at| self.world.machines[at].kill(now + 2 * SECOND));
+            with(Fate::Kept).for_each(|at| self.world.cluster.machines[at].kill(now + 2 * SECOND));
         }
         if order == Order::Restarted && !self.watch(LISTENED, old)? {
             (0..fates.len()).for_each(|at| self.shut_down(at));
@@ -420,26 +434,32 @@ impl Run {
 
 impl World {
     fn names(&self, machines: Range<usize>) -> BTreeSet<String> {
-        self.machines[machines].iter().map(|machine| machine.name.clone()).collect()
+        self.cluster.machines[machines]
+            .iter()
+            .map(|machine| machine.settings().name.clone())
+            .collect()
     }
 
     fn set_seeds(&mut self, seeds: Seeds) {
-        let all = 0..self.machines.len();
+        let all = 0..self.cluster.machines.len();
         let delay = if seeds == Seeds::SlowName { LISTENED } else { Duration::ZERO };
         let record = Record::Machines(all.clone().collect(), delay);
-        self.network.names.insert(SEED_NAME.to_owned(), record);
+        self.cluster.names.shared.insert(SEED_NAME.to_owned(), record);
         let seeds = match seeds {
             Seeds::None => BTreeSet::new(),
             Seeds::List => self.names(all),
             Seeds::Name | Seeds::SlowName => [SEED_NAME.to_owned()].into(),
         };
-        self.machines.iter_mut().for_each(|machine| machine.seeds.clone_from(&seeds));
+        self.cluster
+            .machines
+            .iter_mut()
+            .for_each(|machine| machine.settings_mut().seeds.clone_from(&seeds));
     }
 
     /// Returns the lineage of each node that has a leader and serves. A new cluster gets its
     /// lineage with an entry of its first leader, which a follower may have yet to apply.
     fn served(&self) -> impl Iterator<Item = Lineage> {
-        let nodes = self.machines.iter().filter_map(|machine| machine.node());
+        let nodes = self.cluster.machines.iter().filter_map(|machine| machine.node());
         let lineages = nodes.filter(|node| node.is_ready()).map(|node| node.namespace().lineage());
         lineages.filter(|lineage| *lineage != Lineage::NONE)
     }
@@ -447,11 +467,11 @@ impl World {
     /// Checks that each running instance without a node names a cause that contains `expected`, and
     /// outlasts the listening period.
     fn check_waits(&self, expected: &str) -> Result<(), String> {
-        for (at, machine) in self.machines.iter().enumerate() {
+        for (at, machine) in self.cluster.machines.iter().enumerate() {
             let cause = self.waiting(at).unwrap_or_default();
             let is_named =
                 !cause.is_empty() && cause.contains(expected) && !cause.contains("listening");
-            if machine.process.is_some() && machine.node().is_none() && !is_named {
+            if machine.process().is_some() && machine.node().is_none() && !is_named {
                 return Err(format!("machine {at} waits with {cause:?}"));
             }
         }

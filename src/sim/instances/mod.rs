@@ -1,11 +1,8 @@
-//! A simulation of whole instances, which discover, bootstrap and repair their cluster themselves.
+//! Scenarios for whole instances, which discover, bootstrap and repair their cluster themselves.
 
 mod checks;
 mod deployments;
-mod machine;
-mod network;
 mod operator;
-mod process;
 mod progress;
 mod recipes;
 mod returns;
@@ -14,65 +11,60 @@ mod scenarios;
 mod stops;
 #[cfg(test)]
 mod tests;
-mod workload;
 
 use std::{collections::BTreeSet, time::Duration};
 
 pub(super) use self::deployments::families;
 pub use self::run::{InstancesReport, run_instances};
 use self::{
-    checks::Checks, machine::Machine, network::Network, progress::Progress, recipes::Recipes,
-    workload::Workload,
+    checks::Checks,
+    progress::Progress,
+    recipes::{Applications, Recipes},
 };
 use crate::{
     client::Client,
     id::NodeId,
-    member::readiness,
     node::Status,
-    sim::{Rng, world::World as Conditions},
+    sim::{Cluster, builder::MachineKind, machine::Machine, world::World as Conditions},
 };
 
+/// A cluster of instances, with the checks of the scenarios. Machines are given by their positions.
 struct World {
-    now: Duration,
+    cluster: Cluster,
     conditions: Conditions,
-    /// The permanent machines, followed by those of temporary learners.
-    machines: Vec<Machine>,
-    /// The number of permanent machines.
+    /// The number of permanent machines. Those of temporary learners follow them.
     size: usize,
-    network: Network,
-    workload: Workload,
     checks: Checks,
     progress: Progress,
+    applications: Applications,
     recipes: Option<Recipes>,
 }
 
 impl World {
     /// Creates `size` machines, of which the first `founders` are the founders.
     fn new(founders: usize, size: usize, conditions: Conditions, seed: u64) -> Self {
-        let mut rng = Rng::stream(seed, 5 << 32);
-        let mut network = Network::new(Rng::new(rng.next()), conditions);
-        let advertises = rng.below(4) == 0;
-        let machine = |number| {
-            let ip = network.unused_ip();
-            let mut machine =
-                Machine::new(number, ip, founders, conditions.commit_latency, rng.next());
-            machine.advertises = advertises;
-            machine
-        };
-        let machines = (0..size).map(machine).collect();
+        let applications = Applications::default();
+        let shared = applications.clone();
+        // The scenarios decide when learners come.
+        let mut steady = conditions;
+        steady.learner_interval = None;
+        let builder = steady
+            .configure(Cluster::builder())
+            .seed(seed)
+            .machines(MachineKind::Member)
+            .nodes(founders as u64)
+            .application(move |machine| shared.start(machine));
+        let mut cluster = builder.build().expect("the defaults are valid");
+        for _ in founders..size {
+            cluster.join();
+        }
+        cluster.histories.may_be_several = true;
+        cluster.poll_interval = 50 * POLL_INTERVAL;
+        cluster.set_load(conditions.load);
         let mut checks = Checks::default();
         checks.voters = founders;
-        Self {
-            now: Duration::ZERO,
-            conditions,
-            machines,
-            size,
-            network,
-            workload: Workload::new(Rng::new(rng.next())),
-            checks,
-            progress: Progress::default(),
-            recipes: None,
-        }
+        let progress = Progress::default();
+        Self { cluster, conditions, size, checks, progress, applications, recipes: None }
     }
 
     /// Runs until `done` returns a value, or for at most `limit`.
@@ -81,18 +73,15 @@ impl World {
         limit: Duration,
         mut done: impl FnMut(&mut Self) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let end = self.now + limit;
-        while self.now < end {
+        let end = self.cluster.now + limit;
+        while self.cluster.now < end {
             if let Some(found) = done(self) {
                 return Ok(Some(found));
             }
-            self.run_workload();
+            self.check()?;
             self.check_recipes()?;
             self.check_progress()?;
-            let until = end.min(self.now + POLL_INTERVAL);
-            while self.now < until {
-                self.step(until)?;
-            }
+            self.cluster.run_script_for(POLL_INTERVAL.min(end - self.cluster.now))?;
         }
         Ok(done(self))
     }
@@ -106,78 +95,73 @@ impl World {
         self.run_for(Duration::from_secs(1) + self.call_time())
     }
 
-    fn step(&mut self, end: Duration) -> Result<(), String> {
-        let events = self.machines.iter().map(Machine::next_at).chain(self.network.next_arrival());
-        self.now = self.now.max(events.fold(end, Duration::min));
-        self.deliver_due_packets();
-        for at in 0..self.machines.len() {
-            if self.machines[at].next_at() > self.now {
-                continue;
-            }
-            if self.machines[at].process.is_none() {
-                self.machines[at].paused_until = self.now;
-                let started = self.machines[at].start(self.now);
-                started.map_err(|error| format!("machine {at} does not start: {error}"))?;
-            }
-            if self.machines[at]
-                .process
-                .as_ref()
-                .is_some_and(|process| process.controller_at() <= self.now)
-            {
-                self.update_links(at);
-            }
-            for outgoing in self.machines[at].turn(self.now) {
-                self.send(at, outgoing);
-            }
-            self.turn_application(at);
-            self.check(at)?;
+    /// Lets temporary learners come and go, if the conditions have any.
+    fn admit_learners(&mut self) {
+        if let Some(interval) = self.conditions.learner_interval {
+            self.cluster.admit_learners(interval);
         }
-        Ok(())
+    }
+
+    /// Drops all frames from one machine to another.
+    fn cut(&mut self, from: usize, to: usize) {
+        if from != to {
+            self.cluster.network.cut_by_hand(self.cluster.link_between(from, to));
+        }
+    }
+
+    fn isolate(&mut self, at: usize) {
+        self.cluster.network.isolated.insert(self.cluster.machines[at].id);
+    }
+
+    /// Lets a machine receive heartbeats, but no large frames.
+    fn starve(&mut self, at: usize) {
+        self.cluster.network.lagging = Some((self.cluster.machines[at].id, SMALL_FRAME_BYTES));
+    }
+
+    fn heal_network(&mut self) {
+        self.cluster.network.heal(self.cluster.now);
+        self.cluster.names.heal();
     }
 
     fn founders(&self) -> usize {
-        self.machines[0].founders.len()
+        self.cluster.machines[0].settings().founders.len()
     }
 
     fn client(&self, at: usize) -> Result<Client, String> {
-        let process = self.machines[at].process.as_ref();
-        process.map(|it| it.host_context.client()).ok_or_else(|| format!("machine {at} is down"))
+        let client = self.cluster.client(self.cluster.machines[at].id);
+        client.ok_or_else(|| format!("machine {at} is down"))
     }
 
     fn status(&self, at: usize) -> Option<Status> {
-        self.machines[at].node().map(|it| it.status())
+        self.cluster.machines[at].node().map(|it| it.status())
     }
 
     fn leader(&self) -> Option<usize> {
         let leads =
             |machine: &Machine| machine.node().is_some_and(|node| node.basic_status().leads);
-        self.machines.iter().position(leads)
+        self.cluster.machines.iter().position(leads)
     }
 
     /// Returns the reason why the instance on machine `at` is not ready, if it runs.
     fn waiting(&self, at: usize) -> Option<String> {
-        self.machines[at].controller()?.lock().waiting().map(str::to_owned)
+        self.cluster.machines[at].controller()?.lock().waiting().map(str::to_owned)
     }
 
     /// Returns whether the instance on machine `at` passes its readiness probe.
     fn is_ready(&self, at: usize) -> bool {
-        let Some((process, status)) = self.machines[at].process.as_ref().zip(self.status(at))
-        else {
-            return false;
-        };
-        let is_connected = |id| process.links.connected.contains(&id);
-        readiness(&status, &process.instance.controller.lock(), is_connected).is_ok()
+        self.cluster.machines[at].is_instance_ready()
     }
 
     /// Returns whether all permanent instances are ready members, and exactly the founders vote.
     fn is_healthy(&self) -> bool {
-        let machines = &self.machines[..self.size];
-        let founders = machines.iter().filter(|machine| machine.is_founder());
-        let founders: BTreeSet<NodeId> = founders.filter_map(Machine::id).collect();
+        let machines = &self.cluster.machines[..self.size];
+        let founders = machines.iter().filter(|machine| machine.settings().is_founder());
+        let founders: BTreeSet<NodeId> = founders.filter_map(Machine::accepted_id).collect();
         let is_complete = |status: Status| {
             let voters = status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| id);
-            let is_member =
-                |machine: &Machine| machine.id().is_some_and(|id| status.members.contains_key(&id));
+            let is_member = |machine: &Machine| {
+                machine.accepted_id().is_some_and(|id| status.members.contains_key(&id))
+            };
             voters.eq(&founders) && machines.iter().all(is_member)
         };
         (0..self.size).all(|at| {
@@ -197,15 +181,17 @@ impl World {
             });
             format!(
                 "{at} at {}: {:?} {:?} {status:?}\n",
-                machine.ip,
-                machine.id(),
+                machine.settings().ip,
+                machine.accepted_id(),
                 self.waiting(at)
             )
         };
-        let machines: String = self.machines.iter().enumerate().map(line).collect();
+        let machines: String = self.cluster.machines.iter().enumerate().map(line).collect();
         format!("{}\n{machines}", self.conditions)
     }
 }
 
 /// The interval at which the condition of a wait is evaluated.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The largest frame that reaches a starved machine.
+const SMALL_FRAME_BYTES: usize = 512;

@@ -5,8 +5,11 @@ use std::{collections::BTreeSet, path::Path as FilePath, time::Duration};
 use bytes::Bytes;
 use crossbeam_channel::Receiver;
 
-use super::{machine::DATA, run::Run};
-use crate::{client::LockGuard, member::RescueError, path::Path, recipes::State, wal::Fs as _};
+use super::run::Run;
+use crate::{
+    client::LockGuard, member::RescueError, path::Path, recipes::State, sim::machine::DIR,
+    wal::Fs as _,
+};
 
 type RescueOutcome = Receiver<Result<(), RescueError>>;
 
@@ -20,11 +23,13 @@ impl Run {
         if self.rng.below(2) == 0 {
             self.shut_down(faulty);
         } else {
-            self.world.network.lagging = Some(faulty);
+            self.world.starve(faulty);
         }
         self.write(leader, "/before")?;
         self.world.run_for(Duration::from_secs(3))?;
-        let healthy = self.world.machines[healthy].id().ok_or("the healthy voter is down")?;
+        let healthy = self.world.cluster.machines[healthy]
+            .accepted_id()
+            .ok_or("the healthy voter is down")?;
         self.world.disturb();
         let mut removal = self.world.client(leader)?.remove(healthy);
         if self.wait("the removal returns", |_| removal.try_take())?.is_ok() {
@@ -46,18 +51,22 @@ impl Run {
         self.world.settle()?;
 
         // A write that only the lost disks have may disappear.
-        let safe_until = self.world.now - self.world.call_time();
+        let safe_until = self.world.cluster.now - self.world.call_time();
         lost.iter().for_each(|at| self.wipe(*at));
         if self.rng.below(2) == 0 {
             lost.iter().for_each(|at| self.shut_down(*at));
         }
         self.world.checks.voters = 0;
         self.world.checks.histories_allowed += 1;
-        let mut names: BTreeSet<_> =
-            lost.iter().map(|at| self.world.machines[*at].name.clone()).collect();
+        let mut names: BTreeSet<_> = lost
+            .iter()
+            .map(|at| self.world.cluster.machines[*at].settings().name.clone())
+            .collect();
         // The cluster may still list learners whose disks were lost earlier.
         let members = self.world.status(holder).ok_or("the holder is down")?.members;
-        let is_running = |id| survivors.iter().any(|at| self.world.machines[*at].id() == Some(id));
+        let is_running = |id| {
+            survivors.iter().any(|at| self.world.cluster.machines[*at].accepted_id() == Some(id))
+        };
         names.extend(members.keys().filter(|id| !is_running(**id)).map(ToString::to_string));
 
         let mut outcomes = Vec::new();
@@ -77,7 +86,7 @@ impl Run {
         // An operator who has missed the result declares the rescuer's old store lost, too.
         let names = members.keys().map(ToString::to_string).collect::<BTreeSet<_>>();
         for at in survivors.iter().filter(|at| **at != rescuer) {
-            let own = self.world.machines[*at].id().map(|it| it.to_string());
+            let own = self.world.cluster.machines[*at].accepted_id().map(|it| it.to_string());
             let others = names.iter().filter(|it| Some(*it) != own.as_ref()).cloned().collect();
             outcomes.push((*at, self.request_rescue(*at, &others)?));
         }
@@ -85,9 +94,9 @@ impl Run {
             // A survivor that has set its store aside must wait for the new cluster, even after
             // a restart.
             self.wait("a survivor sets its store aside", |world| {
-                survivors.iter().find(|at| world.machines[**at].node().is_none())
+                survivors.iter().find(|at| world.cluster.machines[**at].node().is_none())
             })?;
-            self.world.network.isolate(rescuer);
+            self.world.isolate(rescuer);
             (0..self.world.size).filter(|at| *at != rescuer).for_each(|at| self.crash(at));
             self.world.run_for(Duration::from_secs(12))?;
         }
@@ -100,10 +109,12 @@ impl Run {
         let rescuer = self.world.founders();
         let returning = self.any_founder();
         self.world.settle()?;
-        let safe_until = self.world.now - self.world.call_time();
+        let safe_until = self.world.cluster.now - self.world.call_time();
         let members = self.world.status(rescuer).ok_or("the learner is down")?.members;
         let all_except = |run: &Self, at: usize| -> BTreeSet<String> {
-            let others = members.keys().filter(|id| Some(**id) != run.world.machines[at].id());
+            let others = members
+                .keys()
+                .filter(|id| Some(**id) != run.world.cluster.machines[at].accepted_id());
             others.map(ToString::to_string).collect()
         };
         let lost_for_rescuer = all_except(self, rescuer);
@@ -111,7 +122,7 @@ impl Run {
         for at in (0..self.world.size).filter(|at| *at != rescuer) {
             self.shut_down(at);
             if at != returning {
-                self.world.machines[at].take_disk();
+                self.world.cluster.machines[at].empty_disk();
             }
         }
         self.world.checks.voters = 0;
@@ -123,7 +134,7 @@ impl Run {
         outcome.map_err(|error| format!("the rescue has failed: {error}"))?;
         self.report.rescued += 1;
 
-        self.world.machines[returning].starts_at = self.world.now;
+        self.world.cluster.machines[returning].start_at(self.world.cluster.now);
         self.wait("the founder starts", |world| world.status(returning))?;
         self.world.settle()?;
         let outcome = self.request_rescue(returning, &lost_for_founder)?;
@@ -131,12 +142,13 @@ impl Run {
             return Err("a cluster was rescued twice".into());
         }
         self.wait("the founder sets its store aside", |world| {
-            world.machines[returning].node().is_none().then_some(())
+            world.cluster.machines[returning].node().is_none().then_some(())
         })?;
-        self.world.network.isolate(rescuer);
+        self.world.isolate(rescuer);
         // The node stops before its store is moved.
         self.world.settle()?;
-        (0..self.world.founders()).for_each(|at| self.world.machines[at].kill(self.world.now));
+        (0..self.world.founders())
+            .for_each(|at| self.world.cluster.machines[at].kill(self.world.cluster.now));
         self.world.run_for(Duration::from_secs(8) + self.world.recovery_time())
     }
 
@@ -144,11 +156,11 @@ impl Run {
     pub(super) fn rescue_a_working_cluster(&mut self) -> Result<(), String> {
         let machines = self.world.size;
         let names: BTreeSet<_> = (1..machines)
-            .filter_map(|at| self.world.machines[at].id())
+            .filter_map(|at| self.world.cluster.machines[at].accepted_id())
             .map(|it| it.to_string())
             .collect();
-        for machine in &mut self.world.machines[1..machines] {
-            machine.paused_until = self.world.now + Duration::from_secs(3);
+        for machine in &mut self.world.cluster.machines[1..machines] {
+            machine.paused_until = self.world.cluster.now + Duration::from_secs(3);
         }
         self.world.run_for(Duration::from_secs(1))?;
         let outcome = self.request_rescue(0, &names)?;
@@ -157,13 +169,13 @@ impl Run {
         }
 
         let request = Vec::from_iter(names).join(" ");
-        let file = self.world.machines[0].disk.create(&FilePath::new(DATA).join("RESCUE"));
+        let file = self.world.cluster.machines[0].disk.create(&FilePath::new(DIR).join("RESCUE"));
         file.and_then(|it| it.write_at(request.as_bytes(), 0))
             .map_err(|error| error.to_string())?;
         self.shut_down(0);
         self.world.run_for(Duration::from_secs(3))?;
         (0..machines).for_each(|at| self.shut_down(at));
-        self.world.machines[0].starts_at = self.world.now;
+        self.world.cluster.machines[0].start_at(self.world.cluster.now);
         self.world.run_for(Duration::from_secs(15))
     }
 
@@ -174,13 +186,13 @@ impl Run {
         for at in 0..self.world.founders() {
             self.restore(at, &backup)?;
         }
-        self.world.machines[..self.world.size]
+        self.world.cluster.machines[..self.world.size]
             .iter_mut()
-            .for_each(|machine| machine.starts_at = self.world.now);
+            .for_each(|machine| machine.start_at(self.world.cluster.now));
         self.world.run_for(Duration::from_secs(10))?;
         for at in 1..self.world.size {
             self.shut_down(at);
-            self.world.machines[at].take_disk();
+            self.world.cluster.machines[at].empty_disk();
         }
         self.world.checks.histories_allowed += 1;
         Ok(())
@@ -197,12 +209,12 @@ impl Run {
         // A member that now finds its store damaged must not trust the restored cluster.
         let other = (at + 1) % self.world.founders();
         self.shut_down(other);
-        let copy = self.world.machines[other].disk.image();
+        let copy = self.world.cluster.machines[other].disk.image();
         self.damage_manifest(other)?;
         self.world.run_for(Duration::from_secs(10))?;
-        if self.world.machines[other].node().is_none() && self.world.founders() == 3 {
+        if self.world.cluster.machines[other].node().is_none() && self.world.founders() == 3 {
             self.shut_down(other);
-            self.world.machines[other].disk.replace(copy);
+            self.world.cluster.machines[other].replace_disk(copy);
         }
         self.wipe(at);
         Ok(())
@@ -223,9 +235,9 @@ impl Run {
 
     /// Returns a backup, and a time before which it has every acknowledged write.
     fn take_backup(&mut self) -> Result<(Vec<Bytes>, Duration), String> {
-        let taken_at = self.world.now;
+        let taken_at = self.world.cluster.now;
         self.write(0, "/before-the-backup")?;
-        let node = self.world.machines[0].node().ok_or("the member is down")?;
+        let node = self.world.cluster.machines[0].node().ok_or("the member is down")?;
         let backup = node.image().chunks().collect();
         self.world.run_for(Duration::from_secs(3))?;
         Ok((backup, taken_at))
@@ -234,7 +246,7 @@ impl Run {
     fn lose_everything(&mut self, backup_at: Duration) {
         for at in 0..self.world.size {
             self.shut_down(at);
-            self.world.machines[at].take_disk();
+            self.world.cluster.machines[at].empty_disk();
         }
         self.world.checks.forget_writes_after(backup_at);
         self.world.checks.voters = 0;
@@ -242,7 +254,9 @@ impl Run {
 
     fn restore(&mut self, at: usize, backup: &[Bytes]) -> Result<(), String> {
         self.report.restored += 1;
-        self.world.machines[at].restore(backup, self.world.now).map_err(|error| error.to_string())
+        self.world.cluster.machines[at]
+            .restore(backup, self.world.cluster.now)
+            .map_err(|error| error.to_string())
     }
 
     /// Takes a lock whose lease is longer than the configured session TTL.
@@ -255,10 +269,14 @@ impl Run {
     }
 
     fn request_rescue(&self, at: usize, lost: &BTreeSet<String>) -> Result<RescueOutcome, String> {
-        let machine = &self.world.machines[at];
+        let machine = &self.world.cluster.machines[at];
         let controller = machine.controller().ok_or("the survivor is down")?;
         let (requester, outcome) = crossbeam_channel::bounded(1);
-        controller.lock().request_rescue(lost.clone(), requester, machine.mono(self.world.now));
+        controller.lock().request_rescue(
+            lost.clone(),
+            requester,
+            machine.clock.at(self.world.cluster.now),
+        );
         Ok(outcome)
     }
 }

@@ -84,7 +84,7 @@ impl World {
 
     /// Suspends the check, because an operator's command may move the leadership or the votes.
     pub(super) fn disturb(&mut self) {
-        self.progress.disturbed_at = self.now;
+        self.progress.disturbed_at = self.cluster.now;
         self.progress.calls.clear();
         self.progress.ready.clear();
     }
@@ -96,10 +96,10 @@ impl World {
             self.disturb();
         }
         self.check_calls()?;
-        if self.now
+        if self.cluster.now
             >= self.progress.next_calls.max(self.progress.disturbed_at + self.recovery_time())
         {
-            self.progress.next_calls = self.now + CALL_INTERVAL;
+            self.progress.next_calls = self.cluster.now + CALL_INTERVAL;
             self.progress.rounds += 1;
             (0..self.size).try_for_each(|at| self.start_call(at))?;
         }
@@ -107,21 +107,24 @@ impl World {
     }
 
     fn state(&self, at: usize) -> MachineState {
-        let machine = &self.machines[at];
-        let is_running =
-            machine.paused_until <= self.now && machine.node().is_some_and(|node| node.belongs());
+        let machine = &self.cluster.machines[at];
+        let is_running = machine.paused_until <= self.cluster.now
+            && machine.node().is_some_and(|node| node.belongs());
+        let is_impaired = self.cluster.network.impairs(machine.id)
+            || self.cluster.names.impair(at)
+            || machine.disk.is_full();
         MachineState {
-            starts: machine.starts,
-            id: machine.id(),
-            is_healthy: is_running && !self.network.impairs(at) && !machine.disk.is_full(),
-            is_paused: machine.paused_until > self.now,
+            starts: machine.lives,
+            id: machine.accepted_id(),
+            is_healthy: is_running && !is_impaired,
+            is_paused: machine.paused_until > self.cluster.now,
         }
     }
 
     /// Returns whether the leader is going to give up its vote, which takes an election.
     fn may_hand_over(&self) -> bool {
-        let Some(leader) = self.leader().map(|at| &self.machines[at]) else { return false };
-        !leader.is_founder()
+        let Some(leader) = self.leader().map(|at| &self.cluster.machines[at]) else { return false };
+        !leader.settings().is_founder()
             || leader.controller().is_some_and(|controller| controller.lock().is_leaving())
     }
 
@@ -129,7 +132,7 @@ impl World {
         let limit = self.call_time();
         for (at, (mut call, start)) in std::mem::take(&mut self.progress.calls) {
             let outcome = match call.try_take() {
-                None if self.now <= start + limit => {
+                None if self.cluster.now <= start + limit => {
                     self.progress.calls.insert(at, (call, start));
                     continue;
                 }
@@ -165,15 +168,13 @@ impl World {
             return Ok(());
         }
         self.progress.ready.insert(at);
-        let process = self.machines[at].process.as_mut().expect("a ready instance runs");
-        let client = process.host_context.client();
+        let client = self.client(at)?;
         let call = if (self.progress.rounds + at) % 2 == 0 {
             Call::Read(client.exists(&Path::root(), Consistency::Linearizable))
         } else {
             Call::Write(client.set(&Path::root(), "", None))
         };
-        process.wake_host(self.now);
-        self.progress.calls.insert(at, (call, self.now));
+        self.progress.calls.insert(at, (call, self.cluster.now));
         Ok(())
     }
 

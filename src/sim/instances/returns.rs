@@ -16,7 +16,7 @@ impl Run {
         self.world.admit_learners();
         self.replace_disk(founder)?;
         self.let_lead(founder)?;
-        self.world.dismiss_learners();
+        self.world.cluster.dismiss_learners();
         self.bring_back(absent)
     }
 
@@ -24,11 +24,11 @@ impl Run {
     /// its old disk.
     pub(super) fn return_after_all_founders_have_changed(&mut self) -> Result<(), String> {
         let learner = self.world.founders();
-        let id = self.world.machines[learner].id().ok_or("the learner is down")?;
+        let id = self.world.cluster.machines[learner].accepted_id().ok_or("the learner is down")?;
         let way = self.rng.below(3);
         if way == 0 {
             let controller =
-                self.world.machines[learner].controller().ok_or("the learner is down")?;
+                self.world.cluster.machines[learner].controller().ok_or("the learner is down")?;
             controller.lock().leave();
             self.wait("the learner has left", |_| controller.lock().has_left())?;
         }
@@ -54,11 +54,17 @@ impl Run {
         if self.world.founders() != 3 {
             return self.return_to_a_new_leader();
         }
-        let names: BTreeSet<String> =
-            self.world.machines[..5].iter().map(|machine| machine.name.clone()).collect();
+        let names: BTreeSet<String> = self.world.cluster.machines[..5]
+            .iter()
+            .map(|machine| machine.settings().name.clone())
+            .collect();
         self.shut_down(3);
         self.shut_down(4);
-        self.world.machines.iter_mut().for_each(|machine| machine.founders.clone_from(&names));
+        self.world
+            .cluster
+            .machines
+            .iter_mut()
+            .for_each(|machine| machine.settings_mut().founders.clone_from(&names));
         for at in 0..2 {
             self.crash(at);
             self.world.run_for(Duration::from_secs(1))?;
@@ -66,8 +72,8 @@ impl Run {
         }
         self.shut_down(2);
         for at in 3..5 {
-            self.world.machines[at].take_disk();
-            self.world.machines[at].starts_at = self.world.now;
+            self.world.cluster.machines[at].empty_disk();
+            self.world.cluster.machines[at].start_at(self.world.cluster.now);
         }
         self.wait("five members vote", |world| (world.votes(3) && world.votes(4)).then_some(()))?;
         self.world.settle()?;
@@ -82,8 +88,8 @@ impl Run {
         self.shut_down(at);
         self.world.run_for(self.world.recovery_time())?;
         self.write((at + 1) % self.world.size, "/missed")?;
-        self.world.network.lagging = Some(at);
-        self.world.machines[at].starts_at = self.world.now;
+        self.world.starve(at);
+        self.world.cluster.machines[at].start_at(self.world.cluster.now);
         let ready = self.world.run_until(RETURN_TIME, |world| world.is_ready(at).then_some(()))?;
         ready.map_or(Ok(()), |()| Err(format!("machine {at} is ready, but lacks a write")))
     }
@@ -100,7 +106,7 @@ impl Run {
     }
 
     fn let_lead(&mut self, at: usize) -> Result<(), String> {
-        let id = self.world.machines[at].id().ok_or("the founder is down")?;
+        let id = self.world.cluster.machines[at].accepted_id().ok_or("the founder is down")?;
         for _ in 0..TRANSFERS_MAX {
             self.world.disturb();
             drop(self.world.client(at)?.transfer_leader(id));
@@ -114,11 +120,11 @@ impl Run {
 
     /// Starts a machine, possibly at a new IP address. It must become ready without help.
     fn bring_back(&mut self, at: usize) -> Result<(), String> {
-        let is_founder = self.world.machines[at].is_founder();
+        let is_founder = self.world.cluster.machines[at].settings().is_founder();
         if !is_founder && self.rng.below(2) == 0 {
             self.move_to_new_ip(at);
         }
-        self.world.machines[at].starts_at = self.world.now;
+        self.world.cluster.machines[at].start_at(self.world.cluster.now);
         let limit = RETURN_TIME + self.world.call_time() * 10;
         let is_back = self.world.run_until(limit, |world| world.is_ready(at).then_some(()))?;
         is_back.ok_or_else(|| format!("machine {at} is not ready {limit:?} after its return"))?;

@@ -3,11 +3,14 @@
 
 use std::{path::Path as FilePath, time::Duration};
 
-use super::{Conditions, World, machine::DATA, network::SMALL_FRAME_BYTES};
+use super::{Conditions, SMALL_FRAME_BYTES, World};
 use crate::{
     op::{CreateMode, OpError},
     path::Path,
-    sim::Rng,
+    sim::{
+        Rng,
+        machine::{DIR, State},
+    },
 };
 
 /// The statistics of one or more runs.
@@ -67,7 +70,7 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
         }
         run.report.recovery = run.heal("the cluster recovers from common faults")?;
         // A temporary learner could be given a vote in some scenarios, and then disappear.
-        run.world.dismiss_learners();
+        run.world.cluster.dismiss_learners();
         run.any_scenario()?;
         // The applications take about as long as all the rest.
         if run.rng.below(2) == 0 {
@@ -96,8 +99,9 @@ impl Run {
         faults: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<InstancesReport, String> {
         let result = faults(&mut self).and_then(|()| self.check_recovery());
-        result
-            .map_err(|why| format!("{why}, at {:?}\n{}", self.world.now, self.world.describe()))?;
+        result.map_err(|why| {
+            format!("{why}, at {:?}\n{}", self.world.cluster.now, self.world.describe())
+        })?;
         Ok(InstancesReport { timed_calls: self.world.progress.completed, ..self.report })
     }
 
@@ -114,11 +118,16 @@ impl Run {
 
     /// Until the first instance is a member, any disk can be lost without consequence.
     fn bootstrap_under_faults(&mut self) -> Result<(), String> {
-        for machine in &mut self.world.machines {
-            machine.starts_at = self.rng.between(Duration::ZERO, Duration::from_secs(4));
+        for machine in &mut self.world.cluster.machines {
+            machine.start_at(self.rng.between(Duration::ZERO, Duration::from_secs(4)));
         }
         let has_member = |world: &mut World| {
-            world.machines.iter().any(|it| it.node().is_some_and(|it| it.belongs())).then_some(())
+            world
+                .cluster
+                .machines
+                .iter()
+                .any(|it| it.node().is_some_and(|it| it.belongs()))
+                .then_some(())
         };
         for _ in 0..self.rng.below(12) {
             let time = self.rng.exponential(Duration::from_millis(700));
@@ -129,8 +138,8 @@ impl Run {
             match self.rng.below(4) {
                 0 => self.wipe(at),
                 1 => self.crash(at),
-                2 => drop(self.world.network.partitions.insert((at, other))),
-                _ => self.world.network.heal(),
+                2 => self.world.cut(at, other),
+                _ => self.world.heal_network(),
             }
         }
         self.heal("the cluster is bootstrapped").map(drop)
@@ -145,18 +154,19 @@ impl Run {
             0 | 1 if may_lose_disk => self.wipe(at),
             2 if may_lose_disk => {
                 self.crash(at);
-                self.world.machines[at].disk.rot(FilePath::new(DATA), &mut self.rng);
+                self.world.cluster.machines[at].disk.rot(FilePath::new(DIR), &mut self.rng);
+                self.world.cluster.machines[at].has_lost_data = true;
                 self.report.damaged += 1;
                 // The damage shows only when the process starts.
-                self.world.machines[at].starts_at = self.world.now;
+                self.world.cluster.machines[at].start_at(self.world.cluster.now);
                 self.world.run_for(Duration::from_secs(1))?;
             }
             3 => self.crash(at),
             4 => self.move_to_new_ip(at),
-            5 => drop(self.world.network.partitions.insert((at, other))),
-            6 => self.world.network.isolate(at),
-            7 => self.world.network.cannot_dial = Some(at),
-            _ => self.world.machines[at].paused_until = self.world.now + time,
+            5 => self.world.cut(at, other),
+            6 => self.world.isolate(at),
+            7 => self.world.cluster.names.cannot_dial = Some(at),
+            _ => self.world.cluster.machines[at].paused_until = self.world.cluster.now + time,
         }
         self.report.faults += 1;
         // Some faults last long enough for the progress check to resume during them.
@@ -166,14 +176,14 @@ impl Run {
             time
         })?;
         if self.rng.below(2) == 0 {
-            self.world.network.heal();
+            self.world.heal_network();
         }
         Ok(())
     }
 
     /// Returns whether the cluster keeps its quorum without the disk of machine `at`.
     pub(super) fn has_replica(&self, at: usize) -> bool {
-        self.world.founders() > 1 || !self.world.machines[at].is_founder()
+        self.world.founders() > 1 || !self.world.cluster.machines[at].settings().is_founder()
     }
 
     pub(super) fn any(&mut self) -> usize {
@@ -186,43 +196,45 @@ impl Run {
 
     pub(super) fn crash(&mut self, at: usize) {
         let down = self.rng.exponential(Duration::from_secs(2));
-        self.world.machines[at].kill(self.world.now + down);
+        self.world.cluster.machines[at].kill(self.world.cluster.now + down);
     }
 
     /// Kills the process until the next [`heal`](Self::heal).
     pub(super) fn shut_down(&mut self, at: usize) {
-        self.world.machines[at].kill(Duration::MAX);
+        self.world.cluster.machines[at].kill(Duration::MAX);
     }
 
     pub(super) fn wipe(&mut self, at: usize) {
         self.crash(at);
-        self.world.machines[at].take_disk();
+        self.world.cluster.machines[at].empty_disk();
         self.report.wiped += 1;
     }
 
     pub(super) fn move_to_new_ip(&mut self, at: usize) {
         self.crash(at);
-        self.world.machines[at].ip = self.world.network.unused_ip();
+        self.world.cluster.machines[at].settings_mut().ip = self.world.cluster.names.unused_ip();
         self.report.moved += 1;
     }
 
     /// Ends all faults, and waits until the cluster is healthy. Returns the time that this took.
     pub(super) fn heal(&mut self, expectation: &str) -> Result<Duration, String> {
         let world = &mut self.world;
-        let since = world.now;
-        world.network.heal();
-        for machine in &mut world.machines[..world.size] {
+        let since = world.cluster.now;
+        world.heal_network();
+        for machine in &mut world.cluster.machines[..world.size] {
             machine.paused_until = since;
-            machine.starts_at = machine.starts_at.min(since + Duration::from_secs(1));
+            if let State::Down(starts_at) = &mut machine.state {
+                *starts_at = (since + Duration::from_secs(1)).min(*starts_at);
+            }
         }
         // A member that was removed while it was down looks healthy until it hears of that.
         let mut unhealthy_at = since;
         let stable_for = Duration::from_secs(1) + world.call_time();
         self.wait(expectation, |world| {
             if !world.is_healthy() {
-                unhealthy_at = world.now;
+                unhealthy_at = world.cluster.now;
             }
-            (world.now >= unhealthy_at + stable_for).then(|| unhealthy_at - since)
+            (world.cluster.now >= unhealthy_at + stable_for).then(|| unhealthy_at - since)
         })
     }
 

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeSet, mem, path::Path, time::Duration};
 
-use super::{machine::DATA, run::Run};
-use crate::wal::{Fs as _, MANIFEST};
+use super::run::Run;
+use crate::{
+    sim::machine::DIR,
+    wal::{Fs as _, MANIFEST},
+};
 
 pub(super) struct Scenario {
     name: &'static str,
@@ -86,7 +89,7 @@ impl Run {
         let applicable: Vec<&Scenario> = SCENARIOS.iter().filter(applies).collect();
         let scenario = self.rng.pick(&applicable).ok_or("no scenario applies")?;
         // Scenarios decide for themselves which DNS answers are stale.
-        self.world.run_for(self.world.network.dns_ttl * u32::from(self.report.moved > 0))?;
+        self.world.run_for(self.world.cluster.names.dns_ttl * u32::from(self.report.moved > 0))?;
         self.heal("DNS caches have expired")?;
         let result =
             (scenario.run)(self).and_then(|()| self.heal("the cluster recovers").map(drop));
@@ -98,11 +101,12 @@ impl Run {
         let founders = self.world.founders();
         let leaving = founders.min(self.world.size - founders);
         for at in 0..leaving {
-            let controller = self.world.machines[at].controller().ok_or("a founder is down")?;
+            let controller =
+                self.world.cluster.machines[at].controller().ok_or("a founder is down")?;
             controller.lock().leave();
             self.wait("a founder has left", |_| controller.lock().has_left())?;
             self.shut_down(at);
-            self.world.machines[at].take_disk();
+            self.world.cluster.machines[at].empty_disk();
         }
         self.world.run_for(self.rng.exponential(Duration::from_secs(5)))
     }
@@ -110,14 +114,16 @@ impl Run {
     /// A founder loses its disk, and its replacement or the leader fails during the handover.
     fn lose_a_replacement(&mut self) -> Result<(), String> {
         let at = self.any_founder();
-        let old = self.world.machines[at].id();
+        let old = self.world.cluster.machines[at].accepted_id();
         self.wipe(at);
         let waits_for_vote = self.rng.below(2) == 0;
         let leader = self.wait("the dead voter is replaced", |world| {
             let leader = world.leader()?;
             let members = world.status(leader)?.members;
-            let votes =
-                world.machines[at].id().and_then(|id| members.get(&id)).is_some_and(|it| it.voter);
+            let votes = world.cluster.machines[at]
+                .accepted_id()
+                .and_then(|id| members.get(&id))
+                .is_some_and(|it| it.voter);
             (!members.contains_key(&old?) && (votes || !waits_for_vote)).then_some(leader)
         })?;
         if leader == at || self.rng.below(2) == 0 {
@@ -125,24 +131,27 @@ impl Run {
             return Ok(());
         }
         self.shut_down(at);
-        self.world.machines[at].take_disk();
+        self.world.cluster.machines[at].empty_disk();
         self.write(leader, "/without-the-replacement")
     }
 
     /// A learner gets the IP address of a founder, while DNS caches still have the old one.
     fn reuse_the_address_of_a_founder(&mut self) -> Result<(), String> {
         let (founder, learner) = (self.any_founder(), self.world.founders());
-        let id = self.world.machines[founder].id();
+        let id = self.world.cluster.machines[founder].accepted_id();
         self.shut_down(founder);
         self.wipe(learner);
-        self.world.machines[learner].ip = self.world.machines[founder].ip;
+        self.world.cluster.machines[learner].settings_mut().ip =
+            self.world.cluster.machines[founder].settings().ip;
         // The founder's name still resolves to the old address while it is down.
-        self.world.network.stale_name = Some((founder, self.world.machines[founder].ip));
-        self.world.machines[founder].ip = self.world.network.unused_ip();
+        self.world.cluster.names.stale =
+            Some((founder, self.world.cluster.machines[founder].settings().ip));
+        self.world.cluster.machines[founder].settings_mut().ip =
+            self.world.cluster.names.unused_ip();
         self.report.moved += 1;
         let is_brief = self.rng.below(3) == 0;
         if is_brief {
-            self.world.machines[founder].starts_at = self.world.now;
+            self.world.cluster.machines[founder].start_at(self.world.cluster.now);
         }
         self.world.run_for(Duration::from_secs(20))?;
         let leader = self.wait("there is a leader", |world| world.status(world.leader()?))?;
@@ -156,13 +165,13 @@ impl Run {
     fn swap_addresses(&mut self) -> Result<(), String> {
         let one = self.any();
         let other = (one + 1) % self.world.size;
-        let mut ip = self.world.machines[one].ip;
-        mem::swap(&mut ip, &mut self.world.machines[other].ip);
-        self.world.machines[one].ip = ip;
+        let mut ip = self.world.cluster.machines[one].settings().ip;
+        mem::swap(&mut ip, &mut self.world.cluster.machines[other].settings_mut().ip);
+        self.world.cluster.machines[one].settings_mut().ip = ip;
         self.crash(one);
         self.crash(other);
         self.report.moved += 2;
-        self.world.run_for(self.world.network.dns_ttl)
+        self.world.run_for(self.world.cluster.names.dns_ttl)
     }
 
     /// A damaged store must stay in place while the other voters are down.
@@ -179,17 +188,17 @@ impl Run {
 
     /// Corrupts the store of a machine that is down, and starts it.
     pub(super) fn damage_manifest(&mut self, at: usize) -> Result<(), String> {
-        let machine = &mut self.world.machines[at];
-        let file = machine.disk.open(&Path::new(DATA).join(MANIFEST));
+        let machine = &mut self.world.cluster.machines[at];
+        let file = machine.disk.open(&Path::new(DIR).join(MANIFEST));
         file.and_then(|it| it.write_at(b"damage", 20)).map_err(|error| error.to_string())?;
-        machine.starts_at = self.world.now;
+        machine.start_at(self.world.cluster.now);
         self.report.damaged += 1;
         Ok(())
     }
 
     fn roll_back_a_store(&mut self) -> Result<(), String> {
         let at = self.any();
-        let copy = self.world.machines[at].disk.image();
+        let copy = self.world.cluster.machines[at].disk.image();
         if self.rng.below(2) == 0 {
             self.crash(at);
             self.heal("the member has restarted")?;
@@ -198,7 +207,7 @@ impl Run {
         // The other voters must have the write too, or the rollback could lose it unnoticed.
         self.world.settle()?;
         self.crash(at);
-        self.world.machines[at].disk.replace(copy);
+        self.world.cluster.machines[at].replace_disk(copy);
         self.report.damaged += 1;
         Ok(())
     }
@@ -206,7 +215,7 @@ impl Run {
     /// A member that hears the leader, but cannot send to it, must not be ready.
     fn block_outgoing_connections(&mut self) -> Result<(), String> {
         let at = self.any();
-        self.world.network.cannot_dial = Some(at);
+        self.world.cluster.names.cannot_dial = Some(at);
         self.world.run_for(Duration::from_secs(12))?;
         self.world.waiting(at).map(drop).ok_or("a member that cannot dial is ready".into())
     }
@@ -215,12 +224,13 @@ impl Run {
     fn return_with_a_replaced_disk(&mut self) -> Result<(), String> {
         let at = self.any();
         self.crash(at);
-        let old = self.world.machines[at].take_disk();
+        let old = self.world.cluster.machines[at].disk.image();
+        self.world.cluster.machines[at].empty_disk();
         self.heal("the new disk has joined")?;
         self.world.run_for(Duration::from_secs(if self.rng.below(2) == 0 { 1 } else { 75 }))?;
         self.heal("the new disk is a member")?;
         self.crash(at);
-        self.world.machines[at].disk = old;
+        self.world.cluster.machines[at].replace_disk(old);
         Ok(())
     }
 
@@ -228,6 +238,7 @@ impl Run {
     fn stop_all(&mut self) -> Result<(), String> {
         if self.rng.below(2) == 0 {
             self.world
+                .cluster
                 .machines
                 .iter()
                 .filter_map(|it| it.controller())
@@ -255,17 +266,19 @@ impl Run {
         if self.world.founders() > 1 {
             return self.replace_all_founders();
         }
-        let names: BTreeSet<_> =
-            self.world.machines[..3].iter().map(|it| it.name.clone()).collect();
+        let names: BTreeSet<_> = self.world.cluster.machines[..3]
+            .iter()
+            .map(|machine| machine.settings().name.clone())
+            .collect();
         for at in 0..self.world.size {
-            self.world.machines[at].founders.clone_from(&names);
+            self.world.cluster.machines[at].settings_mut().founders.clone_from(&names);
             self.crash(at);
             self.world.run_for(Duration::from_secs(2))?;
         }
         self.heal("three members vote")?;
         self.world.checks.voters = 3;
         if self.rng.below(2) == 0 {
-            self.world.network.isolate(0);
+            self.world.isolate(0);
         }
         self.wipe(0);
         self.world.run_for(Duration::from_secs(10))

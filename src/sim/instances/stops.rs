@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::run::Run;
-use crate::{driver::probes::stopping::Releases, member::stop_request};
+use crate::driver::probes::stopping::Releases;
 
 impl Run {
     /// A rolling restart. Each founder gets permission at its first request, while no other does.
@@ -22,7 +22,7 @@ impl Run {
             }
             self.crash(at);
             self.wait("the founder is ready again", |world| world.is_ready(at).then_some(()))?;
-            let id = self.world.machines[at].id().ok_or("the founder is down")?;
+            let id = self.world.cluster.machines[at].accepted_id().ok_or("the founder is down")?;
             let releases = Arc::new(Releases::default());
             releases.member_is_ready(&self.world.client(at)?, id);
             self.complete("the permission is released", releases.all_ended())?;
@@ -39,7 +39,7 @@ impl Run {
             if self.rng.below(2) == 0 {
                 self.shut_down(at);
             } else {
-                self.world.network.isolate(at);
+                self.world.isolate(at);
             }
         }
         self.world.run_for(self.rng.between(Duration::from_secs(1), Duration::from_secs(5)))?;
@@ -51,12 +51,8 @@ impl Run {
 
     /// Returns the decision on one request.
     pub(super) fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
-        let machine = &self.world.machines[at];
-        let (controller, id) =
-            machine.controller().zip(machine.id()).ok_or("the founder is down")?;
-        // A simulated controller never sleeps for longer than a turn.
-        let request = stop_request(&self.world.client(at)?, controller, || {});
-        self.complete("the request to stop is decided", request.run(id, &Arc::default()))
+        let request = self.world.cluster.machines[at].may_stop().ok_or("the founder is down")?;
+        self.complete("the request to stop is decided", request)
     }
 
     fn complete<T>(&mut self, goal: &str, call: impl Future<Output = T>) -> Result<T, String> {

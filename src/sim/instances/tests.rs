@@ -17,13 +17,13 @@ fn a_burst_of_writes_leaves_the_instances_ready() {
         run.heal("the cluster is bootstrapped")?;
         let mut writes = Vec::new();
         let clients = [run.world.client(0)?, run.world.client(1)?, run.world.client(2)?];
-        let end = run.world.now + Duration::from_secs(7);
+        let end = run.world.cluster.now + Duration::from_secs(7);
         let mut was_behind = false;
         run.wait("the burst ends", |world| {
             for at in 0..3 {
-                assert!(world.is_ready(at), "at {:?}\n{}", world.now, world.describe());
+                assert!(world.is_ready(at), "at {:?}\n{}", world.cluster.now, world.describe());
             }
-            if world.now < end {
+            if world.cluster.now < end {
                 let write = |client: &Client| client.set(&Path::root(), "", None);
                 writes.extend(clients.iter().cycle().take(27).map(write));
             }

@@ -1,15 +1,18 @@
 //! The small deployments of self-healing hosts (docs/design/testing.md, "Deployments").
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
 
-use super::{Conditions, Server, World, voters};
+use super::{Conditions, Machine, World, voters};
 use crate::{
     client::Completion,
     driver::{Host, Unhealthy},
     id::Lineage,
-    sim::deployments::{Family, Fate, Listed, Order, Outcome},
+    sim::{
+        deployments::{Family, Fate, Listed, Order, Outcome},
+        packet::Payload,
+    },
 };
 
 /// The way in which a cluster has grown since its bootstrap.
@@ -197,11 +200,11 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
         Growth::Learners => 0..founders,
         Growth::Successors => founders..servers,
     };
-    let layout = &mut world.environment.layout;
+    let layout = &mut world.layout;
     layout.listed_by_founders = 1..=if is_current { servers } else { founders } as u64;
     layout.listed_by_others = voters.start as u64 + 1..=voters.end as u64;
     let old = world.grow(founders, growth, case.was_healed)?;
-    world.environment.layout.never_found = case.never_found;
+    world.layout.never_found = case.never_found;
 
     let is_unnamed = growth == Growth::Successors && !is_current;
     let excuse = Fate::excuse(fates, founders).or(is_unnamed.then_some(Listed::NobodyIsNamed));
@@ -216,7 +219,7 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     }
 
     for at in 0..servers {
-        if world.servers[at].host().is_none() {
+        if world.cluster.machines[at].host().is_none() {
             world.start(at)?;
         }
     }
@@ -237,7 +240,7 @@ fn start(world: &mut World, case: &FirstStart) -> Outcome {
     if lists_differ {
         world.start(founders)?;
     }
-    world.environment.layout.founders = founders as u64;
+    world.layout.founders = founders as u64;
     // The others are named, but start late.
     for at in 0..servers - usize::from(lists_differ) {
         world.start(at)?;
@@ -255,16 +258,16 @@ fn start(world: &mut World, case: &FirstStart) -> Outcome {
 /// Replaces each disk as soon as the previous server is ready.
 fn replace(world: &mut World, case: &Replacement) -> Outcome {
     let founders = if case.is_outdated { 1 } else { case.servers };
-    world.environment.layout.listed_by_founders = 1..=founders as u64;
-    world.environment.layout.listed_by_others = 1..=founders as u64;
+    world.layout.listed_by_founders = 1..=founders as u64;
+    world.layout.listed_by_others = 1..=founders as u64;
     world.grow(founders, Growth::Voters, false)?;
     for offset in 0..case.servers {
         let at = (case.first + offset) % case.servers;
-        world.servers[at].lose_disk();
+        world.cluster.machines[at].lose_disk();
         world.run_for(case.phase)?;
         world.start(at)?;
         world.wait_until_ready(at..at + 1)?;
-        let status = world.servers[at].status().ok_or("the server is down")?;
+        let status = world.cluster.machines[at].status().ok_or("the server is down")?;
         if !voters(&status).contains(&status.id) {
             return Err("a replacement is ready before it votes".to_owned());
         }
@@ -277,16 +280,17 @@ fn replace(world: &mut World, case: &Replacement) -> Outcome {
 
 /// Checks that a learner is ready if only its own configuration lists it as a voter.
 fn keep_learner(world: &mut World, case: &Unlisted) -> Outcome {
-    let learner = world.servers[3].number;
-    world.environment.layout.listed_by_founders = 1..=3;
+    let learner = world.cluster.machines[3].id;
+    world.layout.listed_by_founders = 1..=3;
     world.grow(3, if case.is_demoted { Growth::Voters } else { Growth::Learners }, false)?;
-    let client = |world: &World| world.servers[0].host().map(Host::client).ok_or("it is down");
+    let client =
+        |world: &World| world.cluster.machines[0].host().map(Host::client).ok_or("it is down");
     if case.is_demoted {
         world.replace_disk(3)?;
         world.wait_until_ready(0..4)?;
-        world.complete(client(world)?.transfer_leader(world.servers[0].number))?;
+        world.complete(client(world)?.transfer_leader(world.cluster.machines[0].id))?;
         world.run_for(SECOND)?;
-        let id = world.servers[3].status().ok_or("the server is down")?.id;
+        let id = world.cluster.machines[3].status().ok_or("the server is down")?.id;
         world.complete(client(world)?.demote(id))?;
     } else {
         world.restore_all(world.backup(0), 3)?;
@@ -294,7 +298,7 @@ fn keep_learner(world: &mut World, case: &Unlisted) -> Outcome {
     }
     world.run_for(SECOND)?;
     world.wait_until_ready(3..4)?;
-    let health = world.servers[3].probes().ok_or("the server is down")?.health();
+    let health = world.cluster.machines[3].probes().ok_or("the server is down")?.health();
     if health.warnings.is_empty() { Err("it has no warning".to_owned()) } else { Ok(None) }
 }
 
@@ -303,32 +307,30 @@ fn keep_learner(world: &mut World, case: &Unlisted) -> Outcome {
 fn replay(world: &mut World, case: &Replacement) -> Outcome {
     world.grow(case.servers, Growth::Voters, false)?;
     let at = case.first;
-    let number = world.servers[at].number;
-    let mut copies = BTreeMap::new();
-    world.environment.conditions.duplicate_ppm = 1_000_000;
+    let number = world.cluster.machines[at].id;
+    world.cluster.network.recording = Some(Vec::new());
     world.replace_disk(at)?;
-    world.wait("it is replaced", |world| {
-        let sent = world.flying.iter().filter(|(_, (from, _))| *from == number);
-        copies.extend(sent.map(|((_, serial), (_, message))| (*serial, message.clone())));
-        world.is_healthy().then_some(())
-    })?;
-    world.environment.conditions.duplicate_ppm = 0;
-    world.flying.clear();
+    world.wait("it is replaced", |world| world.is_healthy().then_some(()))?;
+    let sent = world.cluster.network.recording.take().into_iter().flatten();
+    let copies = Vec::from_iter(sent.filter_map(|((from, _), payload)| match payload {
+        Payload::Frame { message, .. } if from == number => Some(message),
+        _ => None,
+    }));
     world.run_for(case.phase)?;
     world.replace_disk(at)?;
-    while !world.servers[at].status().is_some_and(|status| status.belongs) {
-        world.step(world.now() + SECOND)?;
+    while !world.cluster.machines[at].status().is_some_and(|status| status.belongs) {
+        world.cluster.run_script_for(SECOND / 2_000)?;
     }
-    world.isolated = Some(number);
+    world.isolate(Some(number));
     world.run_for(SECOND)?;
     for _ in 0..10 {
-        for message in copies.values().filter(|message| message.to != super::WORKER) {
-            let receiver = world.servers[message.to.as_u64() as usize - 1].host();
+        for message in &copies {
+            let receiver = world.cluster.machines[message.to.as_u64() as usize - 1].host();
             receiver.into_iter().for_each(|host| host.step(number, message.bytes.clone()));
         }
         world.run_for(SECOND / 5)?;
     }
-    world.isolated = None;
+    world.isolate(None);
     world.wait("all servers vote", |world| world.is_healthy().then_some(None))
 }
 
@@ -341,31 +343,30 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
         world.restore_all(backup.clone(), servers + 2)?;
     }
     let survivor = if case.is_in_place { servers - 1 } else { servers };
-    for (at, server) in world.servers.iter_mut().enumerate() {
+    for (at, server) in world.servers_mut().iter_mut().enumerate() {
         if at == survivor { server.crash() } else { server.lose_disk() }
     }
-    world.leaders.clear();
     if case.returns_after.is_none() {
         world.start(survivor)?;
         world.run_for(SECOND)?;
     }
-    let old_layout = world.environment.layout.clone();
-    world.environment.layout.listed_by_founders = 1..=servers as u64;
-    world.environment.layout.never_found = true;
-    world.servers[0].start(&world.environment, backup)?;
+    let old_layout = world.layout.clone();
+    world.layout.listed_by_founders = 1..=servers as u64;
+    world.layout.never_found = true;
+    world.start_from(0, backup)?;
     (1..servers).filter(|at| *at != survivor).try_for_each(|at| world.start(at))?;
     if let Some(time) = case.returns_after {
         world.run_for(time)?;
-        let new_layout = std::mem::replace(&mut world.environment.layout, old_layout);
+        let new_layout = std::mem::replace(&mut world.layout, old_layout);
         world.start(survivor)?;
-        world.environment.layout = new_layout;
+        world.layout = new_layout;
     }
     world.run_for(LISTENED)?;
     if case.is_in_place {
         world.replace_disk(survivor)?;
     }
     world.wait_until_ready(0..servers)?;
-    let status = world.servers[0].status().ok_or("the server is down")?;
+    let status = world.cluster.machines[0].status().ok_or("the server is down")?;
     if status.predecessors == [old] { Ok(None) } else { Err("the backup is lost".to_owned()) }
 }
 
@@ -374,13 +375,13 @@ fn restore_again(world: &mut World, case: &Replacement) -> Outcome {
     world.grow(case.servers, Growth::Voters, false)?;
     let backup = world.backup(0);
     world.restore_all(backup.clone(), case.servers)?;
-    let client = world.servers[0].host().ok_or("the server is down")?.client();
-    world.complete(client.transfer_leader(world.servers[case.first].number))?;
+    let client = world.cluster.machines[0].host().ok_or("the server is down")?.client();
+    world.complete(client.transfer_leader(world.cluster.machines[case.first].id))?;
     world.run_for(SECOND)?;
-    let lineage = world.servers[1].status().ok_or("the server is down")?.lineage;
-    world.servers[0].lose_disk();
+    let lineage = world.cluster.machines[1].status().ok_or("the server is down")?.lineage;
+    world.cluster.machines[0].lose_disk();
     world.run_for(case.phase)?;
-    world.servers[0].start(&world.environment, backup)?;
+    world.start_from(0, backup)?;
     if world.watch(2 * LISTENED, lineage)? {
         return Err("the backup has started beside the cluster".to_owned());
     }
@@ -390,22 +391,22 @@ fn restore_again(world: &mut World, case: &Replacement) -> Outcome {
 impl World {
     /// Bootstraps a cluster, and adds the other servers. Returns its lineage.
     fn grow(&mut self, founders: usize, growth: Growth, heals: bool) -> Result<Lineage, String> {
-        let servers = self.servers.len();
-        self.environment.layout.founders = founders as u64;
-        self.environment.layout.found_at_once = true;
+        let servers = self.size;
+        self.layout.founders = founders as u64;
+        self.layout.found_at_once = true;
         self.start_all()?;
-        self.environment.layout.found_at_once = false;
+        self.layout.found_at_once = false;
         self.wait_until_ready(0..founders)?;
-        let client = self.servers[0].host().ok_or("the founder is down")?.client();
+        let client = self.cluster.machines[0].host().ok_or("the founder is down")?.client();
         for at in founders..servers {
-            let id = self.servers[at].number;
+            let id = self.cluster.machines[at].id;
             self.complete(client.add_learner(id))?;
             if growth != Growth::Learners {
                 self.complete(client.promote_when_ready(id, super::PATIENCE))?;
             }
         }
         if heals {
-            self.servers[0].lose_disk();
+            self.cluster.machines[0].lose_disk();
             self.start(0)?;
         }
         self.wait_until_ready(0..servers)?;
@@ -414,30 +415,29 @@ impl World {
         if growth == Growth::Successors {
             (0..founders).try_for_each(|at| self.remove(at))?;
         }
-        Ok(self.servers[servers - 1].status().ok_or("the server is down")?.lineage)
+        Ok(self.cluster.machines[servers - 1].status().ok_or("the server is down")?.lineage)
     }
 
     /// Empties all servers, and restores `backup` on the first. Waits for the first `voters`.
     fn restore_all(&mut self, backup: Option<Vec<Bytes>>, voters: usize) -> Result<(), String> {
-        self.servers.iter_mut().for_each(Server::lose_disk);
+        self.servers_mut().iter_mut().for_each(Machine::lose_disk);
         self.run_for(SECOND / 10)?;
-        self.leaders.clear();
-        self.servers[0].start(&self.environment, backup)?;
-        (1..self.servers.len()).try_for_each(|at| self.start(at))?;
+        self.start_from(0, backup)?;
+        (1..self.size).try_for_each(|at| self.start(at))?;
         self.wait_until_ready(0..voters)?;
         self.run_for(SECOND)
     }
 
     /// Removes a founder through the last server, and stops it before it learns of that.
     fn remove(&mut self, at: usize) -> Result<(), String> {
-        let last = self.servers.last().expect("there are servers");
-        let heir = last.number;
+        let last = self.servers().last().expect("there are servers");
+        let heir = last.id;
         let client = last.host().ok_or("the server is down")?.client();
-        let id = self.servers[at].status().ok_or("the founder is down")?.id;
+        let id = self.cluster.machines[at].status().ok_or("the founder is down")?.id;
         self.complete(client.transfer_leader(heir))?;
         self.run_for(SECOND / 2)?;
         self.complete(client.demote(id))?;
-        self.servers[at].crash();
+        self.cluster.machines[at].crash();
         self.complete(client.remove(id))
     }
 
@@ -445,10 +445,10 @@ impl World {
     /// that is not `old`.
     fn strike(&mut self, fates: &[Fate], order: Order, old: Lineage) -> Result<bool, String> {
         let with = |wanted| (0..fates.len()).filter(move |at| fates[*at] == wanted);
-        with(Fate::Down).for_each(|at| self.servers[at].crash());
-        with(Fate::Empty).for_each(|at| self.servers[at].lose_disk());
+        with(Fate::Down).for_each(|at| self.cluster.machines[at].crash());
+        with(Fate::Empty).for_each(|at| self.cluster.machines[at].lose_disk());
         if order == Order::EmptyFirst {
-            self.servers.iter_mut().for_each(Server::crash);
+            self.servers_mut().iter_mut().for_each(Machine::crash);
         }
         // The last messages of the stopped processes would reach their successors.
         self.run_for(SECOND / 10)?;
@@ -462,7 +462,7 @@ impl World {
             with(Fate::Kept).try_for_each(|at| self.start(at))?;
         }
         if order == Order::Restarted && !self.watch(LISTENED, old)? {
-            self.servers.iter_mut().for_each(Server::crash);
+            self.servers_mut().iter_mut().for_each(Machine::crash);
             with(Fate::Empty).try_for_each(|at| self.start(at))?;
         }
         Ok(is_split || self.watch(LISTENED, old)?)
@@ -471,9 +471,7 @@ impl World {
     /// Runs for `time`, or until a server serves a cluster that is not `old`. Returns which.
     fn watch(&mut self, time: Duration, old: Lineage) -> Result<bool, String> {
         let found = self.run_until(time, |world| {
-            // The terms of two clusters are unrelated.
-            world.leaders.clear();
-            let mut statuses = world.servers.iter().filter_map(Server::status);
+            let mut statuses = world.servers().iter().filter_map(Machine::status);
             statuses
                 .any(|status| status.lineage != old && status.check_ready().is_ok())
                 .then_some(())
@@ -484,18 +482,18 @@ impl World {
     fn wait_until_ready(&mut self, servers: Range<usize>) -> Result<(), String> {
         self.wait("the servers are ready", |world| {
             let is_ready =
-                |server: &Server| server.probes().is_some_and(|it| it.health().ready.is_ok());
-            world.servers[servers.clone()].iter().all(is_ready).then_some(())
+                |server: &Machine| server.probes().is_some_and(|it| it.health().ready.is_ok());
+            world.cluster.machines[servers.clone()].iter().all(is_ready).then_some(())
         })
     }
 
     /// Checks that each server without a cluster names a cause that outlasts the listening period.
     fn check_waits(&self) -> Result<(), String> {
-        for server in self.servers.iter().filter(|it| it.status().is_some_and(|it| !it.belongs)) {
+        for server in self.servers().iter().filter(|it| it.status().is_some_and(|it| !it.belongs)) {
             match server.probes().map(|probes| probes.health().check_ready()) {
                 Some(Err(Unhealthy::Waiting { message, .. })) if !message.contains("listening") => {
                 }
-                other => return Err(format!("server {} waits with {other:?}", server.number)),
+                other => return Err(format!("server {} waits with {other:?}", server.id)),
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Conditions, Server, World};
+use super::{Conditions, Machine, World};
 use crate::{id::ClusterId, node::bootstrap_check::listening_period, sim::Rng};
 
 /// Simulates self-healing hosts through lost disks, crashes, partitions and a restore. Returns the
@@ -23,7 +23,7 @@ use crate::{id::ClusterId, node::bootstrap_check::listening_period, sim::Rng};
 pub fn run_numbered(seed: u64) -> Result<u64, String> {
     let mut world = World::new(seed, Conditions::draw(&mut Rng::new(seed)));
     world.run().map_err(|why| format!("{why}\n{}", world.describe()))?;
-    Ok(world.sent)
+    Ok(world.cluster.network.packets())
 }
 
 impl Conditions {
@@ -47,8 +47,8 @@ impl World {
         self.start_all()?;
         if self.rng.below(4) == 0 {
             // The bootstrap takes the listening period, and a few round trips and commits.
-            let Conditions { delay, commit_latency, .. } = self.environment.conditions;
-            self.run_for(listening_period(self.servers.len()) - SECOND / 8)?;
+            let Conditions { delay, commit_latency, .. } = self.conditions;
+            self.run_for(listening_period(self.size) - SECOND / 8)?;
             self.run_up_to(SECOND / 4 + 6 * (delay + commit_latency))?;
             let at = self.any_server();
             self.replace_disk(at)?;
@@ -66,7 +66,7 @@ impl World {
     }
 
     pub(super) fn start_all(&mut self) -> Result<(), String> {
-        (0..self.servers.len()).try_for_each(|at| self.start(at))
+        (0..self.size).try_for_each(|at| self.start(at))
     }
 
     /// Waits until the cluster is healthy and serves the worker, and checks its data.
@@ -77,14 +77,19 @@ impl World {
         self.workload.is_paused = true;
         self.wait("the writes end", |world| world.workload.is_idle().then_some(()))?;
         let zxids = |world: &World| -> Vec<_> {
-            world.servers.iter().filter_map(Server::host).map(|host| host.node().zxid()).collect()
+            world
+                .servers()
+                .iter()
+                .filter_map(Machine::host)
+                .map(|host| host.node().zxid())
+                .collect()
         };
         let newest = zxids(self).into_iter().max();
         self.wait("all catch up", |world| {
             (zxids(world).into_iter().min() >= newest).then_some(())
         })?;
         self.workload.is_paused = false;
-        let mut hosts = self.servers.iter().filter_map(Server::host);
+        let mut hosts = self.servers().iter().filter_map(Machine::host);
         hosts.try_for_each(|host| self.workload.check(host.node().view()))
     }
 
@@ -94,21 +99,21 @@ impl World {
         self.replace_disk(at)?;
         for _ in 0..self.rng.below(3) {
             self.run_up_to(3 * SECOND)?;
-            let other = (at + 1) % self.servers.len();
+            let other = (at + 1) % self.size;
             match self.rng.below(6) {
                 0 => self.restart(at)?,
                 1 => self.restart(self.leader().unwrap_or(other))?,
                 2 => self.replace_disk(at)?,
-                3 if self.servers.len() >= 5 => self.replace_disk(other)?,
+                3 if self.size >= 5 => self.replace_disk(other)?,
                 4 => {
-                    self.servers.iter_mut().for_each(Server::crash);
+                    self.servers_mut().iter_mut().for_each(Machine::crash);
                     self.start_all()?;
                 }
                 _ => {
                     let isolated = self.any_server();
-                    self.isolated = Some(self.servers[isolated].number);
+                    self.isolate(Some(self.cluster.machines[isolated].id));
                     self.run_up_to(4 * SECOND)?;
-                    self.isolated = None;
+                    self.isolate(None);
                 }
             }
         }
@@ -120,14 +125,15 @@ impl World {
         let backup = self.lose_cluster();
         let first = self.any_server();
         let restorer = self.any_server();
-        for offset in 0..self.servers.len() {
-            let at = (first + offset) % self.servers.len();
-            self.servers[at].start(&self.environment, backup.clone().filter(|_| at == restorer))?;
+        for offset in 0..self.size {
+            let at = (first + offset) % self.size;
+            self.start_from(at, backup.clone().filter(|_| at == restorer))?;
             self.run_up_to(2 * SECOND)?;
         }
         self.run_up_to(8 * SECOND)?;
         let restarted = self.any_server();
-        let has_restored = self.servers[restorer].status().is_some_and(|status| status.applied > 1);
+        let has_restored =
+            self.cluster.machines[restorer].status().is_some_and(|status| status.applied > 1);
         // Until its first write, a restored server needs the backup again.
         if has_restored { self.restart(restarted) } else { Ok(()) }
     }
@@ -136,9 +142,8 @@ impl World {
     pub(super) fn lose_cluster(&mut self) -> Option<Vec<Bytes>> {
         let source = self.any_server();
         let backup = self.backup(source);
-        self.servers.iter_mut().for_each(Server::lose_disk);
-        self.environment.cluster = ClusterId::from_bytes(self.rng.bytes());
-        self.leaders.clear();
+        self.servers_mut().iter_mut().for_each(Machine::lose_disk);
+        self.name = ClusterId::from_bytes(self.rng.bytes());
         backup
     }
 
@@ -152,7 +157,7 @@ impl World {
             }
             self.run_for(SECOND)?;
         }
-        if self.may_stop((at + 1) % self.servers.len())?.is_ok() {
+        if self.may_stop((at + 1) % self.size)?.is_ok() {
             return Err("two servers have permission to stop".to_owned());
         }
         self.restart(at)
@@ -160,7 +165,7 @@ impl World {
 
     /// Returns the decision on one request to stop.
     pub(super) fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
-        let probes = self.servers[at].probes().ok_or("the server is down")?.clone();
+        let probes = self.cluster.machines[at].probes().ok_or("the server is down")?;
         let mut request = pin!(probes.may_stop_async());
         self.wait("the request to stop is decided", |_| {
             match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -171,12 +176,12 @@ impl World {
     }
 
     pub(super) fn replace_disk(&mut self, at: usize) -> Result<(), String> {
-        self.servers[at].lose_disk();
+        self.cluster.machines[at].lose_disk();
         self.restart(at)
     }
 
     pub(super) fn restart(&mut self, at: usize) -> Result<(), String> {
-        self.servers[at].crash();
+        self.cluster.machines[at].crash();
         self.run_up_to(SECOND)?;
         self.start(at)
     }
@@ -187,7 +192,7 @@ impl World {
     }
 
     fn any_server(&mut self) -> usize {
-        self.rng.below(self.servers.len() as u64) as usize
+        self.rng.below(self.size as u64) as usize
     }
 }
 

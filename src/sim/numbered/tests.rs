@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use testkit::length;
 
-use super::{Conditions, World, run_numbered, voters};
+use super::{Conditions, World, run_numbered, voters, worker_of};
 use crate::{
     client::{Completion, Error},
     driver::{Unhealthy, numbered},
@@ -13,6 +13,7 @@ use crate::{
     path::Path,
     recipes::State,
     service::Service,
+    sim::packet::Payload,
     wire::{Body, Frame},
 };
 
@@ -41,7 +42,7 @@ fn finish<T>(world: &mut World, mut call: Completion<T>) -> Result<T, Error> {
 }
 
 fn follower(world: &World) -> usize {
-    (world.leader().unwrap() + 1) % world.servers.len()
+    (world.leader().unwrap() + 1) % world.size
 }
 
 #[test]
@@ -52,36 +53,52 @@ fn servers_heal_after_random_faults_and_a_seed_repeats() {
     assert_eq!(run(0), messages[0]);
 }
 
+/// Its log has a comparison of states, to which it responds while it opens its store.
+#[test]
+fn a_restarted_server_addresses_its_first_messages_by_number() {
+    let mut world = healthy(NEAR);
+    world.replace_disk(2).unwrap();
+    world.settle().unwrap();
+    world.run_for(25 * SECOND).unwrap();
+    world.restart(1).unwrap();
+    world.settle().unwrap();
+}
+
 #[test]
 fn a_server_with_an_empty_disk_votes_again_under_a_new_id_and_keeps_its_handles() {
     for uses_files in [false, true] {
         let mut world = healthy(Conditions { uses_files, ..NEAR });
-        let mut ids = vec![world.servers[2].number];
+        let mut ids = vec![world.cluster.machines[2].id];
         for _ in 0..2 {
             world.replace_disk(2).unwrap();
-            let write = Service::new(world.servers[2].host().unwrap().client()).put("/early", "x");
+            let write =
+                Service::new(world.cluster.machines[2].host().unwrap().client()).put("/early", "x");
             finish(&mut world, write).unwrap();
             world.settle().unwrap();
-            let id = world.servers[2].status().unwrap().id;
+            let id = world.cluster.machines[2].status().unwrap().id;
             assert!(numbered::server(id) == 3 && !ids.contains(&id), "{id}");
-            assert_eq!(world.servers[2].host().unwrap().id(), ids[0]);
+            assert_eq!(world.cluster.machines[2].host().unwrap().id(), ids[0]);
             ids.push(id);
         }
         world.restart(2).unwrap();
         world.settle().unwrap();
-        assert_eq!(world.servers[2].status().unwrap().id, ids[2], "a restart keeps the id");
+        assert_eq!(
+            world.cluster.machines[2].status().unwrap().id,
+            ids[2],
+            "a restart keeps the id"
+        );
     }
 }
 
 #[test]
 fn servers_that_have_lost_a_majority_of_their_disks_wait_for_a_restore() {
     let mut world = healthy(NEAR);
-    world.servers[1].lose_disk();
+    world.cluster.machines[1].lose_disk();
     world.replace_disk(2).unwrap();
     world.start(1).unwrap();
     world.run_for(15 * SECOND).unwrap();
     assert_eq!(world.leader(), None);
-    let health = world.servers[1].probes().unwrap().health();
+    let health = world.cluster.machines[1].probes().unwrap().health();
     assert!(matches!(
         health.check_ready(),
         Err(Unhealthy::Waiting { cause: Waiting::Admission, .. })
@@ -94,9 +111,9 @@ fn a_cluster_that_is_restored_on_one_server_is_rebuilt() {
     let mut world = healthy(NEAR);
     world.restore().unwrap();
     world.settle().unwrap();
-    let status = world.servers[0].status().unwrap();
+    let status = world.cluster.machines[0].status().unwrap();
     assert_eq!(status.predecessors.len(), 1);
-    assert!(voters(&status).into_iter().eq(world.environment.numbers()));
+    assert!(voters(&status).into_iter().eq(world.servers().iter().map(|server| server.id)));
 }
 
 /// A peer may have pinned an earlier boot, and would otherwise reject the store as rolled back.
@@ -106,11 +123,16 @@ fn a_founder_that_joins_a_restored_cluster_remembers_its_earlier_boots() {
     let backup = world.lose_cluster();
     world.start(1).unwrap();
     world.run_for(SECOND).unwrap();
-    let first_boot = world.servers[1].status().unwrap().incarnation.boot;
+    let first_boot = world.cluster.machines[1].status().unwrap().incarnation.boot;
     world.restart(1).unwrap();
-    world.servers[2].start(&world.environment, backup).unwrap();
+    world.start_from(2, backup).unwrap();
+    world.cluster.network.recording = Some(Vec::new());
     let greeting_of_joiner = |world: &mut World| {
-        let messages = world.flying.values().map(|(_, message)| &message.bytes);
+        let sent = world.cluster.network.recording.iter().flatten();
+        let messages = sent.filter_map(|(_, payload)| match payload {
+            Payload::Frame { message, .. } => Some(&message.bytes),
+            _ => None,
+        });
         let mut frames = messages.filter_map(|bytes| Frame::decode(bytes, usize::MAX).ok());
         frames.find_map(|frame| match frame.body {
             Body::Hello(hello) if !hello.founder => Some(hello),
@@ -125,17 +147,18 @@ fn a_founder_that_joins_a_restored_cluster_remembers_its_earlier_boots() {
 fn a_removed_server_keeps_its_data_and_is_not_added_again() {
     let mut world = healthy(NEAR);
     let at = follower(&world);
-    let client = world.servers[world.leader().unwrap()].host().unwrap().client();
-    let _removal = client.remove(world.servers[at].number);
+    let client = world.cluster.machines[world.leader().unwrap()].host().unwrap().client();
+    let probes = world.cluster.machines[at].probes().unwrap();
+    let _removal = client.remove(world.cluster.machines[at].id);
     let ended = world.run_for(10 * SECOND).unwrap_err();
     assert!(ended.contains("was removed"), "{ended}");
-    let health = world.servers[at].probes().unwrap().health();
-    assert!(matches!(health.check_alive(), Err(Unhealthy::Stopped(_))));
+    assert!(matches!(probes.health().check_alive(), Err(Unhealthy::Stopped(_))));
     world.replace_disk(at).unwrap();
     world.run_for(10 * SECOND).unwrap();
     let status = finish(&mut world, client.status()).unwrap();
     assert_eq!(status.members.len(), 2);
-    let warnings = world.servers[world.leader().unwrap()].probes().unwrap().health().warnings;
+    let warnings =
+        world.cluster.machines[world.leader().unwrap()].probes().unwrap().health().warnings;
     assert!(warnings[0].contains("the configuration lists members 1, 2 and 3"), "{warnings:?}");
 }
 
@@ -143,10 +166,10 @@ fn a_removed_server_keeps_its_data_and_is_not_added_again() {
 fn a_promotion_waits_for_its_learner() {
     let mut world = healthy(NEAR);
     let at = follower(&world);
-    let id = world.servers[at].number;
-    let client = world.servers[world.leader().unwrap()].host().unwrap().client();
+    let id = world.cluster.machines[at].id;
+    let client = world.cluster.machines[world.leader().unwrap()].host().unwrap().client();
     finish(&mut world, client.demote(id)).unwrap();
-    world.servers[at].crash();
+    world.cluster.machines[at].crash();
     world.run_for(3 * SECOND).unwrap();
     let refusal = finish(&mut world, client.promote_when_ready(id, SECOND)).unwrap_err();
     let Error::Request(RequestError::Membership(refusal)) = refusal else { panic!("{refusal}") };
@@ -171,7 +194,7 @@ fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
     world.settle().unwrap();
 
     // The leader still counts a voter that has only just crashed as synced.
-    world.servers[at].crash();
+    world.cluster.machines[at].crash();
     for asker in [leader, 3 - leader - at] {
         let refusal = world.may_stop(asker).unwrap().unwrap_err();
         assert!(refusal.contains(&format!("start member {} first", at + 1)), "{refusal}");
@@ -196,8 +219,8 @@ fn a_server_that_is_being_healed_needs_the_permission_to_stop() {
     let at = follower(&world);
     world.replace_disk(at).unwrap();
     let has_new_id = |world: &mut World| {
-        let server = &world.servers[at];
-        server.status().filter(|status| status.id != server.number).map(drop)
+        let server = &world.cluster.machines[at];
+        server.status().filter(|status| status.id != server.id).map(drop)
     };
     world.wait("it takes a new id", has_new_id).unwrap();
     let is_granted = world.may_stop(at).unwrap().is_ok();
@@ -212,10 +235,10 @@ fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
     world.run_for(6 * SECOND).unwrap();
     let at = follower(&world);
     // The first ready probe sends the release, which is lost and repeated later.
-    world.isolated = Some(world.servers[at].number);
-    assert_eq!(world.servers[at].probes().unwrap().health().ready, Ok(()));
+    world.isolate(Some(world.cluster.machines[at].id));
+    assert_eq!(world.cluster.machines[at].probes().unwrap().health().ready, Ok(()));
     world.run_for(10 * MILLISECOND).unwrap();
-    world.isolated = None;
+    world.isolate(None);
     assert_eq!(world.may_stop(at).unwrap(), Ok(()));
     world.run_for(2 * SECOND).unwrap();
     assert!(world.may_stop((at + 1) % 3).unwrap().is_err());
@@ -224,15 +247,16 @@ fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
 #[test]
 fn a_host_is_not_ready_without_a_leader_and_not_alive_without_turns() {
     let mut world = healthy(NEAR);
-    let probes = world.servers[0].probes().unwrap().clone();
-    world.isolated = Some(world.servers[0].number);
+    let probes = world.cluster.machines[0].probes().unwrap();
+    world.isolate(Some(world.cluster.machines[0].id));
     world.run_for(3 * SECOND).unwrap();
     assert!(probes.health().alive.is_ok() && probes.health().ready.is_err());
-    *world.environment.now.lock() += 2 * SECOND;
+    world.cluster.pause(world.cluster.machines[0].id, 3 * SECOND);
+    world.run_for(2 * SECOND).unwrap();
     assert_eq!(probes.health().check_alive(), Err(Unhealthy::Unresponsive));
-    world.isolated = None;
+    world.isolate(None);
     world.settle().unwrap();
-    world.servers[0].crash();
+    world.cluster.machines[0].crash();
     assert!(matches!(probes.health().check_alive(), Err(Unhealthy::Stopped(_))));
 }
 
@@ -241,14 +265,14 @@ fn a_worker_keeps_its_lock_and_its_watch_while_each_server_fails_in_turn() {
     let lossy =
         Conditions { delay: 40 * MILLISECOND, loss_ppm: 20_000, duplicate_ppm: 50_000, ..NEAR };
     let mut world = healthy(lossy);
-    let client = world.worker.client();
+    let client = worker_of(&world.cluster);
     let service = Service::new(client.clone());
     let session = finish(&mut world, client.open_session(10 * SECOND)).unwrap();
     let mut acquire = session.lock(&"/lock".parse().unwrap());
     let lock = world.wait("the lock is held", |_| acquire.try_take()).unwrap().unwrap();
     let followed = finish(&mut world, service.follow("/large")).unwrap();
     for at in 0..3 {
-        world.servers[at].crash();
+        world.cluster.machines[at].crash();
         let value = vec![at as u8; 300_000];
         world.run_for(5 * SECOND).unwrap();
         finish(&mut world, service.put("/large", value.clone())).unwrap();
@@ -263,8 +287,8 @@ fn a_worker_keeps_its_lock_and_its_watch_while_each_server_fails_in_turn() {
 #[test]
 fn a_worker_has_only_the_identities_that_the_application_gives_it() {
     let mut world = healthy(NEAR);
-    let client = world.worker.client();
-    let removal = client.remove(world.servers[0].number);
+    let client = worker_of(&world.cluster);
+    let removal = client.remove(world.cluster.machines[0].id);
     let refusal = finish(&mut world, removal).unwrap_err();
     assert!(matches!(refusal.op(), Some(OpError::NoAuth { path, .. }) if *path == Path::root()));
 }

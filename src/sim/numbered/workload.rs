@@ -4,14 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 
-use super::Server;
 use crate::{
     client::{Client, Completion, Written},
     namespace::{Contents, View},
     op::{CreateMode, Filter, Op, Txn},
     path::Path,
     service::Service,
-    sim::Rng,
+    sim::{Rng, machine::Machine},
 };
 
 pub(super) struct Workload {
@@ -44,7 +43,7 @@ impl Workload {
     }
 
     /// Collects results, and starts the writes that are due.
-    pub(super) fn poll(&mut self, servers: &[Server], rng: &mut Rng, now: Duration) {
+    pub(super) fn poll(&mut self, servers: &[Machine], rng: &mut Rng, now: Duration) {
         self.pending.retain_mut(|(data, write)| {
             let Some(result) = write.try_take() else { return true };
             self.acknowledged.extend(result.ok().map(|_| data.clone()));
@@ -60,7 +59,8 @@ impl Workload {
         self.next_at = now + WRITE_INTERVAL;
         let bytes = rng.below(PUT_BYTES_MAX) as usize;
         self.put.get_or_insert_with(|| self.service.put("/worker", vec![7; bytes]));
-        let host = servers.get(rng.below(2 * servers.len() as u64) as usize).and_then(Server::host);
+        let host =
+            servers.get(rng.below(2 * servers.len() as u64) as usize).and_then(Machine::host);
         let client = host.map_or_else(|| self.worker.clone(), |host| host.client());
         self.writes += 1;
         let data = Bytes::from(self.writes.to_string());

@@ -16,6 +16,7 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
     let lag = world.round_trip_max() + 2 * world.commit_latency;
     let scale = (1 + lag.as_millis() as usize / 150) * (1 + world.load as usize / 50);
     let limits = Limits {
+        payload_bytes_max: PAYLOAD_BYTES_MAX,
         snapshot_log_bytes: scale * (24 << 10),
         log_tail_bytes_max: scale * (16 << 10),
         snapshot_chunk_bytes: 4 << 10,
@@ -40,3 +41,5 @@ pub(super) fn container_grace(bounds: Bounds) -> Duration {
 
 /// The limit on a session's pending bytes, which the workload rarely reaches by accident.
 pub(super) const SESSION_BYTES_MAX: usize = 3 << 10;
+/// A value that exceeds the default would keep a slow link busy for seconds before it is refused.
+pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 10;

@@ -18,31 +18,44 @@ mod responsiveness;
 mod scans;
 pub(super) mod services;
 mod single_faults;
+mod stops;
 mod subtrees;
+mod throughput;
 mod transactions;
 mod worker;
+mod zookeeper;
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use crate::{
     config::{ConfigBuilder, FRAME_LIMIT_MIN},
-    sim::{Application, Cluster, DeedKind, Faults, Instance, Plan, Rng, Violation, world::World},
+    node::Node,
+    sim::{
+        Application, Cluster, DeedKind, Faults, Instance, Plan, Rng, Violation,
+        clients::{ClientKind, Sockets, Streams},
+        machine::Setup,
+        world::World,
+    },
 };
 
+pub use super::builder::MachineKind;
 use progress::{Bounds, Progress};
 use records::Records;
 use recovery::Recovery;
 pub use report::{Coverage, Report};
 use services::Workload;
 use worker::Worker;
+use zookeeper::ZooKeeperClient;
 
 /// The configuration of a swarm run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Swarm {
     /// The number of founders. Default: `None`, which cycles through 1, 3, 5 and 7 by seed, with 3
-    /// most often.
+    /// most often. In a harsh world, a quarter of the runs have one founder less.
     pub nodes: Option<u64>,
+    /// The way in which the machines run. `None` takes the kinds in turn. Default: plain hosts.
+    pub machines: Option<MachineKind>,
     /// The duration of the phase with faults. Default: 40 s.
     pub faulty: Duration,
     /// The faults to inject. Default: [`Faults::swarm`].
@@ -60,11 +73,16 @@ pub struct Swarm {
     ///
     /// [`Builder::outside`]: crate::sim::Builder::outside
     pub outside: Option<bool>,
+    /// Whether the workloads use a `ClientHost` each, which a `Member` does not serve. `None`
+    /// enables this in one run of eight, unless `outside` is set.
+    pub workers: Option<bool>,
+    /// Whether each process also has a ZooKeeper client. `None` enables this in one run of three.
+    pub zookeeper: Option<bool>,
     /// Whether the transport carries at most 256 bytes per message, so that many frames are split.
     /// `None` enables this in one run of eight.
     pub small_messages: Option<bool>,
     /// Whether each seed draws round trips, a bandwidth, a commit latency, ids, a load and
-    /// temporary learners. Default: false, which keeps the defaults of a
+    /// temporary learners, and work takes time. Default: false, which keeps the defaults of a
     /// [`Builder`](crate::sim::Builder).
     pub harsh_world: bool,
     /// Whether healthy clients must make progress throughout the run, and not only after it has
@@ -76,11 +94,14 @@ impl Default for Swarm {
     fn default() -> Self {
         Self {
             nodes: None,
+            machines: Some(MachineKind::Host),
             faulty: Duration::from_secs(40),
             faults: Faults::swarm(),
             pace: Duration::from_millis(60),
             disk_thread: None,
             outside: None,
+            workers: None,
+            zookeeper: None,
             small_messages: None,
             harsh_world: false,
             checks_progress: false,
@@ -97,14 +118,19 @@ impl Swarm {
     pub fn run(&self, plan: &Plan) -> Result<Report, Violation> {
         let world = if self.harsh_world { World::draw(plan.seed()) } else { World::IDEAL };
         self.run_in(world, plan).map_err(|mut violation| {
-            violation.why = format!("{}\n  world: {world}", violation.why).into();
+            let machines = self.machines(plan);
+            let clients = self.clients(plan);
+            let why = &violation.why;
+            violation.why = format!("{why}\n  world: {machines:?}, {clients:?}, {world}").into();
             violation
         })
     }
 
     fn run_in(&self, world: World, plan: &Plan) -> Result<Report, Violation> {
         let mut rng = Rng::stream(plan.seed(), RUN);
-        let is_remote = self.outside.unwrap_or(Rng::stream(plan.seed(), OUTSIDE).chance(250_000));
+        let machines = self.machines(plan);
+        let clients = self.clients(plan);
+        let is_remote = clients != ClientKind::Local;
         let bounds = Bounds::new(&world, is_remote);
         // Dividing by eight gives every cluster size such runs.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
@@ -114,7 +140,7 @@ impl Swarm {
         let slowdown = 1 + bounds.sum(0, 1, 2).as_millis() as u32 / 250;
         let pace = self.pace * slowdown * size / 3;
         let records = Rc::new(RefCell::new(Records::new(pace, marks, bounds)));
-        let services = Workload::new(service_options(plan, pace, is_remote, bounds));
+        let services = Workload::new(service_options(plan, pace, machines, is_remote, bounds));
         let progress = Rc::new(RefCell::new(Progress::new(bounds)));
         if !self.checks_progress {
             progress.borrow_mut().stop();
@@ -127,8 +153,11 @@ impl Swarm {
         if let Some(learners) = cluster.learners.as_mut().filter(|_| is_remote && size == 3) {
             learners.group = ROLLOUT_LEARNERS;
         }
+        if machines != MachineKind::Host {
+            await_bootstrap(&mut cluster)?;
+        }
         cluster.set_load(world.load * 3 / size);
-        cluster.run_for(cluster.grace + self.faulty)?;
+        cluster.run_for(cluster.grace + self.faulty - cluster.now())?;
         cluster.heal();
         let excluded = recovery::fail_minority(&mut cluster, &mut rng);
         let cut = report::count_deeds(&cluster, |kind| matches!(kind, DeedKind::Cut(_)));
@@ -152,6 +181,9 @@ impl Swarm {
         }
         let undecided = records.check_histories().map_err(broken)?;
         let summary = services.check(&[]).map_err(|found| broken((found.check, found.message)))?;
+        if self.harsh_world && is_remote && Rng::stream(plan.seed(), THROUGHPUT).chance(125_000) {
+            throughput::check(plan, machines, clients)?;
+        }
         Ok(Report {
             histories: worker::REGISTERS + 2,
             undecided: undecided + u64::from(!summary.is_decided),
@@ -166,7 +198,33 @@ impl Swarm {
     }
 
     fn founders(&self, plan: &Plan) -> u64 {
-        self.nodes.unwrap_or(NODES[(plan.seed() % NODES.len() as u64) as usize])
+        let odd = NODES[(plan.seed() % NODES.len() as u64) as usize];
+        let is_even = self.harsh_world && Rng::stream(plan.seed(), EVEN).chance(250_000);
+        self.nodes.unwrap_or(if is_even { (odd - 1).max(2) } else { odd })
+    }
+
+    fn machines(&self, plan: &Plan) -> MachineKind {
+        // The number of kinds has no factor in common with that of the sizes.
+        let turn = plan.seed() % 3 % MachineKind::ALL.len() as u64;
+        self.machines.unwrap_or(MachineKind::ALL[turn as usize])
+    }
+
+    fn clients(&self, plan: &Plan) -> ClientKind {
+        let mut rng = Rng::stream(plan.seed(), OUTSIDE);
+        let is_remote = rng.chance(250_000);
+        let is_drawn = !is_remote && self.outside.is_none() && rng.chance(167_000);
+        if self.workers.unwrap_or(is_drawn) && self.has_hosts(plan) {
+            ClientKind::Worker
+        } else if self.outside.unwrap_or(is_remote) {
+            ClientKind::Remote
+        } else {
+            ClientKind::Local
+        }
+    }
+
+    /// Returns whether the application provides the transport.
+    fn has_hosts(&self, plan: &Plan) -> bool {
+        matches!(self.machines(plan), MachineKind::Host | MachineKind::HealingHost)
     }
 
     fn cluster(
@@ -180,7 +238,12 @@ impl Swarm {
         let disk_thread = Rng::stream(plan.seed(), DISK_THREAD).chance(500_000)
             || world.commit_latency > BLOCKING_COMMIT_MAX;
         let small_messages = Rng::stream(plan.seed(), SMALL_MESSAGES).chance(125_000);
-        let limit = self.small_messages.unwrap_or(small_messages).then_some(FRAME_LIMIT_MIN);
+        let is_limited = self.small_messages.unwrap_or(small_messages) && self.has_hosts(plan);
+        let limit = is_limited.then_some(FRAME_LIMIT_MIN);
+        let mut rng = Rng::stream(plan.seed(), WAYS);
+        let uses_store = rng.chance(500_000);
+        let sockets = self.zookeeper.unwrap_or(rng.chance(333_000)).then(Sockets::default);
+        let streams = sockets.clone().map(|sockets| Streams::new(sockets, Rng::new(rng.next())));
         let options = services.options();
         let grace = FOUNDING + records.borrow().bounds.sum(0, 10, 10);
         let worker_records = Rc::clone(records);
@@ -192,7 +255,9 @@ impl Swarm {
         let builder = world
             .configure(Cluster::builder())
             .plan(plan)
-            .outside(options.is_remote)
+            .machines(self.machines(plan))
+            .clients(self.clients(plan))
+            .costs(self.harsh_world)
             .disk_thread(self.disk_thread.unwrap_or(disk_thread))
             .nodes(self.founders(plan))
             .faults(self.faults.clone())
@@ -205,14 +270,37 @@ impl Swarm {
                 core: Worker::new(node, Rc::clone(&worker_records)),
                 service: applications.application(node),
                 probe: probes.borrow_mut().probe(node),
+                zookeeper: sockets
+                    .clone()
+                    .map(|sockets| ZooKeeperClient::new(node, Rc::clone(&worker_records), sockets)),
             })
             .invariants(move |cluster| {
                 observer.observe(cluster).map_err(|found| (found.check, found.message))
             })
             .invariants(move |cluster| checked_records.borrow_mut().observe(cluster))
             .invariants(move |cluster| checked_progress.borrow_mut().observe(cluster));
-        builder.build().expect("these limits are valid")
+        let mut cluster = builder.build().expect("these limits are valid");
+        cluster.zookeeper = streams;
+        for machine in &mut cluster.machines {
+            if matches!(machine.setup, Setup::HealingHost { .. }) {
+                machine.setup = Setup::HealingHost { uses_store };
+            }
+        }
+        cluster
     }
+}
+
+/// Postpones faults and learners until founders that listen first have formed their cluster.
+fn await_bootstrap(cluster: &mut Cluster) -> Result<(), Violation> {
+    let grace = std::mem::replace(&mut cluster.grace, BOOTSTRAP_MAX);
+    let learners = cluster.learners.take();
+    cluster.run_until(BOOTSTRAP_MAX, |cluster| {
+        let founders = &cluster.machines[..cluster.founders];
+        founders.iter().all(|founder| founder.node().is_some_and(Node::is_ready)).then_some(())
+    })?;
+    cluster.grace = cluster.now() + grace - FOUNDING;
+    cluster.learners = learners;
+    Ok(())
 }
 
 /// The workloads of one process.
@@ -220,6 +308,7 @@ struct Workloads<S, P> {
     core: Worker,
     service: S,
     probe: P,
+    zookeeper: Option<ZooKeeperClient>,
 }
 
 impl<S: Application, P: Application> Application for Workloads<S, P> {
@@ -227,12 +316,14 @@ impl<S: Application, P: Application> Application for Workloads<S, P> {
         self.core.poll(at);
         self.service.poll(at);
         self.probe.poll(at);
+        self.zookeeper.iter_mut().for_each(|client| client.poll(at));
     }
 }
 
 fn service_options(
     plan: &Plan,
     pace: Duration,
+    machines: MachineKind,
     is_remote: bool,
     bounds: Bounds,
 ) -> services::Options {
@@ -241,7 +332,10 @@ fn service_options(
         short_ttl: bounds.steady_ttl(),
         is_reliable: false,
         is_remote,
-        has_old_rules: Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
+        // The others need later rules to heal.
+        has_old_rules: machines == MachineKind::Host
+            && Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
+        oversized_bytes: limits::PAYLOAD_BYTES_MAX + 1,
         recipes: services::Recipes::random(&mut Rng::stream(plan.seed(), RECIPES)),
     }
 }
@@ -253,6 +347,7 @@ const ROLLOUT_LEARNERS: usize = 4;
 const FOUNDING: Duration = Duration::from_secs(3);
 /// The longest commit for which a host may block. A turn that writes a snapshot has many of them.
 const BLOCKING_COMMIT_MAX: Duration = Duration::from_millis(20);
+const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
 const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
@@ -260,6 +355,9 @@ const OLD_RULES: u64 = 8 << 32;
 const CONFINED: u64 = 0x56 << 32;
 const RECIPES: u64 = 0x52 << 32;
 const SMALL_MESSAGES: u64 = 0x51 << 32;
+const EVEN: u64 = 0x59 << 32;
+const WAYS: u64 = 0x5a << 32;
+const THROUGHPUT: u64 = 0x5b << 32;
 /// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 const MARKS_EVERY: u64 = 5;

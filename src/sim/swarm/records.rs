@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     rc::{Rc, Weak},
     time::Duration,
 };
@@ -15,7 +15,11 @@ use crate::{
     path::Path,
     sim::{
         Cluster,
-        check::{ExactlyOnce, Fifo, Leaks, Leases, Linear, Locks, Moves, Transactions, Watches},
+        builder::MachineKind,
+        check::{
+            ExactlyOnce, Fifo, Leaks, Leases, Linear, Locks, Moves, Transactions, Watches,
+            check_votes,
+        },
     },
 };
 
@@ -27,6 +31,7 @@ use super::{
     progress::Bounds,
     scans::{SCANNED, Versions},
     subtrees,
+    zookeeper::{APPENDED, Appends},
 };
 
 /// The records that outlive the simulated processes.
@@ -76,6 +81,12 @@ pub(super) struct Records {
     lives: BTreeMap<NodeId, u64>,
     /// The pending request of each member's worker, at the end of the run.
     pub(super) open: BTreeMap<NodeId, Option<&'static str>>,
+    pub(super) appends: Appends,
+    /// The machines whose ZooKeeper clients have not closed their sessions for good.
+    pub(super) zookeeper_clients: BTreeSet<NodeId>,
+    /// The responses to ZooKeeper clients, and their fenced writes.
+    pub(super) zookeeper_answers: u64,
+    pub(super) zookeeper_locks: u64,
     pub(super) next_value: u64,
     /// The register with the most recently acknowledged write.
     pub(super) fresh: u64,
@@ -125,6 +136,10 @@ impl Records {
             client_position: ClientPosition::default(),
             lives: BTreeMap::new(),
             open: BTreeMap::new(),
+            appends: Appends::default(),
+            zookeeper_clients: BTreeSet::new(),
+            zookeeper_answers: 0,
+            zookeeper_locks: 0,
             next_value: 0,
             fresh: 0,
             answered: 0,
@@ -168,6 +183,14 @@ impl Records {
         self.contenders.entry(path).or_default().locks.wrote(zxid, token);
     }
 
+    /// Checks that no earlier contender still holds a lock that was granted with `token`.
+    pub(super) fn check_successor(&self, path: &str, token: Zxid) -> Result<(), String> {
+        let contenders = self.contenders.get(path).into_iter().flat_map(|lock| &lock.contenders);
+        let mut held = contenders.filter_map(|contender| contender.upgrade()?.borrow().held());
+        let earlier = held.find(|held| *held < token);
+        earlier.map_or(Ok(()), |held| Err(format!("token {token} is granted while {held} is held")))
+    }
+
     pub(super) fn acquired(&self) -> u64 {
         self.contenders.values().map(|lock| lock.locks.acquired()).sum()
     }
@@ -200,6 +223,9 @@ impl Records {
                 // were abandoned earlier must still expire.
                 self.abandoned.gone(node, Duration::MAX);
             }
+        }
+        if cluster.kind != MachineKind::Host {
+            check_votes(cluster, |_| true).map_err(|why| ("votes", why))?;
         }
         let Some(view) = cluster.most_applied().and_then(|node| cluster.view(node)) else {
             return Ok(());
@@ -266,6 +292,9 @@ impl Records {
         live.find_map(|node| match self.open.get(&node) {
             None => Some(format!("member {node} is not running its workload")),
             Some(Some(what)) => Some(format!("member {node} still waits for {what}")),
+            Some(None) if self.zookeeper_clients.contains(&node) => {
+                Some(format!("the ZooKeeper client on {node} cannot close its session"))
+            }
             Some(None) if self.watches.has_told(&watch_of(node), newest) => None,
             Some(None) => Some(format!("the watch of member {node} has not delivered {newest}")),
         })
@@ -313,7 +342,8 @@ impl Records {
             }
         }
         check_denied_writes(&view).map_err(|why| ("rights", why))?;
-        let effects = queue(&view);
+        self.appends.check(&queue(&view, APPENDED)).map_err(|why| ("zookeeper", why))?;
+        let effects = queue(&view, QUEUE);
         let effects = effects.iter().map(|(name, number)| (name.as_str(), *number));
         self.queued.check(effects.clone()).map_err(|why| ("exactly once", why))?;
         let mut fifo = Fifo::new();
@@ -359,9 +389,9 @@ fn ownerless(view: &View, path: &str) -> Option<String> {
     left.next().map(|child| child.name)
 }
 
-/// Returns the writer and the number of each item in the queue.
-fn queue(view: &View) -> Vec<(String, u64)> {
-    let path: Path = QUEUE.parse().expect("valid");
+/// Returns the writer and the number of each item in the queue at `path`.
+fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
+    let path: Path = path.parse().expect("valid");
     let (mut found, mut list) = (Vec::new(), List::of(path).with_data());
     while let Ok(page) = view.list(&list) {
         for data in page.children.iter().filter_map(|child| child.data.as_ref()) {

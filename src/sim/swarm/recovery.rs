@@ -8,7 +8,7 @@ use super::{
     records::Records,
     responsiveness,
     services::Workload,
-    single_faults,
+    single_faults, stops,
 };
 use crate::{
     client::{Completion, Error, Written},
@@ -16,7 +16,7 @@ use crate::{
     node::Consistency,
     op::{CreateMode, OpError},
     path::Path,
-    sim::{Cluster, Rng, Violation, check::check_restores, world::World},
+    sim::{Cluster, Rng, Violation, check::check_restores, machine::Machine, world::World},
 };
 
 /// The context of the recovery.
@@ -43,6 +43,7 @@ impl Recovery<'_> {
         let leader_after = cluster.now() - healed;
         self.write(cluster)?;
         let write_after = cluster.now() - healed;
+        self.await_votes(cluster)?;
         // A corrupt state may be detected and replaced only now.
         if self.excluded.is_empty() && !cluster.has_rotted() {
             if self.bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX {
@@ -58,6 +59,9 @@ impl Recovery<'_> {
                     self.bounds,
                     rng,
                 )?;
+                if cluster.voters().len() % 2 == 0 || rng.chance(125_000) {
+                    stops::check(cluster, &self.live(cluster), self.bounds, rng)?;
+                }
             }
         }
         cluster.set_load(0);
@@ -70,8 +74,8 @@ impl Recovery<'_> {
         self.settle(cluster)?;
         // A backup of a corrupted state is rejected.
         let leader = cluster.leader().filter(|_| !cluster.has_rotted());
-        if let Some(leader) = leader.and_then(|id| cluster.member(id)?.process()) {
-            check_restores(leader.node(), |config| small(config, &self.world))
+        if let Some(leader) = leader.and_then(|id| cluster.node(id)) {
+            check_restores(leader, |config| small(config, &self.world))
                 .map_err(|why| cluster.violation("restore", why))?;
         }
         Ok((leader_after, write_after))
@@ -92,6 +96,19 @@ impl Recovery<'_> {
     /// Extends a limit that suits short links and fast disks to the latencies of this run.
     fn limit(&self, fixed: Duration) -> Duration {
         fixed + self.bounds.sum(0, 24, 24)
+    }
+
+    /// Waits until the founders that replace lost data by themselves vote again.
+    fn await_votes(&self, cluster: &mut Cluster) -> Result<(), Violation> {
+        // Damage to a disk may go unnoticed.
+        let must_vote = |machine: &&Machine| {
+            machine.heals() && self.stays(machine.id) && (machine.wiped || !machine.destroyed)
+        };
+        cluster.run_until(self.limit(HEALING_MAX), |cluster| {
+            let reference = cluster.reference()?;
+            let mut founders = cluster.machines[..cluster.founders].iter().filter(must_vote);
+            founders.all(|founder| !founder.wiped && founder.votes_in(&reference)).then_some(())
+        })
     }
 
     /// Waits until all members have the same state. After memory corruption, that takes until the
@@ -191,6 +208,7 @@ pub(super) fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId>
 const LEADER_MAX: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_MAX: Duration = Duration::from_secs(15);
+const HEALING_MAX: Duration = Duration::from_secs(60);
 const AGREE_MAX: Duration = Duration::from_secs(10);
 /// [`Limits::request_ticks_max`](crate::Limits::request_ticks_max), plus a margin.
 const ANSWER_MAX: Duration = Duration::from_millis(200 * 50 + 500);

@@ -35,6 +35,12 @@ pub struct Report {
     pub service_jobs: u64,
     /// The number of results and jobs of recipes that were checked.
     pub recipe_results: u64,
+    /// Responses to ZooKeeper clients.
+    pub zookeeper_answers: u64,
+    /// Writes of ZooKeeper clients under a lock.
+    pub zookeeper_locks: u64,
+    /// Machines that have lost their data, and have rejoined under a new id.
+    pub healed: u64,
     /// Faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
     /// Members that were killed permanently, after all other faults.
@@ -87,6 +93,9 @@ impl Report {
             moves: records.moves.moves(),
             exchanged: records.transactions.answered() as u64,
             shown: records.leaks.seen(),
+            zookeeper_answers: records.zookeeper_answers,
+            zookeeper_locks: records.zookeeper_locks,
+            healed: cluster.homes.len().saturating_sub(cluster.machines.len()) as u64,
             faults: cluster.fault_counts().clone(),
             killed: count_deeds(cluster, |kind| kind == DeedKind::Kill),
             interventions: count_deeds(cluster, |kind| kind == DeedKind::AcceptCutTail),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::{
     client::{Client, Completion, Error, Session},
     id::NodeId,
-    node::Consistency,
+    node::{Consistency, Status},
     op::{CreateMode, Filter},
     path::Path,
     sim::{Cluster, Rng, Violation},
@@ -68,12 +68,13 @@ pub(super) fn check(
 /// their disks have free space again.
 fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
     let leader = cluster.leader();
-    let Some(newest) = leader.and_then(|node| cluster.status(node)).map(|it| it.applied) else {
+    let Some(Status { id, applied: newest, .. }) = leader.and_then(|node| cluster.status(node))
+    else {
         return false;
     };
     live.iter().all(|node| {
         cluster.status(*node).is_some_and(|it| {
-            let follows = it.leader == leader && it.applied + LAG_MAX >= newest;
+            let follows = it.leader == Some(id) && it.applied + LAG_MAX >= newest;
             follows && it.waiting.is_none() && !it.disk.is_full
         })
     })
@@ -85,8 +86,8 @@ fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<Node
     let voters = cluster.voters();
     let up = voters.iter().filter(|id| live.contains(id)).count();
     let synced = cluster.leader().and_then(|it| cluster.status(it)).map(|it| it.synced);
-    let follows = |node: &&NodeId| synced.as_ref().is_some_and(|it| it.contains(node));
-    let followers: Vec<NodeId> = live.iter().filter(follows).copied().collect();
+    let synced = synced.into_iter().flatten().filter_map(|member| cluster.machine_of(member));
+    let followers: Vec<NodeId> = synced.filter(|node| live.contains(node)).collect();
     if 2 * (up.max(1) - 1) <= voters.len() || followers.is_empty() {
         return None;
     }
@@ -146,7 +147,9 @@ fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     let (now, mut late) = (cluster.now(), None);
     // An earlier removal may take effect only now, which ends the member.
     if let Some(status) = cluster.leader().and_then(|it| cluster.status(it)) {
-        calls.retain(|call| status.members.contains_key(&call.at));
+        calls.retain(|call| {
+            cluster.machine(call.at).is_some_and(|own| own.entry(&status).is_some())
+        });
     }
     calls.retain_mut(|call| match (call.answered)() {
         None if now - call.asked > ANSWERED_MAX => {

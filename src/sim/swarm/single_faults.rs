@@ -82,7 +82,7 @@ fn stall(
     bounds: Bounds,
     rng: &mut Rng,
 ) -> Result<(), Violation> {
-    let disk = cluster.member(node).expect("a live member exists").disk.clone();
+    let disk = cluster.machine(node).expect("a live member exists").disk.clone();
     let stall = rng.between(STALL_MIN, 2 * STALL_MIN);
     disk.slow_down(Duration::ZERO, stall);
     cluster.run_for(STALL_MIN)?;

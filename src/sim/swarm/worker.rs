@@ -37,6 +37,7 @@ use super::{
     scans::ScanWorkload,
     subtrees::{QUOTA_ROOT, Subtrees},
     transactions::TxnWorkload,
+    zookeeper::APPENDED,
 };
 
 #[derive(Debug)]
@@ -115,7 +116,7 @@ impl Worker {
     /// Creates the parent znodes, unless another worker already has.
     fn set_up(&mut self, at: &mut Instance<'_>) {
         if self.setup.is_empty() {
-            let paths = [QUEUE, LEASED, QUOTA_ROOT]
+            let paths = [QUEUE, APPENDED, LEASED, QUOTA_ROOT]
                 .into_iter()
                 .chain(RESOURCES.iter().map(|resource| resource.written));
             let create = |text: &str| {

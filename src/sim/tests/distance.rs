@@ -516,8 +516,8 @@ fn restarts_of_a_follower_under_load_do_not_depose_a_leader_with_a_slow_disk() {
     let mut cluster = builder.build().expect("a valid configuration");
     // With the small segments of the simulator, every commit would start one, and count as slow.
     for at in 0..3 {
-        cluster.members[at].segment_bytes = WalOptions::default().segment_bytes;
-        cluster.crash(cluster.members[at].id, None, TICK);
+        cluster.machines[at].segment_bytes = WalOptions::default().segment_bytes;
+        cluster.crash(cluster.machines[at].id, None, TICK);
     }
     cluster.run_until(LONG, |cluster| are_all_ready(cluster).then_some(())).expect("all ready");
     let leader = cluster.leader().expect("it still leads");

@@ -62,7 +62,7 @@ fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
         let (mut cluster, leader, candidate) = elected(Cluster::builder());
         let term = |it: &Cluster| it.status(candidate).expect("it runs").term;
         let (term_before, sync) = (term(&cluster), sync_ms * MILLISECOND);
-        for member in cluster.members.iter().filter(|it| is_candidate_slow || it.id != candidate) {
+        for member in cluster.machines.iter().filter(|it| is_candidate_slow || it.id != candidate) {
             member.disk.slow_down(Duration::ZERO, sync);
         }
         cluster.kill(leader);

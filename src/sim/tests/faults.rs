@@ -89,12 +89,12 @@ fn the_part_of_a_clock_jump_that_a_leader_counts_really_passes() {
     while cluster.faults().is_empty() {
         cluster.run_for(SECOND / 1_000).expect("nothing breaks");
     }
-    assert!(cluster.members[0].paused_until > cluster.now);
+    assert!(cluster.machines[0].paused_until > cluster.now);
 }
 
 /// Returns whether the only member, or its network, currently has this fault.
 fn lasts(cluster: &Cluster, kind: FaultKind) -> bool {
-    let (weather, member) = (&cluster.network.conditions, &cluster.members[0]);
+    let (weather, member) = (&cluster.network.conditions, &cluster.machines[0]);
     match kind {
         FaultKind::Loss => weather.loss_ppm > 0,
         FaultKind::Duplication => weather.duplication_ppm > 0,
@@ -164,7 +164,7 @@ fn a_disk_that_lied_keeps_data_synced_after_the_fault() {
         let mut cluster = cluster(3, vec![event(FaultKind::LyingSync, 0, 0, 2)]);
         cluster.run_for(SECOND).expect("nothing breaks");
         let victim = cluster.victims()[0];
-        let disk = cluster.member(victim).expect("it is there").disk.clone();
+        let disk = cluster.machine(victim).expect("it is there").disk.clone();
         let (dir, file) = (FilePath::new("/other"), FilePath::new("/other/file"));
         let write = |bytes: &[u8]| {
             let file = disk.open(file).expect("it is there");

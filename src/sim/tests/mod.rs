@@ -1,5 +1,6 @@
 //! Tests of the simulator itself: determinism, detection of violations, and past findings.
 
+mod costs;
 mod distance;
 mod failover;
 mod faults;
@@ -12,6 +13,7 @@ mod model;
 mod remote;
 mod schedules;
 mod service;
+mod ways;
 mod world;
 
 use std::{collections::BTreeMap, time::Duration};

@@ -118,6 +118,7 @@ const OPTIONS: Options = Options {
     is_reliable: true,
     is_remote: false,
     has_old_rules: false,
+    oversized_bytes: 2 << 20,
     recipes: Recipes::ALL,
 };
 fn seed_count() -> u64 {

@@ -56,11 +56,11 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
         let mut members = BTreeMap::new();
         let end = cluster.now() + 3 * TTL;
         let run = cluster.run_until(4 * TTL, |cluster| {
-            for machine in &cluster.members {
+            for machine in &cluster.machines {
                 let client = machine.process()?.outside.as_ref()?;
-                let current = (client.member(), client.breaks);
+                let current = (client.server(), client.breaks());
                 let before = members.entry(machine.id).or_insert(current);
-                let is_excused = before.0.is_none() || before.1 < client.breaks;
+                let is_excused = before.0.is_none() || before.1 < client.breaks();
                 assert!(before.0 == current.0 || is_excused, "seed {seed}: a needless move");
                 if before.0 != current.0 {
                     *before = current;

@@ -63,7 +63,7 @@ impl Fleet {
 
     fn set_skew(&mut self, index: usize, seconds: i64) {
         let now = self.cluster.now();
-        let clock = &mut self.cluster.member_mut(self.nodes[index]).unwrap().clock;
+        let clock = &mut self.cluster.machine_mut(self.nodes[index]).unwrap().clock;
         clock.set_wall_skew(seconds * 1_000);
         clock.advance(now);
     }
@@ -287,7 +287,7 @@ fn no_instance_resigns_while_all_disks_are_full() {
     let before = leader(&fleet);
     for is_full in [true, false] {
         for node in &fleet.nodes {
-            fleet.cluster.member(*node).unwrap().disk.set_full(is_full);
+            fleet.cluster.machine(*node).unwrap().disk.set_full(is_full);
         }
         runs.extend(fleet.run(10));
         assert_eq!(fleet.cluster.status(fleet.nodes[0]).unwrap().disk.is_full, is_full);

@@ -44,6 +44,10 @@ impl Fragments {
         }
     }
 
+    pub(in crate::node) fn with_addressing(self, addressing: Addressing) -> Self {
+        Self { addressing, ..self }
+    }
+
     /// Queues a frame, in pieces if it exceeds the limit.
     pub(in crate::node) fn send(&mut self, message: Message, out: &mut Vec<Message>) {
         if let Some(address) = self.addressing.route(message.to) {

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The calls of one process. They are polled only after a wake-up.
-pub(in crate::sim::instances) struct Application {
+pub(super) struct Application {
     caller: Caller,
     calls: FuturesUnordered<LocalBoxFuture<'static, ()>>,
     woken: Arc<Flag>,
@@ -112,15 +112,14 @@ impl Application {
         });
     }
 
-    /// Polls the calls that were woken. Returns whether there were any.
-    pub(super) fn poll(&mut self) -> bool {
+    /// Polls the calls that were woken.
+    pub(super) fn poll(&mut self) {
         if !self.woken.0.swap(false, Ordering::Relaxed) {
-            return false;
+            return;
         }
         let waker = Waker::from(Arc::clone(&self.woken));
         let mut cx = Context::from_waker(&waker);
         while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(&mut cx) {}
-        true
     }
 
     fn spawn<F>(&mut self, name: &'static str, call: impl FnOnce(Caller) -> F)

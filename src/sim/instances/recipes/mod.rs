@@ -3,13 +3,41 @@
 mod application;
 mod scenarios;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
-pub(super) use self::application::Application;
-use self::application::{Observed, PAUSE, Settings};
+use self::application::{Application, Observed, PAUSE, Settings};
 use super::World;
+use crate::{
+    id::NodeId,
+    sim::{self, Instance},
+};
+
+/// The applications of all processes, which run only during the check.
+#[derive(Clone, Default)]
+pub(super) struct Applications(Rc<RefCell<Shared>>);
+
+#[derive(Default)]
+struct Shared {
+    /// The settings and the observations of the check, and the number of machines that take part.
+    check: Option<(Settings, Arc<Mutex<Observed>>, usize)>,
+    /// By the position of the machine.
+    slots: BTreeMap<usize, Weak<RefCell<Option<Application>>>>,
+}
+
+/// The application of one process.
+pub(super) struct Slot {
+    at: usize,
+    application: Rc<RefCell<Option<Application>>>,
+    shared: Applications,
+}
 
 /// The state of the check, while the permanent machines run their applications.
 pub(super) struct Recipes {
@@ -25,29 +53,47 @@ struct CrashLoop {
     next_crash: Duration,
 }
 
-impl World {
-    /// Gives the application on machine `at` its turn, after starting it if necessary.
-    pub(super) fn turn_application(&mut self, at: usize) {
-        let Some(recipes) = self.recipes.as_ref().filter(|_| at < self.size) else { return };
-        let Some(process) = &mut self.machines[at].process else { return };
-        recipes.observed.lock().now = self.now;
-        let application = process.application.get_or_insert_with(|| {
-            let client = process.host_context.client();
-            Application::start(at, client, recipes.settings, &recipes.observed)
-        });
-        if application.poll() {
-            process.wake_host(self.now);
-        }
+impl Applications {
+    /// Returns the application for a process that is starting on `machine`.
+    pub(super) fn start(&self, machine: NodeId) -> Slot {
+        let at = machine.as_u64() as usize - 1;
+        let application = Rc::default();
+        self.0.borrow_mut().slots.insert(at, Rc::downgrade(&application));
+        Slot { at, application, shared: self.clone() }
     }
 
+    /// Calls `act` with the application on machine `at`, if it runs.
+    fn with(&self, at: usize, act: impl FnOnce(&mut Application)) -> Result<(), String> {
+        let slot = self.0.borrow().slots.get(&at).and_then(Weak::upgrade);
+        let slot = slot.ok_or("the machine is down")?;
+        slot.borrow_mut().as_mut().map(act).ok_or_else(|| "the application has not started".into())
+    }
+}
+
+impl sim::Application for Slot {
+    fn poll(&mut self, at: &mut Instance<'_>) {
+        let shared = self.shared.0.borrow();
+        let mut application = self.application.borrow_mut();
+        let Some((settings, observed, _)) = shared.check.as_ref().filter(|check| self.at < check.2)
+        else {
+            *application = None;
+            return;
+        };
+        let start = || Application::start(self.at, at.client.clone(), *settings, observed);
+        application.get_or_insert_with(start).poll();
+    }
+}
+
+impl World {
     /// Reports a failure that an application has seen, and keeps a crash loop going.
     pub(super) fn check_recipes(&mut self) -> Result<(), String> {
         let Some(recipes) = &mut self.recipes else { return Ok(()) };
+        recipes.observed.lock().now = self.cluster.now;
         recipes.observed.lock().failure.take().map_or(Ok(()), Err)?;
         let Some(crashes) = &mut recipes.crash_loop else { return Ok(()) };
-        if self.now >= crashes.next_crash {
-            crashes.next_crash = self.now + crashes.downtime + crashes.lifetime;
-            self.machines[crashes.at].kill(self.now + crashes.downtime);
+        if self.cluster.now >= crashes.next_crash {
+            crashes.next_crash = self.cluster.now + crashes.downtime + crashes.lifetime;
+            self.cluster.machines[crashes.at].kill(self.cluster.now + crashes.downtime);
         }
         let observed = recipes.observed.lock();
         let healthy = observed.owners.values().filter(|(at, _)| *at != crashes.at).count();
@@ -68,15 +114,22 @@ impl World {
             interval: Duration::from_secs(1) + self.call_time() * 2,
             partitions: (SHARE * self.size) as u32,
         };
-        self.recipes = Some(Recipes { settings, observed: Arc::default(), crash_loop: None });
+        let observed = Arc::default();
+        self.applications.0.borrow_mut().check = Some((settings, Arc::clone(&observed), self.size));
+        self.recipes = Some(Recipes { settings, observed, crash_loop: None });
+        self.poll_applications();
     }
 
     fn stop_recipes(&mut self) {
         self.recipes = None;
-        for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
-            process.application = None;
-            process.wake_host(self.now);
-        }
+        self.applications.0.borrow_mut().check = None;
+        self.poll_applications();
+    }
+
+    fn poll_applications(&mut self) {
+        let processes =
+            self.cluster.machines.iter_mut().filter_map(|machine| machine.process_mut());
+        processes.for_each(|process| process.poll_by(self.cluster.now));
     }
 
     fn recipes(&self) -> &Recipes {
@@ -88,7 +141,7 @@ impl World {
         let Recipes { settings, observed, .. } = self.recipes();
         let observed = observed.lock();
         let is_recent = |time: Option<&Duration>, limit: Duration| {
-            time.is_some_and(|time| self.now <= *time + limit)
+            time.is_some_and(|time| self.cluster.now <= *time + limit)
         };
         let call = self.call_time();
         if !healthy.iter().any(|at| is_recent(observed.led_at.get(at), PAUSE + call * 2)) {

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    CrashLoop,
-    application::{Application, Caller},
-};
+use super::{CrashLoop, application::Caller};
 use crate::{
     client::Error,
     service::Lock,
@@ -43,7 +40,7 @@ impl Run {
         let downtime = self.rng.between(Duration::from_millis(100), Duration::from_secs(3));
         // Long enough to join the group, and shorter than a probation.
         let lifetime = self.rng.between(self.world.call_time() * 3, self.ttl());
-        let crashes = CrashLoop { at, downtime, lifetime, next_crash: self.world.now };
+        let crashes = CrashLoop { at, downtime, lifetime, next_crash: self.world.cluster.now };
         self.set_crash_loop(Some(crashes));
         // The first successor may inherit the share, and then crash with it.
         let others = self.all_but(at);
@@ -56,7 +53,7 @@ impl Run {
 
     fn full_disk(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
-        self.world.machines[at].disk.set_full(true);
+        self.world.cluster.machines[at].disk.set_full(true);
         // If the member leads, it hands over once it has noticed.
         self.wait("the member finds its disk full", |world| {
             world.disturb();
@@ -65,7 +62,7 @@ impl Run {
         // The job of `lead` ignores its notice. A log without room ends the session instead.
         let limit = self.ttl().max(Duration::from_secs(7)) + self.takeover_time();
         self.expect_work(&self.all_but(at), limit)?;
-        self.world.machines[at].disk.set_full(false);
+        self.world.cluster.machines[at].disk.set_full(false);
         self.expect_return()
     }
 
@@ -73,7 +70,7 @@ impl Run {
     fn stalled_member(&mut self) -> Result<(), String> {
         let leader = self.wait("there is a leader", |world| world.leader())?;
         let Some(at) = self.any_spare().filter(|at| *at != leader) else { return self.burst() };
-        self.world.network.lagging = Some(at);
+        self.world.starve(at);
         self.write(leader, "/too-large-for-the-stalled-member")?;
         // The lease runs out, the instance gives up its session, and that expires.
         let limit = self.ttl() * 2 + Duration::from_secs(6) + self.takeover_time();
@@ -85,14 +82,14 @@ impl Run {
     /// meanwhile is not complete.
     fn outage(&mut self) -> Result<(), String> {
         let at = self.any();
-        self.application(at)?.call("a blocking job", Caller::block_through_outage);
+        self.call(at, "a blocking job", Caller::block_through_outage)?;
         self.wait("a job blocks", |world| {
             world.recipes().observed.lock().is_blocking.then_some(())
         })?;
         let before = self.placement();
         let pause = self.ttl() + Duration::from_secs(1);
-        for machine in &mut self.world.machines {
-            machine.paused_until = self.world.now + pause;
+        for machine in &mut self.world.cluster.machines {
+            machine.paused_until = self.world.cluster.now + pause;
         }
         self.world.run_for(pause)?;
         self.expect_results(|_| Duration::ZERO, self.takeover_time())?;
@@ -109,31 +106,31 @@ impl Run {
         let size = self.world.size;
         let few = count.min(2 * size);
         for index in 0..count {
-            let application = self.application(index % size)?;
-            application.call("semaphore", |caller| {
+            let at = index % size;
+            self.call(at, "semaphore", |caller| {
                 hold(caller.service.semaphore("/burst/semaphore", LIMIT), caller)
-            });
+            })?;
             let is_writer = index == count / 2;
-            application.call("read_lock and write_lock", |caller| {
+            self.call(at, "read_lock and write_lock", |caller| {
                 let path = "/burst/read-write";
                 let service = &caller.service;
                 hold(
                     if is_writer { service.write_lock(path) } else { service.read_lock(path) },
                     caller,
                 )
-            });
-            application.call("barrier", |caller| async move {
+            })?;
+            self.call(at, "barrier", |caller| async move {
                 let path = format!("/burst/barrier-{count}");
                 caller.service.barrier(path, count as u32).await.map(drop)
-            });
+            })?;
             if index < few {
-                application.call("lock", |caller| hold(caller.service.lock("/burst/lock"), caller));
-                application.call("counter", |caller| async move {
+                self.call(at, "lock", |caller| hold(caller.service.lock("/burst/lock"), caller))?;
+                self.call(at, "counter", |caller| async move {
                     caller.service.counter("/burst/counter").add(1).await.map(drop)
-                });
-                application.call("ids", |caller| async move {
+                })?;
+                self.call(at, "ids", |caller| async move {
                     caller.service.ids("/burst/ids", 10).next().await.map(drop)
-                });
+                })?;
             }
         }
         let call = self.world.call_time();
@@ -153,15 +150,16 @@ impl Run {
         limit: impl Fn(&str) -> Duration,
         base: Duration,
     ) -> Result<(), String> {
-        let start = self.world.now;
+        let start = self.world.cluster.now;
         self.wait("all calls return", |world| {
             let observed = world.recipes().observed.lock();
             let mut awaited = observed.awaited.iter().filter(|(_, count)| **count > 0).peekable();
             if awaited.peek().is_none() {
                 return Some(Ok(()));
             }
-            let (name, count) = awaited.find(|(name, _)| world.now > start + base + limit(name))?;
-            let waited = world.now - start;
+            let (name, count) =
+                awaited.find(|(name, _)| world.cluster.now > start + base + limit(name))?;
+            let waited = world.cluster.now - start;
             Some(Err(format!("no progress: {count} calls of {name} still wait after {waited:?}")))
         })?
     }
@@ -191,10 +189,18 @@ impl Run {
         observed.owners.iter().map(|(partition, (at, _))| (*partition, *at)).collect()
     }
 
-    fn application(&mut self, at: usize) -> Result<&mut Application, String> {
-        let process = self.world.machines[at].process.as_mut().ok_or("the machine is down")?;
-        process.wake_host(self.world.now);
-        Ok(process.application.as_mut().ok_or("the application has not started")?)
+    /// Makes a call in the application on machine `at`.
+    fn call<F>(
+        &mut self,
+        at: usize,
+        name: &'static str,
+        call: impl FnOnce(Caller) -> F,
+    ) -> Result<(), String>
+    where
+        F: Future<Output = Result<(), Error>> + 'static,
+    {
+        self.world.poll_applications();
+        self.world.applications.with(at, |application| application.call(name, call))
     }
 
     fn set_crash_loop(&mut self, crashes: Option<CrashLoop>) {

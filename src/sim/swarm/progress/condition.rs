@@ -4,7 +4,7 @@ use super::bounds::Failure;
 use crate::{
     id::NodeId,
     node::Status,
-    sim::{Cluster, member::Member},
+    sim::{Cluster, machine::Machine},
 };
 
 /// The condition of a machine at one instant.
@@ -21,44 +21,58 @@ pub(super) enum Condition {
 /// Returns the condition of each machine, in the order of [`Cluster::nodes`]. `reference` is the
 /// status whose membership counts.
 pub(super) fn conditions(cluster: &Cluster, reference: &Status) -> Vec<Condition> {
-    let is_voter = |node| reference.members.get(&node).is_some_and(|entry| entry.voter);
     let voter_count = reference.members.values().filter(|entry| entry.voter).count();
-    let running = cluster.members.iter().filter(|member| runs(cluster, member));
-    let voters: Vec<NodeId> = running.map(|member| member.id).filter(|id| is_voter(*id)).collect();
+    let running = cluster.machines.iter().filter(|machine| runs(cluster, machine));
+    let voters: Vec<NodeId> =
+        running.filter(|machine| machine.votes_in(reference)).map(|machine| machine.id).collect();
     let is_linked = |one, other| cluster.network.is_clear(cluster.now, one, other);
     let reaches_quorum =
         |node| 2 * voters.iter().filter(|voter| is_linked(node, **voter)).count() > voter_count;
     let electable: Vec<NodeId> = voters.iter().copied().filter(|id| reaches_quorum(*id)).collect();
-    let condition = |member: &Member| {
-        let id = member.id;
-        if member.process().is_none() && !cluster.network.is_silent(id) {
+    let condition = |machine: &Machine| {
+        let id = machine.id;
+        if machine.process().is_none() && !cluster.network.is_silent(id) {
             Condition::Failed(Failure::Closed)
-        } else if !runs(cluster, member) || !reaches_quorum(id) {
+        } else if !runs(cluster, machine) || !reaches_quorum(id) {
             Condition::Failed(Failure::Silent)
         } else if cluster.network.conditions.are_unreliable()
             || !electable.iter().all(|voter| is_linked(id, *voter))
-            || !reference.members.contains_key(&id)
-            || is_damaged(cluster, member)
+            || machine.entry(reference).is_none()
+            || awaits_vote(cluster, machine, reference)
+            || is_damaged(cluster, machine)
         {
             Condition::Impaired
         } else {
             Condition::Healthy
         }
     };
-    cluster.members.iter().map(condition).collect()
+    cluster.machines.iter().map(condition).collect()
 }
 
-fn runs(cluster: &Cluster, member: &Member) -> bool {
-    member.process().is_some() && member.paused_until <= cluster.now
+fn runs(cluster: &Cluster, machine: &Machine) -> bool {
+    machine.node().is_some() && machine.paused_until <= cluster.now
+}
+
+/// Returns whether a founder has healed, and the voters are not yet as before. It is not ready
+/// until then.
+fn awaits_vote(cluster: &Cluster, machine: &Machine, reference: &Status) -> bool {
+    let is_own = |member: &&NodeId| cluster.homes.get(*member) == Some(&machine.id);
+    machine.heals()
+        && !cluster.is_temporary(machine.id)
+        && !(machine.votes_in(reference) && reference.members.keys().filter(is_own).count() == 1)
 }
 
 /// Returns whether a member cannot be expected to serve clients, whatever the network does.
-fn is_damaged(cluster: &Cluster, member: &Member) -> bool {
-    member.destroyed
-        || member.disk.is_full()
-        || member.disk.is_slow()
-        || cluster.is_leaving(member.id)
+fn is_damaged(cluster: &Cluster, machine: &Machine) -> bool {
+    #[cfg(feature = "tcp")]
+    if machine.awaits_address() {
+        return true;
+    }
+    machine.destroyed
+        || machine.disk.is_full()
+        || machine.disk.is_slow()
+        || cluster.is_leaving(machine.id)
         // It can catch up only with a leader.
-        || (cluster.leader().is_none() && cluster.abstains(member.id))
-        || cluster.agreement.may_be_corrupt(member.id)
+        || (cluster.leader().is_none() && cluster.abstains(machine.id))
+        || machine.member.is_some_and(|member| cluster.histories.may_be_corrupt(member))
 }

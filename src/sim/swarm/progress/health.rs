@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    sim::{Cluster, member::Member},
+    node::Waiting,
+    sim::{Cluster, clients::ClientKind, machine::Machine},
 };
 
 /// The recent history of all machines.
@@ -19,7 +20,7 @@ use crate::{
 pub(super) struct Health {
     bounds: Bounds,
     /// In the order of [`Cluster::nodes`].
-    pub(super) machines: Vec<Machine>,
+    pub(super) timelines: Vec<Timeline>,
     /// The position of the last member that was seen to lead.
     leader: Option<usize>,
     /// The term in which it led.
@@ -36,7 +37,7 @@ pub(super) struct Health {
 
 /// The recent history of one machine.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Machine {
+pub(super) struct Timeline {
     pub(super) condition: Condition,
     /// The number of times that its process has started, or had a connection broken manually.
     resets: u64,
@@ -63,7 +64,7 @@ impl Health {
     pub(super) fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
-            machines: Vec::new(),
+            timelines: Vec::new(),
             leader: None,
             term: 0,
             failed_term: 0,
@@ -77,59 +78,61 @@ impl Health {
     /// failed.
     pub(super) fn update(&mut self, cluster: &Cluster) -> bool {
         let now = cluster.now();
-        self.machines.resize(cluster.members.len(), Machine::NEW);
+        self.timelines.resize(cluster.machines.len(), Timeline::NEW);
         let election = self.bounds.failover(Failure::Silent);
-        let reference = cluster.leader().or_else(|| cluster.most_applied());
-        let Some(reference) = reference.and_then(|node| cluster.status(node)) else {
+        // A sole founder listens for longer than an election takes.
+        let reference = cluster.reference().filter(|status| status.waiting != Some(Waiting::Calls));
+        let Some(reference) = reference else {
             let until = now + self.bounds.catch_up() + election;
-            self.machines.iter_mut().for_each(|machine| machine.interrupt(until));
+            self.timelines.iter_mut().for_each(|timeline| timeline.interrupt(until));
             return false;
         };
-        let is_voter = |member: &Member| reference.members.get(&member.id).is_some_and(|m| m.voter);
+        let is_voter = |machine: &Machine| machine.votes_in(&reference);
         let mut leader_failure = None;
         let mut has_lost_voter = false;
         for (at, condition) in conditions(cluster, &reference).into_iter().enumerate() {
-            let member = &cluster.members[at];
-            let failure = self.machines[at].update(now, member, condition, self.bounds);
-            has_lost_voter |= failure.is_some() && is_voter(member);
+            let machine = &cluster.machines[at];
+            let failure = self.timelines[at].update(now, machine, condition, self.bounds);
+            has_lost_voter |= failure.is_some() && is_voter(machine);
             leader_failure = leader_failure.or(failure.filter(|_| self.leader == Some(at)));
         }
         if leader_failure.is_some() {
             self.failed_term = self.term;
-            self.was_heard = self.leader.is_some_and(|at| is_heard(cluster, &cluster.members[at]));
+            self.was_heard = self.leader.is_some_and(|at| is_heard(cluster, &cluster.machines[at]));
         }
         if now < self.elected_by {
-            let processes = cluster.members.iter().filter_map(Member::process);
-            let term = processes.map(|process| process.node().basic_status().term).max();
+            let nodes = cluster.machines.iter().filter_map(Machine::node);
+            let term = nodes.map(|node| node.basic_status().term).max();
             self.split_votes = term.unwrap_or(0).saturating_sub(self.failed_term + 1).min(9) as u32;
             self.split_votes += u32::from(self.was_heard);
         }
         let leader = cluster.leader();
-        self.leader = cluster.members.iter().position(|m| Some(m.id) == leader).or(self.leader);
+        self.leader = cluster.machines.iter().position(|m| Some(m.id) == leader).or(self.leader);
 
         if leader.is_some() {
             self.term = reference.term;
         }
 
-        let voters = cluster.members.iter().zip(&self.machines).filter(|(m, _)| is_voter(m));
-        let ready = voters.clone().filter(|(_, machine)| machine.caught_up <= now);
-        let has_quorum = 2 * ready.count() > voters.count();
+        let voters = cluster.machines.iter().zip(&self.timelines).filter(|(m, _)| is_voter(m));
+        let ready = voters.filter(|(_, timeline)| timeline.caught_up <= now);
+        let has_quorum =
+            2 * ready.count() > reference.members.values().filter(|entry| entry.voter).count();
         let is_transferring = cluster.operator.transferred_at.is_some_and(|at| now < at + election);
         let spoils_election = has_lost_voter && now < self.elected_by;
         if !has_quorum || is_transferring || spoils_election || self.is_deposed(cluster) {
             self.elected_by = now + election;
-            self.machines.iter_mut().for_each(|machine| machine.interrupt(now + election));
+            self.timelines.iter_mut().for_each(|timeline| timeline.interrupt(now + election));
         }
         self.follow_leader(now);
 
         let failover = leader_failure.map(|failure| self.bounds.failover(failure));
-        let was_calm = self.machines.iter().any(|machine| machine.calm_from <= now);
+        let was_calm = self.timelines.iter().any(|timeline| timeline.calm_from <= now);
         self.elected_by = self.elected_by.max(now + failover.unwrap_or_default());
-        for at in 0..self.machines.len() {
+        for at in 0..self.timelines.len() {
             let relocation = self.follow_server(cluster, at);
             if let Some(pause) = failover.into_iter().chain(relocation).reduce(|a, b| a + b) {
                 // A client that moves during an election is served only after it.
-                self.machines[at].tolerate((now + pause).max(self.elected_by));
+                self.timelines[at].tolerate((now + pause).max(self.elected_by));
             }
         }
         failover.is_some() && was_calm
@@ -138,14 +141,14 @@ impl Health {
     /// Returns whether a member is returning with a later term than the leader's, as one does after
     /// it has truncated its log.
     fn is_deposed(&self, cluster: &Cluster) -> bool {
-        let Some(leader) = self.leader.map(|at| cluster.members[at].id) else {
+        let Some(leader) = self.leader.map(|at| cluster.machines[at].id) else {
             return false;
         };
-        cluster.members.iter().zip(&self.machines).any(|(member, machine)| {
-            let term = member.process().map(|process| process.node().basic_status().term);
-            let is_heard = cluster.network.passes((member.id, leader));
-            machine.caught_up > cluster.now()
-                && member.id != leader
+        cluster.machines.iter().zip(&self.timelines).any(|(machine, timeline)| {
+            let term = machine.node().map(|node| node.basic_status().term);
+            let is_heard = cluster.network.passes((machine.id, leader));
+            timeline.caught_up > cluster.now()
+                && machine.id != leader
                 && is_heard
                 && term > Some(self.term)
         })
@@ -153,7 +156,7 @@ impl Health {
 
     /// Excuses all clients while a faulty member leads, because nothing forces it to step down.
     fn follow_leader(&mut self, now: Duration) {
-        let Some(leader) = self.leader.map(|at| self.machines[at]) else {
+        let Some(leader) = self.leader.map(|at| self.timelines[at]) else {
             return;
         };
         if leader.caught_up <= now || matches!(leader.condition, Condition::Failed(_)) {
@@ -161,61 +164,69 @@ impl Health {
         }
         let until = leader.caught_up.max(leader.changed + self.bounds.failover(Failure::Silent));
         self.elected_by = self.elected_by.max(until);
-        self.machines.iter_mut().for_each(|machine| machine.interrupt(until));
+        self.timelines.iter_mut().for_each(|timeline| timeline.interrupt(until));
     }
 
     /// Follows the connection of the remote client on machine `at`. Returns the time that it has to
     /// move, if the connection has just failed.
     fn follow_server(&mut self, cluster: &Cluster, at: usize) -> Option<Duration> {
         let now = cluster.now();
-        let own = &cluster.members[at];
+        let own = &cluster.machines[at];
         let client = own.process()?.outside.as_ref()?;
-        let breaks = std::mem::replace(&mut self.machines[at].breaks, client.breaks());
+        let breaks = std::mem::replace(&mut self.timelines[at].breaks, client.breaks());
         let broken = (breaks < client.breaks()).then_some(Failure::Closed);
         let bounds = self.bounds;
-        let machines = cluster.members.iter().zip(&self.machines);
-        let silent = machines.clone().filter(|(member, machine)| {
-            let is_silent = machine.condition == Condition::Failed(Failure::Silent);
-            let is_reached = cluster.network.is_clear(now, own.id, member.id);
-            (is_silent || !is_reached) && !cluster.is_temporary(member.id)
+        let machines = cluster.machines.iter().zip(&self.timelines);
+        let silent = machines.clone().filter(|(machine, timeline)| {
+            let is_silent = match timeline.condition {
+                Condition::Failed(_) if cluster.clients == ClientKind::Worker => true,
+                condition => condition == Condition::Failed(Failure::Silent),
+            };
+            let is_reached = cluster.network.is_clear(now, own.id, machine.id);
+            (is_silent || !is_reached) && !cluster.is_temporary(machine.id)
         });
         let silent = silent.count() as u32;
         let may_stay = now + bounds.relocation(Failure::Silent, silent);
-        let mut running = machines.filter(|(member, _)| member.process().is_some());
-        if client.is_balanced() && running.any(|(_, machine)| machine.caught_up > now) {
+        let mut running = machines.filter(|(machine, _)| machine.process().is_some());
+        if client.is_balanced() && running.any(|(_, timeline)| timeline.caught_up > now) {
             // The load balancer may choose the faulty member again and again.
-            self.machines[at].interrupt(may_stay);
+            self.timelines[at].interrupt(may_stay);
         }
         // A client may leave a member in the very step in which that fails.
-        let before = self.machines[at].server;
+        let before = self.timelines[at].server;
         let mut failure = None;
-        for server in before.map(|(server, _)| server).into_iter().chain(client.member()) {
-            let position = cluster.members.iter().position(|member| member.id == server);
-            let machine = self.machines[position.expect("clients connect to known machines")];
-            let found = match machine.condition {
+        for server in before.map(|(server, _)| server).into_iter().chain(client.server()) {
+            let position = cluster.machines.iter().position(|machine| machine.id == server);
+            let timeline = self.timelines[position.expect("clients connect to known machines")];
+            let found = match timeline.condition {
+                // Nothing tells a worker that the process of its server has ended.
+                Condition::Failed(_) if cluster.clients == ClientKind::Worker => {
+                    Some(Failure::Silent)
+                }
                 Condition::Failed(failure) => Some(failure),
                 _ if !cluster.network.is_clear(now, own.id, server) => Some(Failure::Silent),
                 _ => None,
             };
-            if found.is_none() && machine.caught_up > now {
+            if found.is_none() && timeline.caught_up > now {
                 // The member responds, so the client may stay with it.
-                self.machines[at].interrupt(may_stay);
+                self.timelines[at].interrupt(may_stay);
             }
             failure = failure.or(found.filter(|_| before != Some((server, found))));
-            self.machines[at].server = client.member().map(|_| (server, found));
+            self.timelines[at].server = client.server().map(|_| (server, found));
         }
         failure.or(broken).map(|failure| bounds.relocation(failure, silent))
     }
 }
 
 /// Returns whether a member runs, and its frames reach another one.
-fn is_heard(cluster: &Cluster, member: &Member) -> bool {
-    let runs = |member: &Member| member.process().is_some() && member.paused_until <= cluster.now;
-    let mut others = cluster.members.iter().filter(|other| other.id != member.id && runs(other));
-    runs(member) && others.any(|other| cluster.network.passes((member.id, other.id)))
+fn is_heard(cluster: &Cluster, machine: &Machine) -> bool {
+    let runs =
+        |machine: &Machine| machine.process().is_some() && machine.paused_until <= cluster.now;
+    let mut others = cluster.machines.iter().filter(|other| other.id != machine.id && runs(other));
+    runs(machine) && others.any(|other| cluster.network.passes((machine.id, other.id)))
 }
 
-impl Machine {
+impl Timeline {
     const NEW: Self = Self {
         condition: Condition::Failed(Failure::Closed),
         resets: 0,
@@ -241,18 +252,18 @@ impl Machine {
     fn update(
         &mut self,
         now: Duration,
-        member: &Member,
+        machine: &Machine,
         condition: Condition,
         bounds: Bounds,
     ) -> Option<Failure> {
-        let resets = member.lives + member.disconnects;
+        let resets = machine.lives + machine.disconnects;
         let was_reset = std::mem::replace(&mut self.resets, resets) != resets;
         let condition = if was_reset { Condition::Failed(Failure::Closed) } else { condition };
         let before = std::mem::replace(&mut self.condition, condition);
         if before != condition {
             self.changed = now;
         }
-        let is_ready = member.process().is_some_and(|process| process.node().is_ready());
+        let is_ready = machine.node().is_some_and(|node| node.is_ready());
         let was_ready = std::mem::replace(&mut self.is_ready, is_ready);
         // A fault may have lasted until now, because a paused cluster takes no steps.
         if condition == Condition::Healthy && before == Condition::Healthy {
@@ -261,7 +272,7 @@ impl Machine {
         }
         self.ready_since = None;
         // A write that has begun on a slow disk takes its time, even if the fault ends.
-        let written = member.process().map_or(now, |process| process.disk_busy_until().max(now));
+        let written = machine.process().map_or(now, |process| process.disk_busy_until().max(now));
         self.caught_up = self.caught_up.max(written + bounds.catch_up());
         self.delay(self.caught_up);
         match condition {

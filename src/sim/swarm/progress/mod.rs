@@ -16,7 +16,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 pub(in crate::sim) use self::bounds::{Bounds, Failure};
 use self::{
-    health::{Health, Machine},
+    health::{Health, Timeline},
     probe::{Call, Hold, Journal, Probe},
     readiness::Freshness,
 };
@@ -95,48 +95,48 @@ impl Progress {
         self.coverage.failovers += u64::from(self.health.update(cluster));
         self.freshness.record(cluster);
         self.coverage.time += elapsed;
-        if self.health.machines.iter().any(|machine| machine.calm_from <= now) {
+        if self.health.timelines.iter().any(|timeline| timeline.calm_from <= now) {
             self.coverage.in_force += elapsed;
-            let is_faulty = |(at, machine): (usize, &Machine)| {
-                machine.caught_up > now && !cluster.is_leaving(cluster.members[at].id)
+            let is_faulty = |(at, timeline): (usize, &Timeline)| {
+                timeline.caught_up > now && !cluster.is_leaving(cluster.machines[at].id)
             };
-            if self.health.machines.iter().enumerate().any(is_faulty) {
+            if self.health.timelines.iter().enumerate().any(is_faulty) {
                 self.coverage.beside_faults += elapsed;
             }
         }
-        for (at, member) in cluster.members.iter().enumerate() {
-            let Some(journal) = self.journals.get(&member.id).cloned() else { continue };
-            let machine = self.health.machines[at];
+        for (at, machine) in cluster.machines.iter().enumerate() {
+            let Some(journal) = self.journals.get(&machine.id).cloned() else { continue };
+            let timeline = self.health.timelines[at];
             let journal = &mut *journal.borrow_mut();
             let blame = |check, why| {
-                let calm = machine.calm_from;
-                (check, format!("{why} on machine {}, undisturbed from {calm:.3?}", member.id))
+                let calm = timeline.calm_from;
+                (check, format!("{why} on machine {}, undisturbed from {calm:.3?}", machine.id))
             };
-            if machine.is_ready {
-                self.freshness.check(now, member).map_err(|why| ("readiness", why))?;
-            } else if now > machine.calm_from + self.bounds.call() {
-                let status = cluster.status(member.id).expect("a healthy member runs");
+            if timeline.is_ready {
+                self.freshness.check(now, machine).map_err(|why| ("readiness", why))?;
+            } else if now > timeline.calm_from + self.bounds.call() {
+                let status = cluster.status(machine.id).expect("a healthy member runs");
                 let why = format!("readiness is {:?}", status.check_ready());
                 return Err(blame("readiness", why));
             }
-            self.check_calls(journal, &machine).map_err(|why| blame("timely calls", why))?;
-            self.check_holds(journal, &machine).map_err(|why| blame("kept leases", why))?;
+            self.check_calls(journal, &timeline).map_err(|why| blame("timely calls", why))?;
+            self.check_holds(journal, &timeline).map_err(|why| blame("kept leases", why))?;
         }
         Ok(())
     }
 
     /// Returns the time from which no client on `nodes` is excused for the faults so far.
     pub(in crate::sim) fn calm_from(&self, cluster: &Cluster, nodes: &[NodeId]) -> Duration {
-        let machines = cluster.members.iter().zip(&self.health.machines);
-        let chosen = machines.filter(|(member, _)| nodes.contains(&member.id));
-        chosen.map(|(_, machine)| machine.calm_from).max().unwrap_or_default()
+        let machines = cluster.machines.iter().zip(&self.health.timelines);
+        let chosen = machines.filter(|(machine, _)| nodes.contains(&machine.id));
+        chosen.map(|(_, timeline)| timeline.calm_from).max().unwrap_or_default()
     }
 
-    fn check_calls(&mut self, journal: &mut Journal, machine: &Machine) -> Result<(), String> {
+    fn check_calls(&mut self, journal: &mut Journal, timeline: &Timeline) -> Result<(), String> {
         // The readiness of the member on its machine means nothing to a remote client.
         let is_remote = self.bounds.is_remote;
         let owed_from =
-            |since| if is_remote { machine.calm_from } else { machine.serves_from(since) };
+            |since| if is_remote { timeline.calm_from } else { timeline.serves_from(since) };
         for (call, since, error) in journal.results.drain(..) {
             if since < owed_from(since) {
                 continue;
@@ -159,13 +159,13 @@ impl Progress {
         Ok(())
     }
 
-    fn check_holds(&self, journal: &mut Journal, machine: &Machine) -> Result<(), String> {
+    fn check_holds(&self, journal: &mut Journal, timeline: &Timeline) -> Result<(), String> {
         let now = journal.now;
         let holds = journal.holds.iter().flatten().copied();
         let lapsed = holds.clone().filter(|hold| hold.until < now);
         for hold in journal.losses.drain(..).chain(lapsed) {
             let is_tolerant = hold.ttl >= self.bounds.failover_ttl(self.health.split_votes);
-            let excused = if is_tolerant { machine.one_failure_from } else { machine.calm_from };
+            let excused = if is_tolerant { timeline.one_failure_from } else { timeline.calm_from };
             // The next keep-alive may have been due slightly earlier, because of drift.
             if excused + hold.ttl / 50 <= due(&hold).min(now) {
                 return Err(format!("{hold} is lost"));
@@ -173,7 +173,7 @@ impl Progress {
         }
         let limit = self.bounds.renewal();
         for hold in holds {
-            let since = due(&hold).max(hold.renewed).max(machine.calm_from);
+            let since = due(&hold).max(hold.renewed).max(timeline.calm_from);
             if now > since + limit {
                 return Err(format!("{hold} is not renewed within {limit:.3?} of {since:.3?}"));
             }

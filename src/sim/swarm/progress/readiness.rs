@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::sim::{Cluster, member::Member};
+use crate::sim::{Cluster, machine::Machine, process::Process};
 
 /// The recent commit indexes of the cluster.
 #[derive(Debug, Default)]
@@ -17,8 +17,8 @@ impl Freshness {
     /// Records the commit index of the cluster.
     pub(super) fn record(&mut self, cluster: &Cluster) {
         let now = cluster.now();
-        let processes = cluster.members.iter().filter_map(Member::process);
-        let commit = processes.map(|process| process.node().basic_status().commit).max();
+        let nodes = cluster.machines.iter().filter_map(Machine::node);
+        let commit = nodes.map(|node| node.basic_status().commit).max();
         self.commits.push_back((now, commit.unwrap_or(0)));
         while let Some((_, commit)) = self.commits.front().filter(|(at, _)| *at + LAG_MAX <= now) {
             self.required = self.required.max(*commit);
@@ -27,18 +27,19 @@ impl Freshness {
     }
 
     /// Checks a member that reports that it is ready.
-    pub(super) fn check(&self, now: Duration, member: &Member) -> Result<(), String> {
+    pub(super) fn check(&self, now: Duration, machine: &Machine) -> Result<(), String> {
         // A node learns the time only from its ticks.
-        let Some(process) = member.process().filter(|process| {
-            member.paused_until <= now && !process.is_in_turn(now) && !process.node().is_blocked()
-        }) else {
+        let is_running =
+            |process: &Process| machine.paused_until <= now && !process.is_in_turn(now);
+        let node = machine.process().filter(|process| is_running(process)).and_then(Process::node);
+        let Some(node) = node.filter(|node| !node.is_blocked()) else {
             return Ok(());
         };
-        let applied = process.node().basic_status().applied;
+        let applied = node.basic_status().applied;
         if applied < self.required {
             return Err(format!(
                 "member {} is ready at entry {applied}, but {} was committed {LAG_MAX:?} ago",
-                member.id, self.required
+                machine.id, self.required
             ));
         }
         Ok(())

@@ -3,7 +3,7 @@
 use testkit::length;
 
 use super::*;
-use crate::sim::{Builder, world::World};
+use crate::sim::{Builder, network::Datagrams, world::World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -75,11 +75,8 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
         let (mut cluster, progress) =
             probed_with(bounds, builder.config(|config| config.frame_bytes_max(1_200)));
         cluster.run_for(6 * SECOND).expect("nothing breaks");
-        let conditions = &mut cluster.network.conditions;
-        conditions.are_normal = true;
-        conditions.loss_ppm = 10_000;
-        conditions.reordering_ppm = 1_000_000;
-        conditions.held_back = Duration::ZERO..=Duration::from_millis(1);
+        let jitter = Duration::from_millis(1);
+        cluster.network.datagrams = Some(Datagrams { loss_ppm: 10_000, jitter, late_copy_ppm: 0 });
         let calls = progress.borrow().coverage.calls;
         let nodes = cluster.nodes();
         let mut writes = Vec::new();

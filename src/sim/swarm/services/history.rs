@@ -12,7 +12,7 @@ use crate::{
     id::Zxid,
     op::{Detail, Event},
     path::Path,
-    sim::{Cluster, member::Member},
+    sim::{Cluster, machine::Machine},
 };
 
 pub(super) struct History {
@@ -62,8 +62,8 @@ impl History {
 
     /// Appends the transactions that were first applied in the step that has just ended.
     pub(super) fn record(&mut self, cluster: &Cluster) {
-        for process in cluster.members.iter().filter_map(Member::process) {
-            let namespace = process.node().namespace();
+        for node in cluster.machines.iter().filter_map(Machine::node) {
+            let namespace = node.namespace();
             if namespace.zxid() <= self.zxid {
                 continue;
             }

@@ -215,7 +215,7 @@ impl Caller {
         let call = self.add_call(Request::Invalid, Expect::Refusal);
         let result = match self.rng.below(2) {
             0 => self.service.put("relative", call.data()),
-            _ => self.service.put(path, vec![0; OVERSIZED_BYTES]),
+            _ => self.service.put(path, vec![0; self.log.borrow().options.oversized_bytes]),
         };
         self.consume(call, result, |()| None);
     }
@@ -461,8 +461,6 @@ const JOB_GRACE: Duration = Duration::from_secs(5);
 const LONG_TTL: Duration = Duration::from_secs(8);
 /// The time between two new items.
 const ITEM_INTERVAL: Duration = Duration::from_secs(3);
-/// More than a znode may hold.
-const OVERSIZED_BYTES: usize = 2 << 20;
 const BURST_MAX: u64 = 6;
 const REQUESTS_MAX: usize = 24;
 const JOBS_MAX: usize = 3;

@@ -48,6 +48,8 @@ pub(in crate::sim) struct Options {
     pub(in crate::sim) is_remote: bool,
     /// Whether the cluster stays on the 0.2 rules, under which a value on a container is reaped.
     pub(in crate::sim) has_old_rules: bool,
+    /// More than a znode may hold.
+    pub(in crate::sim) oversized_bytes: usize,
     pub(in crate::sim) recipes: Recipes,
 }
 

@@ -1,25 +1,20 @@
 //! Self-healing hosts on long links that drop messages, in virtual time.
 
-use std::{
-    collections::BTreeMap,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    task::{Context, Poll, Waker},
-    time::Duration,
+use std::{num::NonZeroU64, time::Duration};
+
+use bytes::Bytes;
+
+use super::{Conditions, World, voters};
+use crate::{
+    client::Completion,
+    config::Config,
+    driver::Host,
+    id::{ClusterId, NodeId},
+    node::Role,
+    service::Service,
+    sim::{network::Datagrams, packet::Payload},
 };
 
-use quorate::{
-    Bytes, ClusterId, Config, Host, NodeId, Service,
-    client::{Clock, Completion},
-    driver::HostError,
-    node::{Ended, Role},
-    store::MemoryStore,
-};
-
-const STEP: Duration = Duration::from_millis(5);
 const SECOND: Duration = Duration::from_secs(1);
 const NUMBERS: [NodeId; 3] = [number(0), number(1), number(2)];
 
@@ -28,101 +23,86 @@ const fn number(at: usize) -> NodeId {
 }
 
 /// Three servers. Each link drops what does not fit into its queue.
-#[derive(Default)]
-struct Network {
-    one_way: Duration,
-    bytes_per_second: u32,
-    queue: Duration,
-    loses_one_in: Option<u64>,
-    jitter: Duration,
-    isolated: Option<usize>,
-    /// The messages that the isolation has stopped.
-    stopped: Vec<(usize, usize, Bytes)>,
-    millis: Arc<AtomicU64>,
-    draws: Arc<AtomicU64>,
-    hosts: [Option<Host>; 3],
-    stores: [MemoryStore; 3],
-    ended: Option<Ended>,
-    busy_until: [[Duration; 3]; 3],
-    flying: BTreeMap<(Duration, u64), (usize, usize, Bytes)>,
-    sent: u64,
-    bytes_to: [usize; 3],
-}
+struct Network(World);
 
 impl Network {
-    fn new(round_trip_ms: u64, megabits: u32) -> Self {
-        let one_way = Duration::from_millis(round_trip_ms / 2);
-        Self {
-            one_way,
-            bytes_per_second: megabits * 125_000,
-            queue: SECOND / 10,
-            ..Self::default()
-        }
+    fn new(round_trip_ms: u64, megabits: u64) -> Self {
+        let conditions = Conditions {
+            servers: 3,
+            delay: Duration::from_millis(round_trip_ms / 2),
+            jitter: Duration::ZERO,
+            loss_ppm: 0,
+            duplicate_ppm: 0,
+            message_bytes_max: usize::MAX,
+            commit_latency: Duration::ZERO,
+            uses_files: false,
+        };
+        let mut world = World::new(0, conditions);
+        world.workload.is_paused = true;
+        world.cluster.network.links.bandwidth = NonZeroU64::new(megabits * 1_000_000);
+        world.cluster.network.recording = Some(Vec::new());
+        Self(world).with_queue(SECOND / 10)
+    }
+
+    fn with_queue(mut self, queue: Duration) -> Self {
+        self.0.cluster.network.links.queue = queue;
+        self
+    }
+
+    fn datagrams(&mut self) -> &mut Datagrams {
+        self.0.cluster.network.datagrams.as_mut().unwrap()
+    }
+
+    /// Returns the frames that were sent since the last call, each with its link.
+    fn take_sent(&mut self) -> Vec<((NodeId, NodeId), Bytes)> {
+        let sent = self.0.cluster.network.recording.replace(Vec::new()).unwrap().into_iter();
+        let frames = sent.filter_map(|(link, payload)| match payload {
+            Payload::Frame { message, .. } => Some((link, message.bytes)),
+            _ => None,
+        });
+        frames.collect()
+    }
+
+    /// Returns the size of those frames, by their receivers.
+    fn take_bytes(&mut self) -> [usize; 3] {
+        let sent = self.take_sent();
+        let bytes_to = |to| sent.iter().filter(move |(link, _)| link.1 == to);
+        NUMBERS.map(|to| bytes_to(to).map(|(_, bytes)| bytes.len()).sum())
+    }
+
+    #[track_caller]
+    fn expect_bytes_below(&mut self, limit: usize) {
+        let bytes_to = self.take_bytes();
+        assert!(bytes_to.iter().all(|&bytes| bytes < limit), "{bytes_to:?}");
     }
 
     fn now(&self) -> Duration {
-        Duration::from_millis(self.millis.load(Relaxed))
+        self.0.now()
     }
 
-    fn start(&mut self, at: usize, config: Config) -> Result<(), HostError> {
-        let millis = Arc::clone(&self.millis);
-        let clock = Clock::new(move || Duration::from_millis(1 << 40 | millis.load(Relaxed)));
-        let draws = Arc::clone(&self.draws);
-        // Only the last bytes of these draws differ.
-        let entropy = move || u128::from(draws.fetch_add(1, Relaxed)).to_be_bytes();
-        let builder = Host::builder(config).self_healing().simulated(clock, entropy);
-        self.hosts[at] = Some(builder.open(self.stores[at].clone())?);
-        Ok(())
+    fn start(&mut self, at: usize, config: Config) -> Result<(), String> {
+        self.0.start_with(at, config)
+    }
+
+    fn crash(&mut self, at: usize) {
+        self.0.servers_mut()[at].crash();
     }
 
     fn wipe(&mut self, at: usize) {
-        self.hosts[at] = None;
-        self.stores[at] = MemoryStore::new();
+        self.0.servers_mut()[at].lose_disk();
+    }
+
+    fn isolate(&mut self, at: Option<usize>) {
+        self.0.isolate(at.map(number));
     }
 
     fn host(&self, at: usize) -> &Host {
-        self.hosts[at].as_ref().unwrap()
+        self.0.servers()[at].host().unwrap()
     }
 
-    fn step(&mut self) {
-        self.millis.fetch_add(STEP.as_millis() as u64, Relaxed);
-        let now = self.now();
-        while let Some(entry) = self.flying.first_entry().filter(|entry| entry.key().0 <= now) {
-            let (from, to, bytes) = entry.remove();
-            self.hosts[to].iter().for_each(|host| host.step(number(from), bytes.clone()));
-        }
-        for from in 0..3 {
-            let Some(host) = &mut self.hosts[from] else { continue };
-            let turn = host.turn(host.now());
-            for message in turn.messages {
-                self.send(from, message.to.as_u64() as usize - 1, message.bytes);
-            }
-            if turn.ended.is_some() {
-                self.ended = turn.ended;
-                self.hosts[from] = None;
-            }
-        }
-    }
-
-    fn send(&mut self, from: usize, to: usize, bytes: Bytes) {
-        self.sent += 1;
-        self.bytes_to[to] += bytes.len();
-        let random = self.sent.wrapping_mul(0x9e37_79b9_7f4a_7c15).swap_bytes();
-        let is_lost = self.loses_one_in.is_some_and(|count| random % count == 0);
-        let is_cut = self.isolated.is_some_and(|at| at == from || at == to);
-        let start = self.busy_until[from][to].max(self.now());
-        if is_cut {
-            self.stopped.push((from, to, bytes));
-        } else if !(is_lost || start - self.now() > self.queue) {
-            self.busy_until[from][to] = start + SECOND * bytes.len() as u32 / self.bytes_per_second;
-            let jitter = self.jitter * (random % 1_000) as u32 / 1_000;
-            let arrival = self.busy_until[from][to] + self.one_way + jitter;
-            self.flying.insert((arrival, self.sent), (from, to, bytes));
-        }
-    }
-
+    #[track_caller]
     fn run_for(&mut self, time: Duration) {
-        (0..time.div_duration_f64(STEP) as u32).for_each(|_| self.step());
+        self.0.run_for(time).unwrap();
     }
 
     #[track_caller]
@@ -133,7 +113,7 @@ impl Network {
             }
             self.run_for(SECOND / 20);
         }
-        panic!("timed out; ended: {:?}", self.ended);
+        panic!("timed out {}", self.0.describe());
     }
 
     #[track_caller]
@@ -142,17 +122,12 @@ impl Network {
     }
 
     fn may_stop(&mut self, at: usize) -> bool {
-        let probes = self.host(at).probes();
-        let mut request = pin!(probes.may_stop_async());
-        self.wait(|_| match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(decision) => Some(decision.is_ok()),
-            Poll::Pending => None,
-        })
+        self.0.may_stop(at).unwrap().is_ok()
     }
 
     fn is_ready_voter(&self, at: usize) -> bool {
         let status = self.host(at).node().status();
-        let votes = status.members.get(&status.id).is_some_and(|member| member.voter);
+        let votes = voters(&status).contains(&status.id);
         votes && status.members.len() == 3 && status.check_ready().is_ok()
     }
 
@@ -192,16 +167,16 @@ fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
         let follower = (network.settle() + 1) % 3;
         let service = Service::new(network.host(follower).client());
         network.finish(service.put("/value", ""));
-        network.loses_one_in = Some(100);
-        network.jitter = SECOND / 1_000;
+        network.datagrams().loss_ppm = 10_000;
+        network.datagrams().jitter = SECOND / 1_000;
         let mut writes = Vec::new();
         for _ in 0..200 {
             writes.push(service.put("/value", vec![7; 20_000]));
             network.run_for(SECOND / 20);
         }
-        network.run_for(SECOND + 24 * network.one_way);
+        network.run_for(SECOND + 12 * Duration::from_millis(round_trip_ms));
         assert!(writes.iter_mut().all(|write| matches!(write.try_take(), Some(Ok(_)))));
-        assert!(network.bytes_to.iter().all(|&bytes| bytes < 12_000_000), "{:?}", network.bytes_to);
+        network.expect_bytes_below(12_000_000);
     }
 }
 
@@ -211,22 +186,22 @@ fn an_overload_of_small_datagrams_ends_after_the_load() {
     let follower = (network.settle() + 1) % 3;
     let service = Service::new(network.host(follower).client());
     network.finish(service.put("/value", ""));
-    network.loses_one_in = Some(100);
+    network.datagrams().loss_ppm = 10_000;
     for _ in 0..200 {
         drop(service.put("/value", vec![7; 20_000]));
         network.run_for(SECOND / 20);
     }
     // The backlog takes 30 s to 110 s, depending on which datagrams are lost.
     network.run_for(150 * SECOND);
-    network.bytes_to = [0; 3];
+    network.take_sent();
     network.finish(service.put("/value", ""));
     network.run_for(5 * SECOND);
-    assert!(network.bytes_to.iter().all(|&bytes| bytes < 100_000), "{:?}", network.bytes_to);
+    network.expect_bytes_below(100_000);
 }
 
 #[test]
 fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
-    let network = Network { queue: 2 * SECOND + SECOND / 4, ..Network::new(50, 3) };
+    let network = Network::new(50, 3).with_queue(2 * SECOND + SECOND / 4);
     let mut network = started_with_small_datagrams(network);
     let leader = network.settle();
     let service = Service::new(network.host(leader).client());
@@ -238,23 +213,23 @@ fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
 #[test]
 fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
     for (megabits, queue) in [(3, 1_000 * SECOND), (4, 2 * SECOND)] {
-        let network = Network { queue, ..Network::new(80, megabits) };
+        let network = Network::new(80, megabits).with_queue(queue);
         let mut network = started_with_limit(network, 64 << 10);
         let follower = (network.settle() + 1) % 3;
         let service = Service::new(network.host(follower).client());
         network.finish(service.put("/value", ""));
         (0..5).for_each(|value| drop(service.put("/value", vec![value; 900_000])));
         network.run_for(45 * SECOND);
-        network.bytes_to = [0; 3];
+        network.take_sent();
         network.finish(service.put("/value", ""));
         network.run_for(5 * SECOND);
-        assert!(network.bytes_to.iter().all(|&bytes| bytes < 100_000), "{:?}", network.bytes_to);
+        network.expect_bytes_below(100_000);
     }
 }
 
 #[test]
 fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
-    let network = Network { queue: SECOND / 100, ..Network::new(340, 100) };
+    let network = Network::new(340, 100).with_queue(SECOND / 100);
     let mut network = started_with_limit(network, 256 << 10);
     let leader = network.settle();
     let service = Service::new(network.host(leader).client());
@@ -267,7 +242,7 @@ fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
 #[test]
 fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
     for (round_trip_ms, megabits) in [(300, 100), (20, 5)] {
-        let mut network = Network { queue: SECOND / 100, ..Network::new(round_trip_ms, megabits) };
+        let mut network = Network::new(round_trip_ms, megabits).with_queue(SECOND / 100);
         for at in 0..3 {
             let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
             let config = config.tick_interval(SECOND / 100).heartbeat_ticks(10).election_ticks(50);
@@ -278,10 +253,10 @@ fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
         network.finish(service.put("/value", ""));
         drop(service.put("/value", vec![7; 1_000_000]));
         network.run_for(30 * SECOND);
-        network.bytes_to = [0; 3];
+        network.take_sent();
         network.finish(service.put("/value", ""));
         network.run_for(5 * SECOND);
-        assert!(network.bytes_to.iter().all(|&bytes| bytes < 100_000), "{:?}", network.bytes_to);
+        network.expect_bytes_below(100_000);
     }
 }
 
@@ -291,10 +266,10 @@ fn reordered_messages_are_not_sent_again() {
     let follower = (network.settle() + 1) % 3;
     let service = Service::new(network.host(follower).client());
     network.finish(service.put("/value", ""));
-    network.jitter = SECOND / 1_000;
+    network.datagrams().jitter = SECOND / 1_000;
     let writes: Vec<_> = (0..100).map(|_| service.put("/value", vec![7; 20_000])).collect();
     writes.into_iter().for_each(|write| network.finish(write));
-    assert!(network.bytes_to.iter().all(|&bytes| bytes < 3_000_000), "{:?}", network.bytes_to);
+    network.expect_bytes_below(3_000_000);
 }
 
 #[test]
@@ -309,14 +284,15 @@ fn a_member_catches_up_under_load_through_a_short_queue() {
             network.run_for(SECOND / 10);
         }
     };
-    network.isolated = Some(away);
+    network.isolate(Some(away));
     load(&mut network, 15);
-    network.isolated = None;
-    network.bytes_to = [0; 3];
+    network.isolate(None);
+    network.take_sent();
     load(&mut network, 15);
     assert!(network.is_ready_voter(away));
     // It needs 9 MB.
-    assert!(network.bytes_to[away] < 25_000_000, "{:?}", network.bytes_to);
+    let bytes_to = network.take_bytes();
+    assert!(bytes_to[away] < 25_000_000, "{bytes_to:?}");
 }
 
 #[test]
@@ -329,13 +305,13 @@ fn the_held_appends_of_a_dead_leader_do_not_restart_the_election_timeout() {
     let leader = network.settle();
     let service = Service::new(network.host(leader).client());
     network.finish(service.put("/value", ""));
-    network.loses_one_in = Some(10);
+    network.datagrams().loss_ppm = 100_000;
     for _ in 0..4 {
         drop(service.put("/value", vec![7; 20_000]));
         network.run_for(SECOND / 20);
     }
-    network.loses_one_in = None;
-    network.hosts[leader] = None;
+    network.datagrams().loss_ppm = 0;
+    network.crash(leader);
     let stopped_at = network.now();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     network.wait(|network| others.into_iter().find(|&at| network.host(at).node().is_leader()));
@@ -348,25 +324,28 @@ fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_s
     let leader = network.settle();
     let follower = (leader + 1) % 3;
     assert!(network.may_stop(follower));
-    network.hosts[follower] = None;
+    network.crash(follower);
     network.start(follower, founder("orders", follower)).unwrap();
     network.settle();
     network.wait(|network| network.host(follower).probes().health().ready.ok());
-    network.isolated = Some(follower);
+    network.isolate(Some(follower));
+    network.take_sent();
     network.run_for(12 * SECOND);
-    network.isolated = None;
+    let mut stopped = network.take_sent();
+    stopped.retain(|((from, to), _)| [*from, *to].contains(&number(follower)));
+    network.isolate(None);
     network.settle();
     assert!(network.may_stop(follower));
-    for (from, to, bytes) in std::mem::take(&mut network.stopped) {
-        network.host(to).step(number(from), bytes);
+    for ((from, to), bytes) in stopped {
+        network.host(to.as_u64() as usize - 1).step(from, bytes);
     }
     network.run_for(SECOND);
     assert!(!network.may_stop(leader));
 }
 
 /// Returns a network without data, and a configuration with which the first server restores it.
-fn after_loss_of_all_disks() -> (Network, Config) {
-    let mut network = started(Network::new(0, 1_000));
+fn after_loss_of_all_disks(round_trip_ms: u64) -> (Network, Config) {
+    let mut network = started(Network::new(round_trip_ms, 1_000));
     let leader = network.settle();
     let backup: Vec<Bytes> = network.host(leader).node().image().chunks().collect();
     (0..3).for_each(|at| network.wipe(at));
@@ -376,7 +355,7 @@ fn after_loss_of_all_disks() -> (Network, Config) {
 
 #[test]
 fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
-    let (mut network, restoring) = after_loss_of_all_disks();
+    let (mut network, restoring) = after_loss_of_all_disks(0);
     network.start(0, restoring.clone()).unwrap();
     (1..3).for_each(|at| network.start(at, founder("restored", at)).unwrap());
     network.settle();
@@ -385,7 +364,7 @@ fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
         network.wipe(0);
         network.start(0, restoring.clone()).unwrap();
         network.settle();
-        network.hosts[0] = None;
+        network.crash(0);
         network.start(0, restoring.clone()).unwrap();
         network.settle();
         assert!(network.host(0).node().view().stat(&"/new".parse().unwrap()).unwrap().is_some());
@@ -395,7 +374,7 @@ fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
 /// Otherwise the first server could lose its disk, and serve the backup again with the late one.
 #[test]
 fn a_restored_cluster_waits_for_all_servers() {
-    let (mut network, restoring) = after_loss_of_all_disks();
+    let (mut network, restoring) = after_loss_of_all_disks(0);
     network.start(0, restoring).unwrap();
     network.start(1, founder("restored", 1)).unwrap();
     network.run_for(20 * SECOND);
@@ -407,8 +386,7 @@ fn a_restored_cluster_waits_for_all_servers() {
 
 #[test]
 fn a_server_that_loses_its_disk_while_it_is_added_joins_the_restored_cluster() {
-    let (mut network, restoring) = after_loss_of_all_disks();
-    network.one_way = SECOND / 8;
+    let (mut network, restoring) = after_loss_of_all_disks(250);
     network.start(0, restoring).unwrap();
     (1..3).for_each(|at| network.start(at, founder("restored", at)).unwrap());
     network.wait(|network| network.host(0).node().status().members.get(&number(1)).map(drop));
@@ -437,11 +415,12 @@ fn a_healed_sole_founder_that_has_founded_a_second_cluster_does_not_start_again(
     network.settle();
 
     network.wipe(0);
-    network.isolated = Some(0);
+    network.isolate(Some(0));
     network.start(0, sole_founder.clone()).unwrap();
     network.wait(|network| network.host(0).node().status().check_ready().ok());
-    network.isolated = None;
-    network.wait(|network| network.ended.clone());
+    network.isolate(None);
+    let ended = network.0.run_for(30 * SECOND).unwrap_err();
+    assert!(ended.starts_with("ending: member 1"), "{ended}");
     let error = network.start(0, sole_founder).unwrap_err();
-    assert!(error.to_string().contains("second cluster"), "{error}");
+    assert!(error.contains("second cluster"), "{error}");
 }

@@ -1,32 +1,36 @@
 //! A remote client in the process of a simulated machine, with the production dialer.
 //!
 //! Its sockets behave as those of TCP: messages arrive in order or not at all. A partition silently
-//! stalls a connection until it heals or is closed, and makes a dial hang until it times out.
+//! stalls a connection until it heals or is closed, and makes a dial hang until it times out. The
+//! member's end of a connection has the production backlog.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
+use super::pipe::{Pipe, Read};
 use crate::{
     client::{
         Client,
         state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
+    cost::{self, Unit},
     driver::{HostContext, RemoteHost},
     id::NodeId,
     op::Identities,
-    remote::{ClientMessage, DialAction, Dialer, HANDSHAKE_TIMEOUT, LinkOptions, SocketId},
-    sim::Rng,
+    remote::{
+        Backlog, ClientMessage, DialAction, Dialer, HANDSHAKE_TIMEOUT, LinkOptions, SocketId,
+    },
+    sim::{
+        Cluster, Rng,
+        machine::{Machine, State},
+        prices::Spent,
+        process::Process,
+    },
     task::Clock,
 };
 
-pub(super) struct RemoteClient {
+pub(in crate::sim) struct RemoteClient {
     host: RemoteHost,
     client: Client,
     dialer: Dialer,
@@ -45,7 +49,7 @@ pub(super) struct RemoteClient {
     /// Closed connections whose members have not noticed yet.
     ended: Vec<(Duration, Connection)>,
     /// The number of connections that have broken spontaneously.
-    pub(super) breaks: u64,
+    breaks: u64,
 }
 
 /// A socket whose hello has not reached a member.
@@ -59,40 +63,35 @@ struct Dial {
 }
 
 /// A socket whose hello a member has accepted.
-pub(super) struct Connection {
-    pub(super) number: u64,
-    pub(super) to: NodeId,
+struct Connection {
+    number: u64,
+    to: NodeId,
     /// The start count of the member's process.
     life: u64,
-    pub(super) remote_queue: Arc<RemoteQueue>,
+    remote_queue: Arc<RemoteQueue>,
+    backlog: Backlog,
     /// The arrival time of the member's welcome, until it has arrived.
     welcome_at: Option<Duration>,
     /// The time at which the client learns that the connection is closed.
     closes_at: Option<Duration>,
-    requests: VecDeque<(Duration, ConnectionEvent)>,
-    responses: VecDeque<(Duration, Bytes)>,
+    requests: Pipe,
+    responses: Pipe,
 }
 
 /// The client's view of the simulation at one instant.
-pub(super) struct Environment<'a> {
-    pub(super) now: Duration,
-    pub(super) own: NodeId,
-    /// The time on the client's clock. `when` converts such a time to virtual time.
-    pub(super) shown: Duration,
-    pub(super) when: &'a dyn Fn(Duration) -> Duration,
-    /// All machines that have ever existed, in the order of their creation.
-    pub(super) machines: &'a [(NodeId, Presence)],
-    /// Returns whether messages to or from a member arrive.
-    pub(super) passes: &'a dyn Fn(NodeId, Direction) -> bool,
-    /// Returns the steady one-way time to a member.
-    pub(super) latency: &'a dyn Fn(NodeId) -> Duration,
-    /// Delivers a connection event to the member.
-    pub(super) connection_event: &'a mut dyn FnMut(&Connection, ConnectionEvent),
+struct Environment<'a> {
+    cluster: &'a mut Cluster,
+    now: Duration,
+    /// The position and the name of the client's machine.
+    position: usize,
+    own: NodeId,
+    /// The time on the client's clock.
+    shown: Duration,
 }
 
 /// The response of a machine to a dial.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Presence {
+enum Presence {
     /// Its process runs, with this start count.
     Running(u64),
     Refusing,
@@ -100,7 +99,7 @@ pub(super) enum Presence {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Direction {
+enum Direction {
     ToMember,
     ToClient,
 }
@@ -146,26 +145,34 @@ impl RemoteClient {
         }
     }
 
-    /// Performs the actions that are due. Returns whether handles may have been notified.
-    pub(super) fn run(&mut self, world: &mut Environment<'_>) -> bool {
-        self.host.begin_turn(world.shown);
+    /// Performs the actions that are due on the machine at `position`. Returns whether handles may
+    /// have been notified.
+    pub(super) fn run(&mut self, cluster: &mut Cluster, position: usize) -> Result<bool, String> {
+        let now = cluster.now;
+        let machine = &cluster.machines[position];
+        let own = machine.id;
+        let shown = machine.clock.show(now).mono;
+        let world = &mut Environment { cluster, now, position, own, shown };
+        self.host.begin_turn(shown);
         self.notify_closed(world);
         self.advance_dials(world);
         let mut has_news = self.deliver(world);
         has_news |= self.follow_dialer(world);
-        if has_news || self.turns_at <= world.now || self.client.signal().has_work(false) {
+        if has_news || self.turns_at <= now || self.client.signal().has_work(false) {
             self.client.signal().poll_stopped();
-            let turn = self.host.turn(world.shown);
+            let turn = self.host.turn(shown);
             self.send(world);
             let more = turn.more || self.host.link.leaves().is_some();
-            let next = if more { world.now } else { (world.when)(turn.next) };
-            self.turns_at = next.max(world.now + HOP);
+            let next = if more { now } else { world.when(turn.next) };
+            self.turns_at = next.max(now + HOP);
+            self.host.link.check_invariants()?;
+            self.dialer.check_invariants(&self.host.link)?;
         }
         self.dials_at = match self.dialer.next_at(&self.host.link) {
             Duration::MAX => Duration::MAX,
-            shown => (world.when)(shown.max(world.shown)).max(world.now + HOP),
+            due => world.when(due.max(shown)).max(now + HOP),
         };
-        has_news
+        Ok(has_news)
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -176,9 +183,10 @@ impl RemoteClient {
     pub(super) fn next_at(&self) -> Duration {
         let dials = self.dials.values().map(|dial| dial.due.min(dial.times_out_at));
         let connections = self.connections.iter().flat_map(|(&id, connection)| {
-            let responses = connection.responses.front().filter(|_| self.current == Some(id));
-            let arrivals = [connection.requests.front().map(|(at, _)| *at), connection.welcome_at];
-            arrivals.into_iter().chain([responses.map(|(at, _)| *at), connection.closes_at])
+            let responses = connection.responses.next_at().filter(|_| self.current == Some(id));
+            let requests =
+                connection.requests.next_at().filter(|_| connection.backlog.takes_more());
+            [requests, connection.welcome_at, responses, connection.closes_at]
         });
         let ended = self.ended.iter().map(|(at, _)| *at);
         let own = self.dials_at.min(self.turns_at);
@@ -195,8 +203,7 @@ impl RemoteClient {
         self.is_balanced
     }
 
-    /// Returns the member of the connection that is in use.
-    pub(super) fn member(&self) -> Option<NodeId> {
+    pub(super) fn server(&self) -> Option<NodeId> {
         Some(self.connections.get(&self.current?)?.to)
     }
 
@@ -226,13 +233,13 @@ impl RemoteClient {
         match name {
             OWN_MACHINE => Some(world.own),
             BALANCER => {
-                let machines = world.machines.iter();
-                let running = machines.filter(|(_, state)| matches!(state, Presence::Running(_)));
-                self.rng.pick(&running.map(|(id, _)| *id).collect::<Vec<_>>())
+                let machines = world.cluster.machines.iter();
+                let running = machines.filter(|machine| machine.process().is_some());
+                self.rng.pick(&running.map(|machine| machine.id).collect::<Vec<_>>())
             }
             _ => {
                 let position: usize = name.strip_prefix(MACHINE)?.parse().ok()?;
-                world.machines.get(position).map(|(id, _)| *id)
+                world.cluster.machines.get(position).map(|machine| machine.id)
             }
         }
     }
@@ -269,23 +276,24 @@ impl RemoteClient {
     fn accept(&mut self, socket: SocketId, to: NodeId, life: u64, world: &mut Environment<'_>) {
         self.last_number += 1;
         let number = self.last_number;
-        let position = world.machines.iter().position(|(id, _)| *id == world.own);
         // The id of the queue is unique across machines.
-        let queue_id = (position.expect("it is a machine") as u64) << 48 | number;
+        let queue_id = (world.position as u64) << 48 | number;
+        let pipe = || Pipe::new(world.cluster.network.links.bandwidth, world.latency(to));
         let connection = Connection {
             number,
             to,
             life,
             remote_queue: Arc::new(RemoteQueue::new(queue_id, || {})),
+            backlog: Backlog::default(),
             welcome_at: Some(world.now + self.delay(to, world)),
             closes_at: None,
-            requests: VecDeque::new(),
-            responses: VecDeque::new(),
+            requests: pipe(),
+            responses: pipe(),
         };
         if !self.is_balanced {
             connection.update_addresses(world);
         }
-        (world.connection_event)(&connection, ConnectionEvent::Connected(Identities::none()));
+        world.tell_member(&connection, vec![ConnectionEvent::Connected(Identities::none())]);
         self.connections.insert(socket, connection);
     }
 
@@ -310,14 +318,14 @@ impl RemoteClient {
                 self.ended.push((at, connection));
             } else if !connection.is_accepted(world) {
                 // The process that had the connection has ended.
-            } else if (world.passes)(connection.to, Direction::ToMember) {
+            } else if world.passes(connection.to, Direction::ToMember) {
                 // Messages in flight may or may not arrive.
-                let arrives = self.rng.below(connection.requests.len() as u64 + 1) as usize;
-                let requests = mem::take(&mut connection.requests).into_iter().take(arrives);
-                for event in requests.map(|(_, event)| event).chain([ConnectionEvent::Disconnected])
-                {
-                    (world.connection_event)(&connection, event);
-                }
+                let frames = connection.requests.drain().into_iter();
+                let mut events: Vec<_> =
+                    frames.flat_map(ClientMessage::all).flatten().map(request).collect();
+                events.truncate(self.rng.below(events.len() as u64 + 1) as usize);
+                events.push(ConnectionEvent::Disconnected);
+                world.tell_member(&connection, events);
             } else {
                 self.ended.push((world.now + self.rng.between(HOP, SILENCE_MAX), connection));
             }
@@ -331,13 +339,22 @@ impl RemoteClient {
         for socket in self.connections.keys().copied().collect::<Vec<_>>() {
             let Some(mut connection) = self.connections.remove(&socket) else { continue };
             self.take_responses(&mut connection, world);
+            let was_full = !connection.requests.has_room();
             connection.deliver_requests(world);
+            // A writable socket wakes the client.
+            has_news |= was_full && connection.requests.has_room();
             if connection.welcome_at.take_if(|at| *at <= world.now).is_some() {
                 self.dialer.established(socket, world.shown);
             }
-            while let Some(frame) = connection.next_response(self.current == Some(socket), world) {
-                has_news |= self.host.link.receive(frame).is_ok();
+            let passes = || world.passes(connection.to, Direction::ToClient);
+            while self.current == Some(socket) {
+                let Some(read) = connection.responses.read(world.now, passes) else { break };
+                self.host.link.heard();
+                if let Read::Frame(frame) = read {
+                    has_news |= self.host.link.receive(frame).is_ok();
+                }
             }
+            self.write_responses(&mut connection, world);
             let is_closed = connection.closes_at.is_some_and(|at| at <= world.now);
             self.connections.insert(socket, connection);
             if is_closed {
@@ -348,43 +365,59 @@ impl RemoteClient {
         has_news
     }
 
-    /// Puts the member's responses in flight, followed by the close if its process has ended.
+    /// Queues the member's responses, or closes the connection if the member would.
     fn take_responses(&mut self, connection: &mut Connection, world: &Environment<'_>) {
-        if !connection.is_accepted(world) || connection.remote_queue.outgoing.is_over() {
+        let is_served = connection.is_accepted(world)
+            && !connection.remote_queue.outgoing.is_over()
+            && !(connection.backlog.is_overlong() || connection.backlog.has_too_many_events());
+        if !is_served {
             // A machine without power closes nothing.
-            if connection.closes_at.is_none() && (world.passes)(connection.to, Direction::ToClient)
-            {
+            if connection.closes_at.is_none() && world.passes(connection.to, Direction::ToClient) {
                 connection.closes_at = Some(world.now + self.delay(connection.to, world));
             }
             return;
         }
-        if !self.is_balanced {
-            connection.update_addresses(world);
-        }
         let mut responses = Vec::new();
         connection.remote_queue.outgoing.take(&mut responses);
-        for (_, response) in responses {
-            let mut frame = BytesMut::new();
-            response.put(&mut frame);
-            let at = world.now + self.delay(connection.to, world);
-            let at = connection.responses.back().map_or(at, |(last, _)| at.max(*last));
-            connection.responses.push_back((at, frame.freeze()));
+        if !(self.is_balanced || responses.is_empty()) {
+            connection.update_addresses(world);
+        }
+        responses.into_iter().for_each(|(_, response)| connection.backlog.push(response));
+    }
+
+    /// Puts as many responses in flight as the socket takes. That is work for the member.
+    fn write_responses(&mut self, connection: &mut Connection, world: &mut Environment<'_>) {
+        while !connection.backlog.is_empty()
+            && connection.responses.has_room()
+            && connection.is_accepted(world)
+        {
+            let before = Spent::now();
+            let mut frame = Vec::new();
+            connection.backlog.fill(&mut frame, WRITE_BYTES);
+            cost::count(Unit::Byte, frame.len());
+            let cost = world.cluster.has_costs.then(|| Spent::now().since(before));
+            let now = world.now;
+            let member = world.process_mut(connection.to).expect("it has the connection");
+            cost.into_iter().for_each(|cost| member.charge(now, cost));
+            let sent_at = now.max(member.working_until());
+            connection.responses.write(sent_at, frame.into(), self.delay(connection.to, world));
         }
     }
 
     fn send(&mut self, world: &Environment<'_>) {
-        while let Some(frame) = self.host.link.send(FRAME_BYTES) {
-            let Some(to) = self.member() else { continue };
+        loop {
+            let connection = self.current.and_then(|id| self.connections.get(&id));
+            if connection.is_some_and(|connection| !connection.requests.has_room()) {
+                return;
+            }
+            let Some(frame) = self.host.link.send(FRAME_BYTES) else { return };
+            let Some(to) = self.server() else { continue };
             let delay = self.delay(to, world);
             let Some(connection) = self.current.and_then(|id| self.connections.get_mut(&id)) else {
                 continue;
             };
-            let at = world.now + delay;
-            let at = connection.requests.back().map_or(at, |(last, _)| at.max(*last));
-            let requests = ClientMessage::all(frame).flatten();
-            let events = requests.map(|request| ConnectionEvent::Message(Box::new(request)));
-            connection.requests.extend(events.map(|event| (at, event)));
-            if connection.closes_at.is_none() && self.rng.chance(BREAK_PPM) {
+            connection.requests.write(world.now, frame, delay);
+            if connection.closes_at.is_none() && self.rng.chance(world.cluster.break_ppm) {
                 // A break matters most while a request or its response is in flight.
                 connection.closes_at = Some(world.now + self.rng.between(HOP, 4 * delay));
                 self.breaks += 1;
@@ -394,65 +427,100 @@ impl RemoteClient {
 
     /// Draws the time of one trip to or from a member.
     fn delay(&mut self, member: NodeId, world: &Environment<'_>) -> Duration {
-        HOP + (world.latency)(member) + self.rng.exponential(DELAY)
+        HOP + world.latency(member) + self.rng.exponential(DELAY)
     }
 }
 
 impl Connection {
     /// Returns whether the process that has accepted the connection still runs.
     fn is_accepted(&self, world: &Environment<'_>) -> bool {
-        world.machines.contains(&(self.to, Presence::Running(self.life)))
+        world.cluster.machine(self.to).map(presence) == Some(Presence::Running(self.life))
     }
 
     /// Tells the member the addresses of its peers, as its transport does.
     fn update_addresses(&self, world: &Environment<'_>) {
         let mut addresses = self.remote_queue.addresses.lock();
-        if addresses.len() + 1 < world.machines.len() {
-            let peers = world.machines.iter().enumerate().filter(|(_, (id, _))| *id != self.to);
-            *addresses = peers.map(|(position, (id, _))| (*id, address(position))).collect();
+        let peers =
+            world.cluster.machines.iter().enumerate().filter(|(_, peer)| peer.id != self.to);
+        for (position, peer) in peers {
+            if let Some(member) = peer.member {
+                addresses.entry(member).or_insert_with(|| address(position));
+            }
         }
     }
 
+    /// Lets the member read the requests that have arrived, while its backlog has room.
     fn deliver_requests(&mut self, world: &mut Environment<'_>) {
-        while let Some((at, _)) = self.requests.front_mut().filter(|(at, _)| *at <= world.now) {
-            if !(world.passes)(self.to, Direction::ToMember) {
-                *at = world.now + STALL;
-                return;
-            }
-            let request = self.requests.pop_front().filter(|_| self.is_accepted(world));
-            if let Some((_, event)) = request {
-                (world.connection_event)(self, event);
+        while self.backlog.takes_more() {
+            let passes = || world.passes(self.to, Direction::ToMember);
+            let Some(read) = self.requests.read(world.now, passes) else { return };
+            let Read::Frame(frame) = read else { continue };
+            if self.is_accepted(world) {
+                let messages = ClientMessage::all(frame).flatten();
+                let messages = messages.inspect(|message| self.backlog.received(&message.what));
+                let events = messages.map(request).collect();
+                world.tell_member(self, events);
             }
         }
-    }
-
-    /// Returns the next frame that has arrived, if the connection `is_read`.
-    fn next_response(&mut self, is_read: bool, world: &Environment<'_>) -> Option<Bytes> {
-        let (at, _) = self.responses.front_mut().filter(|(at, _)| is_read && *at <= world.now)?;
-        if !(world.passes)(self.to, Direction::ToClient) {
-            *at = world.now + STALL;
-            return None;
-        }
-        self.responses.pop_front().map(|(_, frame)| frame)
     }
 }
 
 impl Environment<'_> {
+    /// Returns the virtual time at which the client's clock will read `shown`.
+    fn when(&self, shown: Duration) -> Duration {
+        self.cluster.machines[self.position].clock.when(shown)
+    }
+
+    /// Returns whether messages to or from a member arrive.
+    fn passes(&self, member: NodeId, direction: Direction) -> bool {
+        self.cluster.network.passes(match direction {
+            Direction::ToMember => (self.own, member),
+            Direction::ToClient => (member, self.own),
+        })
+    }
+
+    /// Returns the steady one-way time to a member.
+    fn latency(&self, member: NodeId) -> Duration {
+        self.cluster.network.latency((self.own, member))
+    }
+
     fn response_of(&self, member: NodeId) -> Presence {
         let passes =
-            [Direction::ToMember, Direction::ToClient].map(|way| (self.passes)(member, way));
-        let machine = self.machines.iter().find(|(id, _)| *id == member && passes == [true; 2]);
-        machine.map_or(Presence::Silent, |(_, presence)| *presence)
+            self.passes(member, Direction::ToMember) && self.passes(member, Direction::ToClient);
+        self.cluster.machine(member).filter(|_| passes).map_or(Presence::Silent, presence)
+    }
+
+    fn process_mut(&mut self, member: NodeId) -> Option<&mut Process> {
+        self.cluster.machine_mut(member)?.process_mut()
+    }
+
+    fn tell_member(&mut self, connection: &Connection, events: Vec<ConnectionEvent>) {
+        let now = self.now;
+        if let Some(process) = self.process_mut(connection.to) {
+            process.connection_events(now, &connection.remote_queue, connection.number, events);
+        }
     }
 }
 
 impl std::fmt::Debug for RemoteClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RemoteClient")
-            .field("member", &self.member())
+            .field("server", &self.server())
             .field("breaks", &self.breaks)
             .finish_non_exhaustive()
     }
+}
+
+fn presence(machine: &Machine) -> Presence {
+    match machine.state {
+        State::Up(_) if machine.runs_member() => Presence::Running(machine.lives),
+        State::Up(_) | State::Down(_) => Presence::Refusing,
+        State::Dead(_) => Presence::Silent,
+    }
+}
+
+fn request(message: ClientMessage) -> ConnectionEvent {
+    ConnectionEvent::Message(Box::new(message))
 }
 
 fn address(position: usize) -> String {
@@ -467,13 +535,11 @@ const HOP: Duration = Duration::from_micros(100);
 const DELAY: Duration = Duration::from_micros(300);
 /// The time after which TCP repeats an unanswered packet of a dial.
 const RETRANSMISSION: Duration = Duration::from_secs(1);
-/// The interval at which a stalled connection is checked again.
-const STALL: Duration = Duration::from_millis(20);
 /// The idle timeout after which a member closes a connection.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The probability that a connection breaks spontaneously, for each frame that the client sends.
-const BREAK_PPM: u32 = 3_000;
 const FRAME_BYTES: usize = 1 << 10;
+/// As in the TCP transport.
+const WRITE_BYTES: usize = 64 << 10;
 /// The same limit as in the members' configuration.
 const MAX_DRIFT_PPM: u32 = 10_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,61 @@
+//! The checks across members, for each history that a run has.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Agreement;
+use crate::{
+    id::{Lineage, NodeId},
+    node::{BasicStatus, Node},
+};
+
+/// The agreement of each history.
+#[derive(Debug, Default)]
+pub(in crate::sim) struct Histories {
+    /// Whether a rescue, a restore or a second bootstrap may start another history. Otherwise all
+    /// members must agree, whatever lineage they report.
+    pub(in crate::sim) may_be_several: bool,
+    agreements: BTreeMap<Lineage, Agreement>,
+}
+
+impl Histories {
+    /// Returns the history of a node, unless that is not known yet.
+    pub(in crate::sim) fn of(&self, node: &Node) -> Option<Lineage> {
+        if !self.may_be_several {
+            return Some(Lineage::NONE);
+        }
+        Some(node.namespace().lineage()).filter(|lineage| *lineage != Lineage::NONE)
+    }
+
+    pub(in crate::sim) fn agreement(&mut self, history: Lineage) -> &mut Agreement {
+        self.agreements.entry(history).or_default()
+    }
+
+    /// Checks a member after a turn. `life` identifies its host. An error has the name of the
+    /// failed check and the reason.
+    pub(in crate::sim) fn observe(
+        &mut self,
+        life: u64,
+        seen: &BasicStatus,
+        node: &Node,
+    ) -> Result<(), (&'static str, String)> {
+        let Some(history) = self.of(node) else { return Ok(()) };
+        self.agreement(history).observe(node.id(), life, seen, node)
+    }
+
+    /// See [`Agreement::spreads`].
+    pub(in crate::sim) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
+        self.agreements.values_mut().for_each(|agreement| agreement.spreads(id, to, frame));
+    }
+
+    /// See [`Agreement::may_be_corrupt`].
+    pub(in crate::sim) fn may_be_corrupt(&self, id: NodeId) -> bool {
+        self.agreements.values().any(|agreement| agreement.may_be_corrupt(id))
+    }
+
+    /// Forgets a member that has lost its disk.
+    pub(in crate::sim) fn forget(&mut self, id: NodeId) {
+        self.agreements.values_mut().for_each(|agreement| agreement.forget(id));
+    }
+}

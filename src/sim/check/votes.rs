@@ -1,0 +1,27 @@
+//! No machine has two votes, or it could stop the cluster by itself.
+
+use std::collections::BTreeMap;
+
+use crate::{id::NodeId, sim::Cluster};
+
+/// Checks the membership of every running member. `is_checked` selects machines by their ids.
+pub(in crate::sim) fn check_votes(
+    cluster: &Cluster,
+    is_checked: impl Fn(NodeId) -> bool,
+) -> Result<(), String> {
+    for node in cluster.machines.iter().filter_map(|machine| machine.node()) {
+        let mut votes = BTreeMap::new();
+        for voter in node.voters() {
+            let Some(&home) = cluster.homes.get(&voter).filter(|home| is_checked(**home)) else {
+                continue;
+            };
+            if let Some(other) = votes.insert(home, voter) {
+                let id = node.id();
+                return Err(format!(
+                    "for member {id}, machine {home} votes as {other} and {voter}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! The clients that reach a member over the network.
+
+mod pipe;
+mod remote;
+mod worker;
+mod zookeeper;
+
+use std::time::Duration;
+
+use self::{remote::RemoteClient, worker::Worker};
+pub(super) use self::{
+    worker::worker_address,
+    zookeeper::{Port, Socket, Sockets, Streams},
+};
+use crate::{
+    client::Client,
+    id::NodeId,
+    sim::{
+        Cluster, Rng, Violation,
+        machine::{Machine, Setup},
+    },
+};
+
+/// The kind of client that the applications use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ClientKind {
+    /// A handle of the member on the same machine.
+    Local,
+    /// A client of [`Client::connect`].
+    Remote,
+    /// A [`ClientHost`](crate::driver::ClientHost).
+    Worker,
+}
+
+/// The client of an application that does not use its local member.
+#[derive(Debug)]
+pub(super) enum Outside {
+    Remote(Box<RemoteClient>),
+    Worker(Box<Worker>),
+}
+
+impl Outside {
+    pub(super) fn client(&self) -> &Client {
+        match self {
+            Self::Remote(remote) => remote.client(),
+            Self::Worker(worker) => worker.client(),
+        }
+    }
+
+    /// Returns the time of the client's next action.
+    pub(super) fn next_at(&self) -> Duration {
+        match self {
+            Self::Remote(remote) => remote.next_at(),
+            Self::Worker(worker) => worker.next_at(),
+        }
+    }
+
+    /// Wakes the client, because the application may have made a request.
+    pub(super) fn wake(&mut self, now: Duration) {
+        match self {
+            Self::Remote(remote) => remote.wake(now),
+            Self::Worker(worker) => worker.wake(now),
+        }
+    }
+
+    /// Returns the machine of the connection that is in use.
+    pub(super) fn server(&self) -> Option<NodeId> {
+        match self {
+            Self::Remote(remote) => remote.server(),
+            Self::Worker(worker) => worker.server(),
+        }
+    }
+
+    /// Returns the number of connections that have broken spontaneously, or are about to.
+    pub(super) fn breaks(&self) -> u64 {
+        match self {
+            Self::Remote(remote) => remote.breaks(),
+            Self::Worker(_) => 0,
+        }
+    }
+
+    /// Returns whether the client knows only the address of a load balancer.
+    pub(super) fn is_balanced(&self) -> bool {
+        matches!(self, Self::Remote(remote) if remote.is_balanced())
+    }
+}
+
+impl Cluster {
+    /// Adds a machine that runs only the application, with a client of the others.
+    pub(super) fn add_client_machine(&mut self) -> NodeId {
+        let id = self.join();
+        self.machines.last_mut().expect("it has just been added").setup = Setup::Client;
+        id
+    }
+
+    /// Returns the client for the process that is starting on machine `at`, unless it is local.
+    pub(super) fn open_client(&self, at: usize, rng: &mut Rng) -> Option<Outside> {
+        let machine = &self.machines[at];
+        match self.clients {
+            ClientKind::Local if machine.runs_member() => None,
+            ClientKind::Remote => {
+                let rng = Rng::new(rng.next());
+                let remote =
+                    RemoteClient::new(machine.clock.handle(), rng, self.now, machine.lives);
+                Some(Outside::Remote(Box::new(remote)))
+            }
+            ClientKind::Worker | ClientKind::Local => {
+                let worker = Worker::new(machine, self.servers(), Rng::new(rng.next()), self.now);
+                Some(Outside::Worker(Box::new(worker)))
+            }
+        }
+    }
+
+    /// Exchanges the messages of the client on machine `at`, if it has one.
+    pub(super) fn run_outside(&mut self, at: usize) -> Result<(), Violation> {
+        let now = self.now;
+        let machine = &mut self.machines[at];
+        let is_paused = machine.paused_until > now;
+        let process = machine.process_mut().filter(|_| !is_paused);
+        let Some(mut outside) = process.and_then(|process| process.outside.take()) else {
+            return Ok(());
+        };
+        let result = match &mut outside {
+            Outside::Remote(remote) => remote.run(self, at),
+            Outside::Worker(worker) => worker.run(self, at),
+        };
+        let process = self.machines[at].process_mut().expect("a client stops no process");
+        process.outside = Some(outside);
+        if result == Ok(true) {
+            process.poll_by(now);
+        }
+        let id = self.machines[at].id;
+        let describe = |why| self.violation("invariants", format!("the client on {id}: {why}"));
+        result.map(drop).map_err(describe)
+    }
+
+    /// Returns the machines that a new client is told about.
+    fn servers(&self) -> Vec<NodeId> {
+        let mut servers = self.present();
+        servers.retain(|&id| {
+            let stays = !(self.is_temporary(id) || self.is_leaving(id));
+            stays && self.machine(id).is_some_and(Machine::runs_member)
+        });
+        servers
+    }
+}

@@ -1,0 +1,143 @@
+//! A `ClientHost` in the process of a simulated machine. Its messages are datagrams, and some of
+//! them arrive once more after their server has restarted.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use bytes::Bytes;
+
+use crate::{
+    client::Client,
+    driver::ClientHost,
+    id::NodeId,
+    sim::{
+        Cluster, Rng,
+        machine::Machine,
+        packet::{Payload, Route},
+        process::is_woken,
+    },
+};
+
+pub(in crate::sim) struct Worker {
+    host: ClientHost,
+    client: Client,
+    rng: Rng,
+    turns_at: Duration,
+    /// By server.
+    copies: BTreeMap<NodeId, Copies>,
+}
+
+/// The first messages to one server, which a new connection is most likely to mistake for its own.
+#[derive(Default)]
+struct Copies {
+    /// The start count of the server's process.
+    life: u64,
+    current: Vec<Bytes>,
+    /// Those to an earlier process.
+    old: Vec<Bytes>,
+}
+
+impl Worker {
+    pub(super) fn new(
+        machine: &Machine,
+        servers: Vec<NodeId>,
+        mut rng: Rng,
+        now: Duration,
+    ) -> Self {
+        let config = &machine.config;
+        let bytes_max = config.frame_bytes_max.unwrap_or(usize::MAX);
+        let host = ClientHost::new(config.cluster(), servers, bytes_max);
+        let mut entropy = Rng::new(rng.next());
+        let host = host.expect("a cluster has a server, and a valid limit");
+        let host = host.simulated(machine.clock.handle(), move || entropy.bytes());
+        Self { client: host.client(), host, rng, turns_at: now, copies: BTreeMap::new() }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn server(&self) -> Option<NodeId> {
+        self.host.member()
+    }
+
+    pub(super) fn next_at(&self) -> Duration {
+        self.turns_at
+    }
+
+    pub(in crate::sim) fn deliver(&mut self, now: Duration, server: NodeId, bytes: Bytes) {
+        self.host.step(server, bytes);
+        self.wake(now);
+    }
+
+    pub(super) fn wake(&mut self, now: Duration) {
+        if is_woken(self.host.woken()) {
+            self.turns_at = self.turns_at.min(now + HOP);
+        }
+    }
+
+    /// Runs a turn on machine `at`, if one is due. Returns whether it did.
+    pub(super) fn run(&mut self, cluster: &mut Cluster, at: usize) -> Result<bool, String> {
+        let now = cluster.now;
+        if self.turns_at > now {
+            return Ok(false);
+        }
+        let machine = &cluster.machines[at];
+        let own = machine.id;
+        let bytes_max = machine.config.frame_bytes_max.unwrap_or(usize::MAX);
+        let shown = machine.clock.show(now);
+        let turn = self.host.turn(shown);
+        self.turns_at = machine.clock.when(shown.mono + turn.timeout).max(now + HOP);
+        self.wake(now);
+        for message in turn.messages {
+            let Some(server) = cluster.machine(message.to) else {
+                return Err(format!("{message:?} is not addressed to a server"));
+            };
+            if message.bytes.len() > bytes_max {
+                return Err(format!("{message:?} exceeds the transport's limit"));
+            }
+            let copies = self.copies.entry(server.id).or_default();
+            let old = copies.exchange(server.lives, &message.bytes, &mut self.rng);
+            for bytes in old.into_iter().chain([message.bytes]) {
+                let payload = Payload::FromWorker(bytes);
+                cluster.network.send(now, (own, message.to), Route::Datagram, payload);
+            }
+        }
+        self.host.check_invariants()?;
+        Ok(true)
+    }
+}
+
+impl Copies {
+    /// Records a message to the process `life`. Returns old ones that arrive just before it.
+    fn exchange(&mut self, life: u64, message: &Bytes, rng: &mut Rng) -> Vec<Bytes> {
+        if self.life != life {
+            self.life = life;
+            self.old = std::mem::take(&mut self.current);
+        }
+        if self.current.len() == COPIES_MAX {
+            return Vec::new();
+        }
+        self.current.push(message.clone());
+        if self.old.is_empty() || !rng.chance(REPLAY_PPM) {
+            return Vec::new();
+        }
+        self.old.clone()
+    }
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").field("server", &self.server()).finish_non_exhaustive()
+    }
+}
+
+/// Returns the name that the transport has for the worker on the machine at `position`. No member
+/// has it, because hashed ids are odd and the others are small.
+pub(in crate::sim) fn worker_address(position: usize) -> NodeId {
+    NodeId::new((1 << 61) + 2 * position as u64).expect("it has 62 bits and is not 0")
+}
+
+const HOP: Duration = Duration::from_micros(100);
+const COPIES_MAX: usize = 24;
+/// The probability that the old messages precede one of the first messages to a new process.
+const REPLAY_PPM: u32 = 150_000;

@@ -1,0 +1,439 @@
+//! The ZooKeeper ports of the members, with the production [`Connection`], and the sockets of their
+//! clients.
+//!
+//! A port does what `zookeeper::Listener` does for real sockets, in the same order.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    mem,
+    net::Ipv4Addr,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::pipe::{Pipe, Read};
+use crate::{
+    client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
+    cost::{self, Unit},
+    id::{NodeId, Secret},
+    sim::{Cluster, Rng, machine::Machine, network::Network, prices::Spent},
+    zookeeper::{Connection, ConnectionOptions, Watches},
+};
+
+/// A handle with which applications dial.
+#[derive(Clone, Debug, Default)]
+pub(in crate::sim) struct Sockets(Rc<RefCell<Vec<Rc<Buffers>>>>);
+
+/// The client's end of a connection. Dropping it closes the connection.
+#[derive(Debug)]
+pub(in crate::sim) struct Socket(Rc<Buffers>);
+
+#[derive(Debug)]
+struct Buffers {
+    client: NodeId,
+    /// Selects the server.
+    choice: u64,
+    unsent: RefCell<Vec<u8>>,
+    received: RefCell<Vec<u8>>,
+    is_dropped: Cell<bool>,
+    /// Whether the client has learned that the server has closed the connection.
+    is_closed: Cell<bool>,
+    was_resumed_late: Rc<Cell<bool>>,
+}
+
+/// The connections of all ZooKeeper clients.
+#[derive(Debug)]
+pub(in crate::sim) struct Streams {
+    sockets: Sockets,
+    open: BTreeMap<u64, Stream>,
+    last_number: u64,
+    rng: Rng,
+}
+
+/// A connection. An empty frame in one of its pipes is the close of that direction.
+#[derive(Debug)]
+struct Stream {
+    buffers: Rc<Buffers>,
+    server: NodeId,
+    phase: Phase,
+    requests: Pipe,
+    responses: Pipe,
+    has_client_closed: bool,
+    /// Whether the port takes no input now.
+    is_blocked: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// The dial succeeds or fails at this time.
+    Dialing(Duration),
+    /// The kernel has accepted it for the process with this start count.
+    Accepted(u64),
+    /// The server has closed it, or its process has ended.
+    Closed,
+}
+
+/// The ZooKeeper port of one process.
+pub(in crate::sim) struct Port {
+    /// `None` from the end of one until the next tick.
+    gateway: Option<Gateway>,
+    has_events: Arc<AtomicBool>,
+    connections: BTreeMap<u64, Connection>,
+    watches: Watches,
+    asks: Vec<(u64, GatewayRequest)>,
+    /// The time of the next tick, on the machine's clock.
+    next_tick: Duration,
+}
+
+/// The surroundings of a port during its turn.
+struct PortTurn<'a> {
+    server: NodeId,
+    life: u64,
+    now: Duration,
+    shown: Duration,
+    network: &'a Network,
+    streams: &'a mut Streams,
+}
+
+impl Sockets {
+    /// Dials the server that `choice` selects. Consecutive choices select the servers in turn.
+    pub(in crate::sim) fn dial(&self, client: NodeId, choice: u64) -> Socket {
+        let buffers = Rc::new(Buffers {
+            client,
+            choice,
+            unsent: RefCell::default(),
+            received: RefCell::default(),
+            is_dropped: Cell::new(false),
+            is_closed: Cell::new(false),
+            was_resumed_late: Rc::default(),
+        });
+        self.0.borrow_mut().push(Rc::clone(&buffers));
+        Socket(buffers)
+    }
+}
+
+impl Socket {
+    /// Sends a packet, with its length in front.
+    pub(in crate::sim) fn send(&self, packet: &[u8]) {
+        let mut unsent = self.0.unsent.borrow_mut();
+        unsent.extend((packet.len() as u32).to_be_bytes());
+        unsent.extend(packet);
+    }
+
+    /// Returns the next packet that has arrived.
+    pub(in crate::sim) fn receive(&self) -> Option<Vec<u8>> {
+        let mut received = self.0.received.borrow_mut();
+        let end = 4 + u32::from_be_bytes(*received.first_chunk()?) as usize;
+        (received.len() >= end).then(|| received.drain(..end).skip(4).collect())
+    }
+
+    pub(in crate::sim) fn is_closed(&self) -> bool {
+        self.0.is_closed.get()
+    }
+
+    /// Returns a flag that is set if the server resumes the session after the client has closed
+    /// this socket, and before it can know that. No server can fence off the writes that follow.
+    pub(in crate::sim) fn was_resumed_late(&self) -> Rc<Cell<bool>> {
+        Rc::clone(&self.0.was_resumed_late)
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.0.is_dropped.set(true);
+    }
+}
+
+impl Streams {
+    pub(in crate::sim) fn new(sockets: Sockets, rng: Rng) -> Self {
+        Self { sockets, open: BTreeMap::new(), last_number: 0, rng }
+    }
+
+    /// Returns the time of the next arrival or tick.
+    pub(in crate::sim) fn next_at(&self, machines: &[Machine]) -> Option<Duration> {
+        let free_at =
+            |machine: &Machine| Some(machine.process()?.working_until().max(machine.paused_until));
+        let streams = self.open.values().flat_map(|stream| {
+            let server = machines.iter().find(|machine| machine.id == stream.server);
+            let requests = match stream.phase {
+                Phase::Dialing(due) => Some(due),
+                Phase::Accepted(_) if !stream.is_blocked => stream
+                    .requests
+                    .next_at()
+                    .zip(server.and_then(free_at))
+                    .map(|(at, free)| at.max(free)),
+                Phase::Accepted(_) | Phase::Closed => None,
+            };
+            requests.into_iter().chain(stream.responses.next_at())
+        });
+        let ports = machines.iter().filter_map(|machine| {
+            let port = machine.process()?.port.as_ref()?;
+            let has_events = port.has_events.load(Ordering::Relaxed);
+            let due = if has_events { Duration::ZERO } else { machine.clock.when(port.next_tick) };
+            Some(due.max(free_at(machine)?))
+        });
+        streams.chain(ports).min()
+    }
+}
+
+impl Stream {
+    /// Returns the time that a packet takes now.
+    fn delay(&self, network: &Network, rng: &mut Rng) -> Duration {
+        network.latency((self.buffers.client, self.server)) + HOP + rng.exponential(DELAY)
+    }
+
+    /// Closes the server's end.
+    fn close(&mut self, now: Duration, delay: Duration) {
+        self.phase = Phase::Closed;
+        self.responses.write(now, Bytes::new(), delay);
+    }
+
+    /// Returns whether the client's close has reached the server's kernel.
+    fn has_ended(&self, now: Duration, network: &Network) -> bool {
+        self.has_client_closed
+            && self.requests.has_arrived(now)
+            && network.passes((self.buffers.client, self.server))
+    }
+}
+
+impl Cluster {
+    /// Moves the packets of ZooKeeper clients, and turns the ports that have work.
+    pub(in crate::sim) fn run_zookeeper(&mut self) {
+        let Some(mut streams) = self.zookeeper.take() else { return };
+        let dialed = mem::take(&mut *streams.sockets.0.borrow_mut());
+        dialed.into_iter().for_each(|buffers| self.add_stream(&mut streams, buffers));
+        streams.open.retain(|_, stream| self.advance_stream(stream, &mut streams.rng));
+        (0..self.machines.len()).for_each(|at| self.turn_port(at, &mut streams));
+        self.zookeeper = Some(streams);
+    }
+
+    fn add_stream(&self, streams: &mut Streams, buffers: Rc<Buffers>) {
+        let servers = self.servers();
+        let server = servers[(buffers.choice % servers.len() as u64) as usize];
+        let latency = self.network.latency((buffers.client, server));
+        let pipe = || Pipe::new(self.network.links.bandwidth, latency);
+        let stream = Stream {
+            buffers,
+            server,
+            phase: Phase::Dialing(self.now + 2 * (latency + HOP)),
+            requests: pipe(),
+            responses: pipe(),
+            has_client_closed: false,
+            is_blocked: false,
+        };
+        streams.last_number += 1;
+        streams.open.insert(streams.last_number, stream);
+    }
+
+    /// Does the work of both kernels. Returns whether the stream still exists.
+    fn advance_stream(&mut self, stream: &mut Stream, rng: &mut Rng) -> bool {
+        let now = self.now;
+        let buffers = Rc::clone(&stream.buffers);
+        let passes_back = self.network.passes((stream.server, buffers.client));
+        let server = self.machine(stream.server).filter(|server| server.process().is_some());
+        let life = server.map(|server| server.lives);
+        match stream.phase {
+            Phase::Dialing(_) | Phase::Closed if buffers.is_dropped.get() => return false,
+            Phase::Dialing(due) if due <= now => match life {
+                _ if !(passes_back && self.network.passes((buffers.client, stream.server))) => {
+                    stream.phase = Phase::Dialing(now + RETRANSMISSION);
+                }
+                Some(life) => stream.phase = Phase::Accepted(life),
+                None => stream.close(now, Duration::ZERO),
+            },
+            Phase::Accepted(accepted) if life != Some(accepted) => {
+                stream.close(now, stream.delay(&self.network, rng));
+            }
+            _ => {}
+        }
+        if matches!(stream.phase, Phase::Accepted(_)) && !stream.has_client_closed {
+            let unsent = buffers.unsent.take();
+            stream.has_client_closed = buffers.is_dropped.get();
+            let packets = Some(unsent.into()).filter(|packets: &Bytes| !packets.is_empty());
+            for frame in packets.into_iter().chain(stream.has_client_closed.then(Bytes::new)) {
+                stream.requests.write(now, frame, stream.delay(&self.network, rng));
+            }
+        }
+        while let Some(read) = stream.responses.read(now, || passes_back) {
+            let Read::Frame(bytes) = read else { continue };
+            buffers.is_closed.set(bytes.is_empty());
+            buffers.received.borrow_mut().extend(bytes);
+            if let Some(process) = self.machine_mut(buffers.client).and_then(Machine::process_mut) {
+                process.poll_by(now);
+            }
+        }
+        true
+    }
+
+    fn turn_port(&mut self, at: usize, streams: &mut Streams) {
+        let now = self.now;
+        let machine = &mut self.machines[at];
+        let server = machine.id;
+        let life = machine.lives;
+        let shown = machine.clock.at(now);
+        let is_paused = machine.paused_until > now;
+        let Some(process) = machine.process_mut() else { return };
+        let has_input = streams.open.values().any(|stream| {
+            let is_own = stream.server == server && stream.phase == Phase::Accepted(life);
+            is_own && (stream.is_blocked || stream.requests.next_at().is_some_and(|at| at <= now))
+        });
+        let is_due =
+            |port: &Port| port.next_tick <= shown || port.has_events.load(Ordering::Relaxed);
+        let has_work = has_input || process.port.as_deref().is_some_and(is_due);
+        if !has_work || is_paused || process.working_until() > now {
+            return;
+        }
+        let client = process.client().clone();
+        let before = Spent::now();
+        let port = process.port.get_or_insert_with(|| Box::new(Port::new()));
+        port.turn(
+            &client,
+            &mut PortTurn { server, life, now, shown, network: &self.network, streams },
+        );
+        if self.has_costs {
+            process.charge(now, Spent::now().since(before));
+        }
+        process.notice_input(now);
+    }
+}
+
+impl Port {
+    fn new() -> Self {
+        Self {
+            gateway: None,
+            has_events: Arc::default(),
+            connections: BTreeMap::new(),
+            watches: Watches::default(),
+            asks: Vec::new(),
+            next_tick: Duration::ZERO,
+        }
+    }
+
+    fn turn(&mut self, client: &Client, turn: &mut PortTurn<'_>) {
+        let own = turn.streams.open.iter().filter(|(_, stream)| stream.server == turn.server);
+        let own = own.filter(|(_, stream)| stream.phase == Phase::Accepted(turn.life));
+        let numbers: Vec<u64> = own.map(|(number, _)| *number).collect();
+        for &number in &numbers {
+            self.connections.entry(number).or_insert_with(|| {
+                let options = Arc::new(ConnectionOptions::default());
+                let secret = Secret::from_bytes(turn.streams.rng.bytes());
+                Connection::new(options, (number, Ipv4Addr::LOCALHOST.into()), secret, turn.shown)
+            });
+            self.discard_if_abandoned(number, turn);
+        }
+        self.take_events(turn);
+        if turn.shown >= self.next_tick {
+            self.tick(client, turn.shown);
+        }
+        for number in numbers {
+            self.read(number, turn);
+            self.write(number, turn);
+        }
+        let asks = mem::take(&mut self.asks);
+        if let Some(gateway) = &self.gateway {
+            gateway.send(asks);
+        }
+    }
+
+    fn tick(&mut self, client: &Client, shown: Duration) {
+        self.next_tick = shown + TICK;
+        self.gateway.get_or_insert_with(|| {
+            let has_events = Arc::clone(&self.has_events);
+            client.gateway(move || has_events.store(true, Ordering::Relaxed))
+        });
+        self.connections.values_mut().for_each(|connection| connection.tick(shown));
+    }
+
+    fn take_events(&mut self, turn: &PortTurn<'_>) {
+        self.has_events.store(false, Ordering::Relaxed);
+        let mut events = Vec::new();
+        self.gateway.iter().for_each(|gateway| gateway.take(&mut events));
+        for event in events {
+            match event {
+                GatewayEvent::Guest(number, answer) => {
+                    let Some(connection) = self.connections.get_mut(&number) else { continue };
+                    let stream = &turn.streams.open[&number];
+                    let is_late =
+                        stream.has_client_closed && !stream.has_ended(turn.now, turn.network);
+                    if is_late && matches!(answer, GatewayAnswer::Session(Ok(_))) {
+                        stream.buffers.was_resumed_late.set(true);
+                    }
+                    connection.answer(answer, &mut self.watches, turn.shown);
+                }
+                GatewayEvent::Changes(changes) => {
+                    for event in &changes.events {
+                        self.watches.fire(event, |number, kind, path| {
+                            let connection = self.connections.get_mut(&number);
+                            connection.into_iter().for_each(|open| open.event((kind, path), event));
+                        });
+                    }
+                }
+                GatewayEvent::Gone(_) => self.gateway = None,
+            }
+        }
+    }
+
+    fn read(&mut self, number: u64, turn: &mut PortTurn<'_>) {
+        let connection = self.connections.get_mut(&number).expect("it was accepted");
+        let stream = turn.streams.open.get_mut(&number).expect("it is open");
+        let passes = || turn.network.passes((stream.buffers.client, turn.server));
+        while connection.wants_input() {
+            match stream.requests.read(turn.now, passes) {
+                Some(Read::Frame(bytes)) if bytes.is_empty() => connection.hang_up(),
+                Some(Read::Frame(bytes)) => {
+                    cost::count(Unit::Byte, bytes.len());
+                    connection.receive(&bytes, &mut self.watches, turn.shown);
+                }
+                Some(Read::Part) => {}
+                None => break,
+            }
+        }
+        self.discard_if_abandoned(number, turn);
+    }
+
+    fn discard_if_abandoned(&mut self, number: u64, turn: &PortTurn<'_>) {
+        let connection = self.connections.get_mut(&number).expect("it was accepted");
+        if connection.is_resuming() && turn.streams.open[&number].has_ended(turn.now, turn.network)
+        {
+            connection.hang_up();
+        }
+    }
+
+    fn write(&mut self, number: u64, turn: &mut PortTurn<'_>) {
+        let connection = self.connections.get_mut(&number).expect("it was accepted");
+        let stream = turn.streams.open.get_mut(&number).expect("it is open");
+        while stream.responses.has_room() && !connection.output().is_empty() {
+            let bytes = connection.output().len().min(WRITE_BYTES);
+            cost::count(Unit::Byte, bytes);
+            let delay = stream.delay(turn.network, &mut turn.streams.rng);
+            stream.responses.write(turn.now, connection.output()[..bytes].to_vec().into(), delay);
+            connection.sent(bytes, &mut self.watches, turn.shown);
+        }
+        stream.is_blocked = !(connection.wants_input() && connection.output().is_empty());
+        let is_over = connection.is_over() || self.gateway.is_none();
+        if is_over {
+            connection.abort();
+        }
+        connection.take_asks(|ask| self.asks.push((number, ask)));
+        if is_over {
+            stream.close(turn.now, stream.delay(turn.network, &mut turn.streams.rng));
+            self.connections.remove(&number);
+            self.watches.leave(number);
+        }
+    }
+}
+
+const HOP: Duration = Duration::from_micros(100);
+const DELAY: Duration = Duration::from_micros(300);
+/// The time after which TCP repeats an unanswered packet of a dial.
+const RETRANSMISSION: Duration = Duration::from_secs(1);
+/// As in the listener.
+const TICK: Duration = Duration::from_millis(100);
+const WRITE_BYTES: usize = 16 << 10;

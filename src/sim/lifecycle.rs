@@ -1,0 +1,262 @@
+//! The life of the process on a machine: its start, its turns with their checks, and its end.
+
+use std::{mem, time::Duration};
+
+use crate::{
+    id::NodeId,
+    node::{DiskFault, Ended, Message},
+    sim::{
+        Cluster, Violation,
+        clients::worker_address,
+        machine::{Machine, State},
+        packet::{Payload, Route},
+        process::{Failure, TurnOutput},
+    },
+};
+
+impl Cluster {
+    /// Does the work that is due on machine `at`.
+    pub(super) fn run_machine(&mut self, at: usize) -> Result<(), Violation> {
+        let now = self.now;
+        let machine = &mut self.machines[at];
+        if machine.next_at().is_none_or(|next| next > now) {
+            return Ok(());
+        }
+        if machine.process().is_none() {
+            return self.start(at);
+        }
+        let output = machine.turn(now, self.has_costs);
+        self.note_strikes(at);
+        if let Some(output) = output {
+            self.finish_turn(at, output)?;
+        }
+        #[cfg(feature = "tcp")]
+        self.run_controller(at)?;
+        if self.machines[at].disk.is_dark() {
+            self.power_off(at);
+        }
+        self.machines[at].poll(now, self.poll_interval);
+        Ok(())
+    }
+
+    /// Starts the process of a machine.
+    pub(super) fn start(&mut self, at: usize) -> Result<(), Violation> {
+        let machine = &mut self.machines[at];
+        let id = machine.id;
+        if mem::take(&mut machine.has_lost_data) || machine.destroyed {
+            // The earlier states of its members no longer bind them.
+            let members = self.homes.iter().filter(|(_, home)| **home == id);
+            let members = members.map(|(member, _)| *member).chain(machine.member);
+            members.for_each(|member| self.histories.forget(member));
+        }
+        machine.disk.begin_turn();
+        let opened = machine.open(self.now, (self.application)(id));
+        self.record(&[id.as_u64(), self.machines[at].lives]);
+        self.note_strikes(at);
+        let mut process = match opened {
+            Ok(process) => process,
+            Err(failure) => return self.fail(at, "opening", failure),
+        };
+        process.outside = self.open_client(at, &mut process.rng);
+        self.machines[at].state = State::Up(Box::new(process));
+        self.identify(at);
+        Ok(())
+    }
+
+    /// Sends the messages of a turn, and checks the member.
+    fn finish_turn(&mut self, at: usize, output: TurnOutput) -> Result<(), Violation> {
+        let TurnOutput { sent, ended } = output;
+        self.turns += 1;
+        self.identify(at);
+        let machine = &self.machines[at];
+        let node = machine.node().expect("it has just been turned");
+        let member = node.id();
+        let history = self.histories.of(node);
+        let is_dark = machine.disk.is_dark();
+        // A node that is blocked on its disk or has ended is not bound by non-durable state.
+        let is_bound = ended.is_none() && !node.is_blocked() && !is_dark;
+        for (departure, message) in sent {
+            // Otherwise the member's status is observed directly, below.
+            if let Some(history) = history.filter(|_| !is_bound) {
+                self.histories.agreement(history).sent(member, &message.bytes);
+            }
+            self.send(at, departure, message)?;
+        }
+        if is_dark {
+            return Ok(());
+        }
+        if is_bound {
+            self.check_member(at)?;
+        }
+        let Some(ended) = ended else { return Ok(()) };
+        #[cfg(feature = "tcp")]
+        if self.machines[at].is_instance() {
+            let process = self.machines[at].process_mut().expect("it has just been turned");
+            process.hand_over_end(ended, self.now);
+            return Ok(());
+        }
+        self.ended(at, &ended)
+    }
+
+    fn send(&mut self, at: usize, departure: Duration, message: Message) -> Result<(), Violation> {
+        let machine = &self.machines[at];
+        let from = machine.id;
+        let sender = machine.address().expect("it has a node");
+        if machine.config.frame_bytes_max.is_some_and(|bytes_max| message.bytes.len() > bytes_max) {
+            let why = format!("{message:?} of member {from} exceeds the transport's limit");
+            return Err(self.violation("message size", why));
+        }
+        if let Some(worker) = (0..self.machines.len()).find(|to| worker_address(*to) == message.to)
+        {
+            let link = (from, self.machines[worker].id);
+            self.network.send(departure, link, Route::Datagram, Payload::ToWorker(message.bytes));
+            return Ok(());
+        }
+        let is_known = self.machine(message.to).is_some() || machine.is_instance();
+        if message.to == sender || (machine.heals() && !is_known) {
+            return Err(self.violation("addresses", format!("{from} has sent {message:?}")));
+        }
+        let Some((to, route)) = self.destination(at, &message) else { return Ok(()) };
+        let receiver = self.machine(to).and_then(|machine| machine.member);
+        if let Some((member, receiver)) = self.machines[at].member.zip(receiver) {
+            self.histories.spreads(member, receiver, &message.bytes);
+        }
+        self.network.send(departure, (from, to), route, Payload::Frame { sender, message });
+        Ok(())
+    }
+
+    /// Returns the machine that the transport sends a frame to, and the way there.
+    #[cfg_attr(not(feature = "tcp"), expect(unused_variables, reason = "there is no instance"))]
+    fn destination(&mut self, at: usize, message: &Message) -> Option<(NodeId, Route)> {
+        #[cfg(feature = "tcp")]
+        if self.machines[at].is_instance() {
+            let (to, route) = self.route(at, message)?;
+            return Some((self.machines[to].id, route));
+        }
+        Some((message.to, self.network.route()))
+    }
+
+    /// Runs the checks that follow each turn of a member.
+    fn check_member(&mut self, at: usize) -> Result<(), Violation> {
+        let machine = &self.machines[at];
+        let id = machine.id;
+        let process = machine.process().expect("it has just been turned");
+        let host = process.host().expect("it has just been turned");
+        let seen = host.node().basic_status();
+        let observed = self.histories.observe(machine.life_key(), &seen, host.node());
+        let own = host.check_invariants().map_err(|why| ("invariants", format!("on {id}: {why}")));
+        observed.and(own).map_err(|(check, why)| self.violation(check, why))?;
+        if machine.wiped && seen.term > FOUNDING_TERM {
+            let why = format!("member {id} participates although it has lost its disk");
+            return Err(self.violation("identity", why));
+        }
+        if process.futile_turns > FUTILE_TURNS_MAX {
+            return Err(self.violation("idle", format!("the loop of member {id} spins")));
+        }
+        self.record(&[id.as_u64(), seen.term, seen.commit, seen.applied, seen.zxid]);
+        Ok(())
+    }
+
+    /// Records the member that runs on a machine, which may have taken a new id.
+    fn identify(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        let Some(member) = machine.node().map(|node| node.id()) else { return };
+        if machine.member != Some(member) {
+            let is_new = self.homes.insert(member, machine.id).is_none();
+            machine.set_member(member, is_new);
+        }
+    }
+
+    /// Gives the controller of an instance its turn, if that is due.
+    #[cfg(feature = "tcp")]
+    fn run_controller(&mut self, at: usize) -> Result<(), Violation> {
+        use crate::member::MemberError;
+
+        let machine = &self.machines[at];
+        let is_due = machine.instance().is_some_and(|instance| instance.next_at() <= self.now);
+        if !is_due || machine.disk.is_dark() {
+            return Ok(());
+        }
+        self.update_links(at);
+        let probes = self.machines[at].turn_controller(self.now);
+        self.note_strikes(at);
+        self.identify(at);
+        match probes {
+            _ if self.machines[at].disk.is_dark() => {}
+            Ok(probes) => probes.iter().for_each(|(name, probe)| self.send_probe(at, name, probe)),
+            // Its process goes on, and reports the reason.
+            Err(MemberError::Copy { .. }) if self.histories.may_be_several => {}
+            Err(MemberError::Ended(ended)) => self.ended(at, &ended)?,
+            Err(error) => self.fail(at, "ending", error.into())?,
+        }
+        Ok(())
+    }
+
+    /// Handles a node that has ended: restarts its process, unless a restart would not help.
+    fn ended(&mut self, at: usize, ended: &Ended) -> Result<(), Violation> {
+        let machine = &self.machines[at];
+        let id = machine.id;
+        let is_leaving = self.is_leaving(id) || machine.wants_to_leave();
+        let why = ended.to_string();
+        match ended {
+            Ended::Removed { .. } if is_leaving => {
+                self.machines[at].state = State::Dead(why);
+                Ok(())
+            }
+            // Only a member that has taken part can have such an error.
+            Ended::Consensus { .. } if machine.wiped => {
+                Err(self.violation("ending", format!("member {id}: {why}")))
+            }
+            _ => {
+                let is_transient =
+                    matches!(ended, Ended::DiskFailed { fault: DiskFault::Failed, .. });
+                self.fail(at, "ending", Failure { is_transient, why })
+            }
+        }
+    }
+
+    /// Handles a process that has stopped, or does not start. Unless a fault explains that, it is a
+    /// violation of `check`.
+    fn fail(&mut self, at: usize, check: &str, failure: Failure) -> Result<(), Violation> {
+        let restart = self.now + RESTART;
+        let machine = &mut self.machines[at];
+        if machine.disk.is_dark() {
+            self.power_off(at);
+        } else if failure.is_transient {
+            machine.kill(restart);
+        } else if machine.destroyed && machine.heals() {
+            // The manual tells the operator to move such storage away.
+            machine.kill(restart);
+            machine.empty_disk();
+            machine.wiped = true;
+        } else {
+            let why = format!("member {}: {}", machine.id, failure.why);
+            machine.state = State::Dead(failure.why);
+            if !machine.destroyed {
+                return Err(self.violation(check, why));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Machine {
+    /// Returns a number that differs between all hosts of a run, even those of one store.
+    fn life_key(&self) -> u64 {
+        self.id.as_u64().wrapping_mul(1 << 20).wrapping_add(self.openings)
+    }
+
+    /// Returns whether its instance was told to leave.
+    fn wants_to_leave(&self) -> bool {
+        #[cfg(feature = "tcp")]
+        return self.controller().is_some_and(|controller| controller.lock().is_leaving());
+        #[cfg(not(feature = "tcp"))]
+        false
+    }
+}
+
+/// The initial Raft term of a cluster.
+const FOUNDING_TERM: u64 = 1;
+/// The delay before a process that has exited is restarted.
+const RESTART: Duration = Duration::from_millis(700);
+const FUTILE_TURNS_MAX: u32 = 1_000;

@@ -1,0 +1,230 @@
+//! One simulated machine: its disk, its clocks, and what it runs.
+
+use std::{mem, time::Duration};
+
+#[cfg(feature = "tcp")]
+use crate::sim::process::InstanceSettings;
+use crate::{
+    config::Config,
+    id::NodeId,
+    node::{MemberEntry, Node, Status},
+    sim::{
+        Rng,
+        clock::LocalClock,
+        disk::{Disk, Image},
+        process::Process,
+        rng::mix,
+    },
+};
+
+/// A machine.
+#[derive(Debug)]
+pub(super) struct Machine {
+    /// The name of the machine. For a host, it is also the name that the transport uses.
+    pub(super) id: NodeId,
+    seed: u64,
+    pub(super) setup: Setup,
+    /// The configuration of its next start. An instance takes only the limits from it.
+    pub(super) config: Config,
+    /// The id of the member that has run on it last.
+    pub(super) member: Option<NodeId>,
+    pub(super) disk_thread: bool,
+    /// The size of the log's segments from the next start on.
+    pub(super) segment_bytes: u64,
+    pub(super) disk: Disk,
+    pub(super) clock: LocalClock,
+    pub(super) state: State,
+    /// The time until which the process is paused.
+    pub(super) paused_until: Duration,
+    /// The number of times that the process has started.
+    pub(super) lives: u64,
+    /// The number of hosts that its processes have opened.
+    pub(super) openings: u64,
+    /// The start count that peers are connected to, or 0 while the process is down.
+    pub(super) connected: u64,
+    /// The number of its connections that were broken manually.
+    pub(super) disconnects: u64,
+    /// Whether the process has just ended without closing its connections.
+    pub(super) lost_power: bool,
+    /// A copy of the disk from the end of an earlier boot.
+    pub(super) image: Option<Image>,
+    /// Whether a destructive fault has affected its member, so that this need not survive.
+    pub(super) destroyed: bool,
+    /// Whether the last such fault has left an empty disk.
+    pub(super) wiped: bool,
+    /// Whether the disk has lost data since the last start, so that earlier promises are void.
+    pub(super) has_lost_data: bool,
+    /// Whether a fault may have left an incomplete write on its disk.
+    pub(super) is_torn: bool,
+    /// Whether its next start has `accept_cut_tail` set.
+    pub(super) accepts_cut_tail: bool,
+}
+
+/// The way in which a machine runs quorate.
+#[derive(Debug)]
+pub(super) enum Setup {
+    /// A host with a transport and the log, as under a `Driver`.
+    Host,
+    /// A self-healing host on the application's own loop, with a `Store` or the log.
+    HealingHost { uses_store: bool },
+    /// The parts of a `Member`.
+    #[cfg(feature = "tcp")]
+    Instance(Box<InstanceSettings>),
+    /// A remote client or a `ClientHost`, and no member.
+    Client,
+}
+
+#[derive(Debug)]
+pub(super) enum State {
+    Up(Box<Process>),
+    /// Stopped until this time.
+    Down(Duration),
+    /// Stopped permanently, for this reason.
+    Dead(String),
+}
+
+impl Machine {
+    pub(super) fn new(setup: Setup, config: Config, seed: u64, disk: Disk) -> Self {
+        let id = config.id();
+        Self {
+            id,
+            seed,
+            member: matches!(setup, Setup::Host).then_some(id),
+            setup,
+            config,
+            disk_thread: true,
+            segment_bytes: SEGMENT_BYTES,
+            disk,
+            clock: LocalClock::start(Duration::ZERO),
+            state: State::Down(Duration::ZERO),
+            paused_until: Duration::ZERO,
+            lives: 0,
+            openings: 0,
+            connected: 0,
+            disconnects: 0,
+            lost_power: false,
+            image: None,
+            destroyed: false,
+            wiped: false,
+            has_lost_data: false,
+            is_torn: false,
+            accepts_cut_tail: false,
+        }
+    }
+
+    /// Counts a start, and returns the randomness of the new process.
+    pub(super) fn boot(&mut self, now: Duration) -> Rng {
+        self.lives += 1;
+        self.clock.restart(now);
+        Rng::stream(self.seed, mix(self.id.as_u64()) ^ self.lives)
+    }
+
+    /// Kills the process, and starts the next one at `starts_at`.
+    pub(super) fn kill(&mut self, starts_at: Duration) {
+        self.state = State::Down(starts_at);
+        self.paused_until = Duration::ZERO;
+        self.disk.crash(None);
+    }
+
+    /// Sets the time of the next start, if the process is down.
+    #[cfg(feature = "tcp")]
+    pub(super) fn start_at(&mut self, time: Duration) {
+        if let State::Down(starts_at) = &mut self.state {
+            *starts_at = time;
+        }
+    }
+
+    /// Gives the disk other contents. The process must be down.
+    pub(super) fn replace_disk(&mut self, image: Image) {
+        self.disk.replace(image);
+        self.has_lost_data = true;
+    }
+
+    /// Empties the disk. The process must be down.
+    pub(super) fn empty_disk(&mut self) {
+        self.replace_disk(Image::default());
+    }
+
+    /// Records the id of the running member. `is_new` is whether no store has had it before.
+    pub(super) fn set_member(&mut self, member: NodeId, is_new: bool) {
+        if mem::replace(&mut self.member, Some(member)).is_some() && is_new {
+            // The damage of its predecessor does not concern it.
+            self.destroyed = false;
+            self.wiped = false;
+            self.is_torn = false;
+            self.image = None;
+        }
+    }
+
+    /// Returns whether it rejoins under a new id after the loss of its data.
+    pub(super) fn heals(&self) -> bool {
+        !matches!(self.setup, Setup::Host)
+    }
+
+    pub(super) fn runs_member(&self) -> bool {
+        !matches!(self.setup, Setup::Client)
+    }
+
+    pub(super) fn is_instance(&self) -> bool {
+        match self.setup {
+            #[cfg(feature = "tcp")]
+            Setup::Instance(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Returns the name that the transports have for its member.
+    pub(super) fn address(&self) -> Option<NodeId> {
+        if self.is_instance() { self.member } else { Some(self.id) }
+    }
+
+    /// Returns the entry of its member in the membership of `status`.
+    pub(super) fn entry<'a>(&self, status: &'a Status) -> Option<&'a MemberEntry> {
+        status.members.get(&self.member?)
+    }
+
+    /// Returns whether `status` lists its member as a voter.
+    pub(super) fn votes_in(&self, status: &Status) -> bool {
+        self.entry(status).is_some_and(|entry| entry.voter)
+    }
+
+    pub(super) fn process(&self) -> Option<&Process> {
+        match &self.state {
+            State::Up(process) => Some(process),
+            _ => None,
+        }
+    }
+
+    pub(super) fn process_mut(&mut self) -> Option<&mut Process> {
+        match &mut self.state {
+            State::Up(process) => Some(process),
+            _ => None,
+        }
+    }
+
+    /// Returns the node of its process. An instance has none while it looks for its cluster.
+    pub(super) fn node(&self) -> Option<&Node> {
+        self.process()?.node()
+    }
+
+    /// Returns the time of the machine's next action.
+    pub(super) fn next_at(&self) -> Option<Duration> {
+        match &self.state {
+            State::Up(process) => Some(process.next_at().max(self.paused_until)),
+            State::Down(until) => Some(*until),
+            State::Dead(_) => None,
+        }
+    }
+
+    /// Reschedules the ticks after a change of the clock.
+    pub(super) fn clock_changed(&mut self, now: Duration) {
+        if let Some(process) = self.process_mut() {
+            process.turn_by(now);
+        }
+    }
+}
+
+/// The data directory of a member.
+pub(super) const DIR: &str = "/data";
+/// Small, so that segments are changed often.
+const SEGMENT_BYTES: u64 = 64 << 10;

@@ -1,0 +1,176 @@
+//! A host, and the simulated threads that work for it.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Waker},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use super::{HOP, Line};
+use crate::{
+    client::Client,
+    driver::{BackgroundTask, Host, Transport as _, Turn, Woken, Writer},
+    sim::{Rng, disk::Disk},
+    time::Now,
+};
+
+pub(in crate::sim) struct HostLoop {
+    pub(in crate::sim) host: Host,
+    client: Client,
+    threads: Threads,
+    /// The background tasks, each with the time at which it takes effect.
+    chores: VecDeque<(Duration, BackgroundTask)>,
+    /// The time at which the disk finishes its current write.
+    written_at: Option<Duration>,
+}
+
+/// The way in which a host is run.
+enum Threads {
+    /// As under a `Driver`, with a disk thread or without.
+    Driver(Option<Writer>),
+    /// On the application's own loop, with disk jobs or without.
+    Manual(Jobs),
+}
+
+/// The disk jobs that a host has spawned, and that have not run.
+pub(super) type Jobs = Arc<Mutex<VecDeque<Box<dyn FnOnce() + Send>>>>;
+
+impl HostLoop {
+    /// Runs a host that has a transport.
+    pub(super) fn driven(mut host: Host, has_disk_thread: bool) -> Self {
+        let writer = has_disk_thread.then(|| host.simulated_writer()).flatten();
+        Self::new(host, Threads::Driver(writer))
+    }
+
+    /// Runs a host whose turns return its messages.
+    pub(super) fn manual(host: Host, jobs: Jobs) -> Self {
+        Self::new(host, Threads::Manual(jobs))
+    }
+
+    fn new(host: Host, threads: Threads) -> Self {
+        Self { client: host.client(), host, threads, chores: VecDeque::new(), written_at: None }
+    }
+
+    /// Returns the time at which a background task needs a turn.
+    pub(super) fn chore_at(&self) -> Duration {
+        self.chores.front().map_or(Duration::MAX, |(at, _)| *at)
+    }
+
+    pub(super) fn written_at(&self) -> Option<Duration> {
+        self.written_at
+    }
+
+    /// Completes the write that is due. Returns whether the host then needs a turn.
+    pub(super) fn finish_write(&mut self, now: Duration) -> bool {
+        if self.written_at.take_if(|at| *at <= now).is_none() {
+            return false;
+        }
+        match &mut self.threads {
+            Threads::Driver(writer) => writer.iter_mut().for_each(Writer::publish_results),
+            Threads::Manual(_) => self.host.hold_disk_results(false),
+        }
+        true
+    }
+
+    /// Runs the background tasks that are due, and one turn.
+    pub(super) fn turn(
+        &mut self,
+        now: Duration,
+        shown: Now,
+        disk: &Disk,
+        line: &mut Line,
+        rng: &mut Rng,
+    ) -> Turn {
+        disk.begin_turn();
+        while self.chore_at() <= now {
+            let done = self.chores.pop_front().and_then(|(_, chore)| chore.run());
+            done.into_iter().for_each(|done| self.host.background_task_done(done));
+        }
+        if let Threads::Driver(writer) = &self.threads {
+            if writer.is_some() {
+                // Background tasks also have their own thread.
+                disk.begin_turn();
+            }
+            // This turn handles everything that is pending.
+            self.client.signal().poll_stopped();
+        }
+        let mut turn = self.host.turn(shown);
+        turn.messages.drain(..).for_each(|message| line.send(message));
+        for chore in turn.housework.drain(..) {
+            let at = now + rng.between(Duration::from_millis(1), CHORE_MAX);
+            let at = self.chores.back().map_or(at, |last| at.max(last.0));
+            self.chores.push_back((at, chore));
+        }
+        turn
+    }
+
+    /// Returns the reading of the host's clock at which it wants its next turn, or `None` if it
+    /// wants one at once.
+    pub(super) fn next_turn(&mut self, turn: &Turn, shown: Now) -> Option<Duration> {
+        if turn.more || self.has_work() {
+            return None;
+        }
+        Some(match self.threads {
+            Threads::Driver(_) => self.host.sleep_until(turn.next_tick),
+            Threads::Manual(_) => shown.mono + turn.timeout.max(HOP),
+        })
+    }
+
+    /// Lets the disk begin the pending writes at `now`, unless it is busy.
+    pub(super) fn start_write(&mut self, now: Duration, disk: &Disk) {
+        if self.written_at.is_some() {
+            return;
+        }
+        disk.begin_turn();
+        let rests = match &mut self.threads {
+            Threads::Driver(writer) => {
+                writer.as_mut().and_then(|writer| writer.work().then(|| writer.rests()))
+            }
+            Threads::Manual(jobs) => {
+                let job = jobs.lock().pop_front();
+                self.host.hold_disk_results(job.is_some());
+                job.map(|job| job()).map(|()| Duration::ZERO)
+            }
+        };
+        self.written_at = rests.map(|rests| now + disk.busy().max(HOP).max(rests));
+    }
+
+    /// Returns whether the host has input that it can process now.
+    pub(super) fn has_work(&self) -> bool {
+        match self.threads {
+            Threads::Driver(_) => {
+                !self.host.node().is_blocked() && self.client.signal().has_work(false)
+            }
+            Threads::Manual(_) => is_woken(self.host.woken()),
+        }
+    }
+
+    /// Lets the threads finish their work, as they do before the next host opens the store.
+    #[cfg(feature = "tcp")]
+    pub(super) fn close(mut self) {
+        if let Threads::Driver(Some(writer)) = &mut self.threads {
+            writer.work();
+        }
+        self.chores.drain(..).for_each(|(_, chore)| drop(chore.run()));
+    }
+}
+
+impl fmt::Debug for HostLoop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.host.fmt(f)
+    }
+}
+
+/// Returns whether a loop that awaits `woken` would take another turn.
+pub(in crate::sim) fn is_woken(mut woken: Woken) -> bool {
+    // The first poll only yields.
+    (0..2).any(|_| Pin::new(&mut woken).poll(&mut Context::from_waker(Waker::noop())).is_ready())
+}
+
+/// The maximum duration of a background task.
+const CHORE_MAX: Duration = Duration::from_millis(20);

@@ -1,0 +1,64 @@
+//! The transport of a simulated process.
+
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+
+use crate::{
+    driver::Transport,
+    id::NodeId,
+    node::{Message, Peer},
+    sim::{disk::Disk, prices::Spent},
+};
+
+/// The transport of all hosts of one process. It records how far the turn had got with each
+/// message.
+#[derive(Clone, Debug)]
+pub(super) struct Line {
+    disk: Disk,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    sent: Vec<Sent>,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+#[derive(Debug)]
+pub(super) struct Sent {
+    /// The time that the turn had waited for the disk.
+    pub(super) waited: Duration,
+    pub(super) spent: Spent,
+    pub(super) message: Message,
+}
+
+impl Line {
+    pub(super) fn new(disk: Disk) -> Self {
+        Self { disk, state: Arc::default() }
+    }
+
+    /// Returns the messages sent since the last call.
+    pub(super) fn take(&self) -> Vec<Sent> {
+        mem::take(&mut self.state.lock().sent)
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(super) fn set_peers(&self, peers: BTreeMap<NodeId, Peer>) {
+        self.state.lock().peers = peers;
+    }
+}
+
+impl Transport for Line {
+    fn send(&mut self, message: Message) {
+        // A machine without power sends nothing.
+        if !self.disk.is_dark() {
+            let sent = Sent { waited: self.disk.busy(), spent: Spent::now(), message };
+            self.state.lock().sent.push(sent);
+        }
+    }
+
+    fn peers(&self) -> BTreeMap<NodeId, Peer> {
+        self.state.lock().peers.clone()
+    }
+}

@@ -1,0 +1,282 @@
+//! The process on a machine: its member, its clients and its application.
+
+mod host;
+#[cfg(feature = "tcp")]
+mod instance;
+mod line;
+mod start;
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use futures_util::future::LocalBoxFuture;
+
+#[cfg(feature = "tcp")]
+pub(super) use self::instance::{Connection, InstanceLoop, InstanceSettings, PORT};
+use self::line::Line;
+pub(super) use self::{
+    host::{HostLoop, is_woken},
+    start::Failure,
+};
+use crate::{
+    client::{
+        Client,
+        call::Call,
+        state::remote_queue::{ConnectionEvent, RemoteQueue},
+    },
+    driver::{Host, Inbox},
+    node::{Ended, Message, Node},
+    sim::{
+        Application, Instance, Rng,
+        clients::{Outside, Port},
+        machine::{Machine, State},
+        prices::Spent,
+    },
+};
+
+pub(super) struct Process {
+    /// `None` if the machine has only a worker, or its instance has no node.
+    host: Option<HostLoop>,
+    #[cfg(feature = "tcp")]
+    pub(super) instance: Option<Box<InstanceLoop>>,
+    pub(super) inbox: Inbox,
+    /// A client of the member.
+    client: Client,
+    application: Box<dyn Application>,
+    /// The application's client, if it does not use the local member.
+    pub(super) outside: Option<Outside>,
+    /// The port for ZooKeeper clients, once one has connected.
+    pub(super) port: Option<Box<Port>>,
+    pub(super) rng: Rng,
+    line: Line,
+    /// The time of the next turn.
+    turn_at: Duration,
+    /// The time at which the application is polled next.
+    poll_at: Duration,
+    /// The time until which the member's thread computes or waits for the disk.
+    busy_until: Duration,
+    /// The time until which it computes.
+    working_until: Duration,
+    /// The number of consecutive turns that have done no work, and asked for another at once.
+    pub(super) futile_turns: u32,
+}
+
+/// The result of a turn.
+pub(super) struct TurnOutput {
+    /// The sent messages, each with its departure time.
+    pub(super) sent: Vec<(Duration, Message)>,
+    pub(super) ended: Option<Ended>,
+}
+
+impl Machine {
+    /// Runs a turn of the host, if one is due. With `has_costs`, its work takes time.
+    pub(super) fn turn(&mut self, now: Duration, has_costs: bool) -> Option<TurnOutput> {
+        let State::Up(up) = &mut self.state else {
+            return None;
+        };
+        if up.host.as_mut().is_some_and(|host| host.finish_write(now)) {
+            up.turn_by(now);
+        }
+        if up.turn_due() > now || self.disk.is_dark() {
+            return None;
+        }
+        let shown = self.clock.show(now);
+        let Some(host) = &mut up.host else {
+            up.turn_at =
+                up.turn_without_host(shown).map_or(Duration::MAX, |at| self.clock.when(at));
+            up.poll_at = now;
+            return None;
+        };
+        let before = Spent::now();
+        let turn = host.turn(now, shown, &self.disk, &mut up.line, &mut up.rng);
+        let after = Spent::now();
+        let cost = |spent: Spent| if has_costs { spent.since(before) } else { Duration::ZERO };
+        up.working_until = now + cost(after);
+        up.busy_until = up.working_until + self.disk.busy();
+        host.start_write(up.working_until, &self.disk);
+        let next_turn = host.next_turn(&turn, shown);
+        up.turn_at = next_turn.map_or(now + HOP, |at| self.clock.when(at));
+        let is_futile = next_turn.is_none() && after == before;
+        up.futile_turns = if is_futile { up.futile_turns + 1 } else { 0 };
+        if turn.told {
+            up.poll_by(up.working_until);
+        }
+        let sent = up.line.take().into_iter();
+        let sent = sent.map(|sent| (now + sent.waited + cost(sent.spent), sent.message)).collect();
+        Some(TurnOutput { sent, ended: turn.ended })
+    }
+
+    /// Polls the application, if that is due, and again after `interval` at the latest.
+    pub(super) fn poll(&mut self, now: Duration, interval: Duration) {
+        let State::Up(up) = &mut self.state else {
+            return;
+        };
+        if up.poll_at > now {
+            return;
+        }
+        up.poll_at = now + interval;
+        // The application ends with its member, which a host reports only after its last write.
+        if up.client.mailbox().is_closed() {
+            return;
+        }
+        up.application.poll(&mut Instance {
+            client: up.outside.as_ref().map_or(&up.client, Outside::client),
+            node: self.id,
+            life: self.lives,
+            now: self.clock.show(now).mono,
+            rng: &mut up.rng,
+        });
+        up.wake(now);
+    }
+
+    /// Asks for the permission to stop, through the pre-stop probe of the way to run.
+    pub(super) fn may_stop(&self) -> Option<LocalBoxFuture<'static, Result<(), String>>> {
+        let process = self.process()?;
+        #[cfg(feature = "tcp")]
+        if let Some(instance) = &process.instance {
+            return Some(instance.may_stop(self.member?));
+        }
+        let probes = process.host()?.probes();
+        Some(Box::pin(async move { probes.may_stop_async().await }))
+    }
+}
+
+impl Process {
+    fn new(
+        client: Client,
+        inbox: Inbox,
+        line: Line,
+        application: Box<dyn Application>,
+        rng: Rng,
+        starts_at: Duration,
+    ) -> Self {
+        Self {
+            host: None,
+            #[cfg(feature = "tcp")]
+            instance: None,
+            inbox,
+            client,
+            application,
+            outside: None,
+            port: None,
+            rng,
+            line,
+            turn_at: starts_at,
+            poll_at: starts_at,
+            busy_until: starts_at,
+            working_until: Duration::ZERO,
+            futile_turns: 0,
+        }
+    }
+
+    pub(super) fn host(&self) -> Option<&Host> {
+        self.host.as_ref().map(|running| &running.host)
+    }
+
+    pub(super) fn node(&self) -> Option<&Node> {
+        self.host().map(Host::node)
+    }
+
+    pub(super) fn node_mut(&mut self) -> Option<&mut Node> {
+        self.host.as_mut().map(|running| running.host.node_mut())
+    }
+
+    /// Returns a client of the member.
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the time of its next action.
+    pub(super) fn next_at(&self) -> Duration {
+        let written = self.host.as_ref().and_then(HostLoop::written_at);
+        let outside = self.outside.as_ref().map(Outside::next_at);
+        let next = written.into_iter().chain(outside).fold(self.poll_at, Duration::min);
+        #[cfg(feature = "tcp")]
+        let next = self.instance.as_ref().map_or(next, |instance| next.min(instance.next_at()));
+        next.min(self.turn_due())
+    }
+
+    /// Returns whether the host is still in its last turn.
+    pub(super) fn is_in_turn(&self, now: Duration) -> bool {
+        self.busy_until > now
+    }
+
+    /// Returns the time at which the member's thread has finished its counted work so far.
+    pub(super) fn working_until(&self) -> Duration {
+        self.working_until
+    }
+
+    /// Occupies the member's thread, which also serves the sockets of clients, for `cost`.
+    pub(super) fn charge(&mut self, now: Duration, cost: Duration) {
+        self.working_until = self.working_until.max(now) + cost;
+        self.busy_until = self.busy_until.max(now) + cost;
+    }
+
+    /// Returns the time at which the disk finishes the writes that have begun.
+    pub(super) fn disk_busy_until(&self) -> Duration {
+        self.busy_until.max(self.host.as_ref().and_then(HostLoop::written_at).unwrap_or_default())
+    }
+
+    /// Wakes the host and the application's client, if calls have been made on them.
+    pub(super) fn wake(&mut self, now: Duration) {
+        self.notice_input(now + HOP);
+        if let Some(outside) = &mut self.outside {
+            outside.wake(now);
+        }
+    }
+
+    /// Gives the host a turn at `at`, if it has input that it can process.
+    pub(super) fn notice_input(&mut self, at: Duration) {
+        if self.host.as_ref().is_some_and(HostLoop::has_work) {
+            self.turn_by(at);
+        }
+    }
+
+    /// Schedules a turn for `at` at the latest.
+    pub(super) fn turn_by(&mut self, at: Duration) {
+        self.turn_at = self.turn_at.min(at);
+    }
+
+    /// Schedules a poll of the application for `at` at the latest.
+    pub(super) fn poll_by(&mut self, at: Duration) {
+        self.poll_at = self.poll_at.min(at);
+    }
+
+    /// Delivers events on the connection `number` of a remote client.
+    pub(super) fn connection_events(
+        &mut self,
+        now: Duration,
+        remote_queue: &Arc<RemoteQueue>,
+        number: u64,
+        events: Vec<ConnectionEvent>,
+    ) {
+        let connection_events = events.into_iter().map(|event| (number, event)).collect();
+        self.client
+            .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
+        self.turn_by(now);
+    }
+
+    fn turn_due(&self) -> Duration {
+        let chore = self.host.as_ref().map_or(Duration::MAX, HostLoop::chore_at);
+        self.turn_at.min(chore).max(self.busy_until)
+    }
+
+    /// Serves the handles of an instance that has no node. Returns the reading of the clock at
+    /// which that is due again.
+    #[cfg_attr(not(feature = "tcp"), expect(unused_variables, reason = "there is no instance"))]
+    fn turn_without_host(&self, shown: crate::time::Now) -> Option<Duration> {
+        #[cfg(feature = "tcp")]
+        if let Some(instance) = &self.instance {
+            return Some(instance.turn_placeholder(shown));
+        }
+        None
+    }
+}
+
+impl fmt::Debug for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Process").field("host", &self.host).finish_non_exhaustive()
+    }
+}
+
+/// The wake-up latency of a thread.
+const HOP: Duration = Duration::from_micros(30);

@@ -1,0 +1,120 @@
+//! The start of a process, for each way to run.
+
+use std::{mem, path::Path, sync::Arc, time::Duration};
+
+use super::{HostLoop, Line, Process, host::Jobs};
+use crate::{
+    config::Config,
+    driver::{Host, HostContext, HostError, Inbox, Log, Storage},
+    node::Restored,
+    sim::{
+        Application, Rng,
+        machine::{DIR, Machine, Setup},
+    },
+    store::StoreError,
+    wal::{Wal, WalError, WalOptions},
+};
+
+/// The reason why a process does not start, or has stopped without its node.
+#[derive(Debug)]
+pub(in crate::sim) struct Failure {
+    /// Whether the disk has refused an operation, so that another start may succeed.
+    pub(in crate::sim) is_transient: bool,
+    pub(in crate::sim) why: String,
+}
+
+impl Machine {
+    /// Opens the store, and returns a process that runs `application`.
+    pub(in crate::sim) fn open(
+        &mut self,
+        now: Duration,
+        application: Box<dyn Application>,
+    ) -> Result<Process, Failure> {
+        let mut rng = self.boot(now);
+        let mut config = self.config.clone();
+        config.accept_cut_tail |= mem::take(&mut self.accepts_cut_tail);
+        let line = Line::new(self.disk.clone());
+        let host = match self.setup {
+            Setup::Host => self.open_host(config, &line, &mut rng)?,
+            Setup::HealingHost { uses_store } => {
+                self.clock.jump(now, CLOCK_ORIGIN);
+                self.clock.advance(now);
+                self.open_healing_host(config, uses_store, &mut rng)?
+            }
+            #[cfg(feature = "tcp")]
+            Setup::Instance(_) => return self.open_instance(now, config, line, application, rng),
+            Setup::Client => {
+                let context = HostContext::simulated(Inbox::new(), self.clock.handle());
+                let client = context.client();
+                return Ok(Process::new(client, context.inbox, line, application, rng, now));
+            }
+        };
+        // Opening the store takes no time, unless the disk is slow.
+        let opened = if self.disk.is_slow() { now + self.disk.busy() } else { now };
+        let client = host.host.client();
+        let mut process = Process::new(client, host.host.inbox(), line, application, rng, opened);
+        process.host = Some(host);
+        self.openings += 1;
+        Ok(process)
+    }
+
+    fn open_host(&self, config: Config, line: &Line, rng: &mut Rng) -> Result<HostLoop, HostError> {
+        let (wal, restored) = self.open_log(&config, rng)?;
+        let log = Log::Wal(Box::new(wal));
+        let host = Host::new(config, log, restored, line.clone(), Inbox::new())?;
+        let mut secrets = Rng::new(rng.next());
+        let host = host.simulated(self.clock.handle(), move || secrets.bytes());
+        Ok(HostLoop::driven(host, self.disk_thread))
+    }
+
+    fn open_healing_host(
+        &self,
+        config: Config,
+        uses_store: bool,
+        rng: &mut Rng,
+    ) -> Result<HostLoop, HostError> {
+        let storage: Storage =
+            if uses_store { self.disk.clone().into() } else { self.open_log(&config, rng)?.into() };
+        let mut entropy = Rng::new(rng.next());
+        let mut builder = Host::builder(config)
+            .self_healing()
+            .simulated(self.clock.handle(), move || entropy.bytes());
+        let jobs = Jobs::default();
+        if self.disk_thread {
+            let queue = Arc::clone(&jobs);
+            builder = builder.disk_jobs(move |job| queue.lock().push_back(job));
+        }
+        Ok(HostLoop::manual(builder.open(storage)?, jobs))
+    }
+
+    pub(super) fn open_log(
+        &self,
+        config: &Config,
+        rng: &mut Rng,
+    ) -> Result<(Wal, Restored), WalError> {
+        let mut entropy = [0; 32];
+        entropy[..16].copy_from_slice(&rng.bytes());
+        let options = WalOptions {
+            entropy: Some(entropy),
+            segment_bytes: self.segment_bytes,
+            stream_entries: true,
+            ..WalOptions::default()
+        };
+        let fs = Arc::new(self.disk.clone());
+        Wal::open_with(fs, Path::new(DIR), config.cluster(), config.id(), options)
+    }
+}
+
+impl From<HostError> for Failure {
+    fn from(error: HostError) -> Self {
+        let is_transient = matches!(
+            error,
+            HostError::Wal(WalError::Io { .. } | WalError::NoSpace { .. })
+                | HostError::Store(StoreError::Commit(_))
+        );
+        Self { is_transient, why: error.to_string() }
+    }
+}
+
+/// The first reading of the clock of an application's own loop, which may have any origin.
+const CLOCK_ORIGIN: Duration = Duration::from_secs(1_700_000_000);

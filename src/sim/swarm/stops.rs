@@ -1,0 +1,68 @@
+//! Checks that a voter gets the permission to stop exactly if a quorum remains without it.
+
+use std::{
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use super::progress::Bounds;
+use crate::{
+    id::NodeId,
+    sim::{Cluster, Rng, Violation},
+};
+
+/// Asks voters for the permission, first with all of them up, and then with a bare quorum.
+pub(super) fn check(
+    cluster: &mut Cluster,
+    live: &[NodeId],
+    bounds: Bounds,
+    rng: &mut Rng,
+) -> Result<(), Violation> {
+    cluster.run_for(bounds.catch_up())?;
+    let mut others = cluster.voters();
+    let count = others.len();
+    if !others.iter().all(|voter| live.contains(voter) && !cluster.is_leaving(*voter)) {
+        return Ok(());
+    }
+    let asker = others.swap_remove(rng.below(count as u64) as usize);
+    let spare = (count - 1) / 2;
+    if spare > 0 {
+        if let Err(why) = ask(cluster, asker, bounds)? {
+            let why = format!("{asker} may not stop, although all {count} voters are up: {why}");
+            return Err(cluster.violation("stops", why));
+        }
+        if ask(cluster, others[0], bounds)?.is_ok() {
+            let why = format!("{asker} and {} both have permission to stop", others[0]);
+            return Err(cluster.violation("stops", why));
+        }
+    }
+    for other in &others[..spare] {
+        cluster.crash(*other, None, 2 * DECISION_MAX);
+    }
+    cluster.run_for(rng.between(Duration::ZERO, Duration::from_secs(2)))?;
+    if ask(cluster, asker, bounds)?.is_ok() {
+        let why = format!("{asker} may stop, although {spare} other of {count} voters are down");
+        return Err(cluster.violation("stops", why));
+    }
+    cluster.heal();
+    cluster.run_for(bounds.catch_up())
+}
+
+/// Returns the decision on one request.
+fn ask(
+    cluster: &mut Cluster,
+    voter: NodeId,
+    bounds: Bounds,
+) -> Result<Result<(), String>, Violation> {
+    let machine = cluster.machine(voter).expect("a live voter has a machine");
+    let Some(mut request) = machine.may_stop() else { return Ok(Err("it is down".to_owned())) };
+    cluster.run_until(DECISION_MAX + bounds.call(), |_| {
+        match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(decision) => Some(decision),
+            Poll::Pending => None,
+        }
+    })
+}
+
+/// The request timeout, and a margin.
+const DECISION_MAX: Duration = Duration::from_secs(12);

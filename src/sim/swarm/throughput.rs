@@ -1,0 +1,124 @@
+//! Checks that the throughput of a client under a lasting load recovers after a refusal.
+//!
+//! This has a small cluster of its own, because every watch of the other workloads would have to
+//! follow its thousands of writes per second.
+
+use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
+
+use crate::{
+    client::{Client, Completion, Error, Session, Written},
+    config::Limits,
+    path::Path,
+    sim::{
+        Cluster, Plan, Program, Rng, Violation, builder::MachineKind, clients::ClientKind, sleep,
+    },
+};
+
+/// The state that the client shares with the check.
+#[derive(Default)]
+struct Shared {
+    has_sent_burst: Cell<bool>,
+    outcome: Cell<Option<Result<(), String>>>,
+}
+
+/// Runs the load on a machine beside a new cluster.
+pub(super) fn check(
+    plan: &Plan,
+    machines: MachineKind,
+    clients: ClientKind,
+) -> Result<(), Violation> {
+    let round_trip = Rng::stream(plan.seed(), STREAM).between(Duration::ZERO, ROUND_TRIP_MAX);
+    let limits = Limits { session_pending_bytes_max: BURST * BURST_BYTES / 2, ..Limits::default() };
+    let builder = Cluster::builder()
+        .plan(plan)
+        .machines(machines)
+        .clients(clients)
+        .costs(true)
+        .round_trips(move |_, _| round_trip)
+        .config(move |config| config.limits(limits.clone()));
+    let mut cluster = builder.build().expect("these limits are valid");
+    // Each new connection would bring another refusal.
+    cluster.break_ppm = 0;
+    cluster.run_until(RECOVERY_MAX, |cluster| cluster.leader())?;
+    let shared = Rc::new(Shared::default());
+    let own = cluster.add_client_machine();
+    let state = Rc::clone(&shared);
+    cluster.application = Box::new(move |machine| {
+        let state = Rc::clone(&state);
+        Box::new(Program::new(async move |client: Client| {
+            if machine == own {
+                state.outcome.set(Some(load(&client, &state).await));
+            }
+        }))
+    });
+    let server = cluster.run_until(2 * RECOVERY_MAX, |cluster| {
+        let server = cluster.machine(own)?.process()?.outside.as_ref()?.server();
+        server.filter(|_| shared.has_sent_burst.get())
+    })?;
+    // The client repeats the burst on its next connection, so it must handle the refusal itself.
+    cluster.crash(server, None, Duration::from_millis(1));
+    let result = cluster.run_until(2 * RECOVERY_MAX, |_| shared.outcome.take())?;
+    result.map_err(|why| cluster.violation("throughput", why))
+}
+
+/// Writes at a constant rate. A burst makes the member refuse some writes, and the client slow
+/// down.
+async fn load(client: &Client, shared: &Shared) -> Result<(), String> {
+    let session = loop {
+        if let Ok(session) = client.open_session(RECOVERY_MAX).await {
+            break session;
+        }
+    };
+    let mut writes = VecDeque::new();
+    let start = client.now();
+    let mut burst_at = None;
+    let mut has_slowed = false;
+    for round in 1.. {
+        sleep(client, (start + INTERVAL * round).saturating_sub(client.now())).await;
+        take_results(&mut writes).map_err(|error| format!("a write has failed: {error}"))?;
+        let since_burst = burst_at.map_or(Duration::ZERO, |at| client.now() - at);
+        // The burst itself is gone within a few round trips.
+        let is_behind = writes.len() > BACKLOG_USUAL;
+        has_slowed |= is_behind && since_burst > Duration::from_millis(500);
+        if has_slowed && !is_behind {
+            break;
+        }
+        if since_burst > RECOVERY_MAX {
+            let state = if has_slowed { "is still behind" } else { "was never slowed down" };
+            let waiting = writes.len();
+            return Err(format!("after a burst, the client {state}; {waiting} writes wait"));
+        }
+        if round == WARM_UP_ROUNDS {
+            burst_at = Some(client.now());
+            shared.has_sent_burst.set(true);
+            writes.extend((0..BURST).map(|_| write(&session, BURST_BYTES)));
+        }
+        writes.extend((0..WRITES_PER_ROUND).map(|_| write(&session, 8)));
+    }
+    Ok(())
+}
+
+fn write(session: &Session, bytes: usize) -> Completion<Written> {
+    session.set(&Path::root(), vec![7; bytes], None)
+}
+
+/// Removes the writes that have completed.
+fn take_results(writes: &mut VecDeque<Completion<Written>>) -> Result<(), Error> {
+    while let Some(result) = writes.front_mut().and_then(Completion::try_take) {
+        writes.pop_front();
+        result?;
+    }
+    Ok(())
+}
+
+/// 2,500 writes per second, which is twice the pace that follows a refusal.
+const INTERVAL: Duration = Duration::from_millis(10);
+const WRITES_PER_ROUND: usize = 25;
+const WARM_UP_ROUNDS: u32 = 30;
+const BURST: usize = 256;
+const BURST_BYTES: usize = 2_000;
+/// The writes of 100 ms.
+const BACKLOG_USUAL: usize = 10 * WRITES_PER_ROUND;
+const RECOVERY_MAX: Duration = Duration::from_secs(10);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(20);
+const STREAM: u64 = 0x58 << 32;

@@ -1,0 +1,152 @@
+//! One connection of a ZooKeeper client: its handshake, its pings and its pending requests.
+
+use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
+
+use super::Purpose;
+use crate::{
+    sim::clients::Socket,
+    zookeeper::proto::{ConnectRequest, ConnectResponse, OpCode, ReplyHeader, Request, Response},
+};
+
+pub(super) struct Link {
+    socket: Socket,
+    /// The session's timeout, once the handshake is answered.
+    timeout: Option<Duration>,
+    /// The time at which the client leaves, unless it hears from the server until then.
+    gives_up_at: Duration,
+    leaves_at: Duration,
+    sent_at: Duration,
+    last_xid: i32,
+    pending: VecDeque<(i32, OpCode, Purpose)>,
+}
+
+pub(super) struct Session {
+    pub(super) id: i64,
+    password: Vec<u8>,
+}
+
+/// A packet from the server.
+pub(super) enum Arrival<'a> {
+    /// The response to the handshake. `None` if the session has expired.
+    Session(Option<Session>),
+    /// An event for this path.
+    Event(&'a str),
+    Response(Purpose, ReplyHeader, Response<'a>),
+}
+
+impl Link {
+    /// Sends the handshake, which resumes `session` or opens a new one.
+    pub(super) fn new(
+        socket: Socket,
+        session: Option<&Session>,
+        last_zxid_seen: i64,
+        timeout: Duration,
+        gives_up_at: Duration,
+    ) -> Self {
+        let handshake = ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen,
+            timeout: timeout.as_millis() as i32,
+            session: session.map_or(0, |session| session.id),
+            password: Some(session.map_or(&[0; 16], |session| &session.password)),
+            read_only: Some(false),
+        };
+        let mut packet = Vec::new();
+        handshake.encode(&mut packet);
+        socket.send(&packet);
+        Self {
+            socket,
+            timeout: None,
+            gives_up_at,
+            leaves_at: Duration::MAX,
+            sent_at: Duration::ZERO,
+            last_xid: 0,
+            pending: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.timeout.is_some()
+    }
+
+    pub(super) fn is_over(&self, now: Duration) -> bool {
+        self.socket.is_closed() || now >= self.gives_up_at.min(self.leaves_at)
+    }
+
+    pub(super) fn leave_at(&mut self, time: Duration) {
+        self.leaves_at = time;
+    }
+
+    /// See [`Socket::was_resumed_late`].
+    pub(super) fn was_resumed_late(&self) -> Rc<Cell<bool>> {
+        self.socket.was_resumed_late()
+    }
+
+    pub(super) fn pending(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(super) fn has_register_write(&self) -> bool {
+        self.pending.iter().any(|(_, _, purpose)| matches!(purpose, Purpose::Write(_)))
+    }
+
+    pub(super) fn send(&mut self, request: &Request<'_>, purpose: Purpose, now: Duration) {
+        self.last_xid += 1;
+        let xid = if *request == Request::Ping { PING_XID } else { self.last_xid };
+        let mut packet = Vec::new();
+        request.encode(xid, &mut packet);
+        self.socket.send(&packet);
+        self.pending.push_back((xid, request.op(), purpose));
+        self.sent_at = now;
+    }
+
+    pub(super) fn ping_if_due(&mut self, now: Duration) {
+        if self.timeout.is_some_and(|timeout| now >= self.sent_at + timeout / 3) {
+            self.send(&Request::Ping, Purpose::Other, now);
+        }
+    }
+
+    /// Returns the next packet. Pass it to [`decode`](Self::decode) before the next call.
+    pub(super) fn receive(&mut self, now: Duration) -> Option<Vec<u8>> {
+        let packet = self.socket.receive()?;
+        let granted = || ConnectResponse::decode(&packet).map_or(0, |response| response.timeout);
+        let timeout = self.timeout.unwrap_or_else(|| Duration::from_millis(granted() as u64));
+        self.gives_up_at = now + timeout * 2 / 3;
+        Some(packet)
+    }
+
+    /// # Errors
+    ///
+    /// Fails if the packet is malformed, or does not answer the oldest request.
+    pub(super) fn decode<'a>(&mut self, packet: &'a [u8]) -> Result<Arrival<'a>, String> {
+        let malformed = |error| format!("a packet is malformed: {error}");
+        if self.timeout.is_none() {
+            let response = ConnectResponse::decode(packet).map_err(malformed)?;
+            self.timeout = Some(Duration::from_millis(response.timeout as u64));
+            let password = response.password.unwrap_or_default().to_vec();
+            let session = Session { id: response.session, password };
+            return Ok(Arrival::Session((response.timeout > 0).then_some(session)));
+        }
+        if packet.starts_with(&EVENT_XID.to_be_bytes()) {
+            let (_, Response::Event(event)) = Response::decode(None, packet).map_err(malformed)?
+            else {
+                unreachable!("a packet without an operation is an event");
+            };
+            return Ok(Arrival::Event(event.path));
+        }
+        let (xid, op, purpose) = self.pending.pop_front().ok_or("a response has no request")?;
+        let (header, response) = Response::decode(Some(op), packet).map_err(malformed)?;
+        if header.xid != xid {
+            return Err(format!("response {} has come in place of {xid}", header.xid));
+        }
+        Ok(Arrival::Response(purpose, header, response))
+    }
+
+    /// Closes the socket, and returns the purposes of the unanswered requests.
+    pub(super) fn close(self) -> impl Iterator<Item = Purpose> {
+        self.pending.into_iter().map(|(_, _, purpose)| purpose)
+    }
+}
+
+const EVENT_XID: i32 = -1;
+const PING_XID: i32 = -2;

@@ -1,0 +1,131 @@
+//! A ZooKeeper client's contender for the lock of the other workers, with Curator's names.
+//!
+//! Such a client has no lease, so it can learn late that it has lost the lock. It must still never
+//! overtake a holder, and its fenced writes must stop when its successor's begin.
+
+use std::time::Duration;
+
+use super::{EPHEMERAL_SEQUENTIAL, Purpose, create, link::Link};
+use crate::{
+    id::Zxid,
+    sim::{Instance, swarm::records::Records},
+    zookeeper::proto::{
+        ErrorCode, PartResponse, Request, Response, SetDataRequest, VersionRequest, WatchedRequest,
+    },
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Lock {
+    stage: Stage,
+    /// Whether the request of this stage is in flight.
+    is_pending: bool,
+    /// The beginning of the name of its znode.
+    prefix: String,
+    /// The path of that znode, once it was seen.
+    path: String,
+    next_attempt: Duration,
+}
+
+/// Each stage but `Waiting` has one request, which can be repeated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Stage {
+    #[default]
+    Creating,
+    Listing,
+    /// Until the children change.
+    Waiting,
+    ReadingToken,
+    Writing(Zxid),
+    Releasing,
+}
+
+impl Lock {
+    /// Sends the request of the current stage, unless that is in flight.
+    pub(super) fn advance(&mut self, link: &mut Link, at: &mut Instance<'_>) {
+        let is_resting = self.stage == Stage::Creating && at.now < self.next_attempt;
+        if self.is_pending || is_resting {
+            return;
+        }
+        let path = self.path.as_str();
+        let own = VersionRequest { path, version: -1 };
+        let text;
+        let request = match self.stage {
+            Stage::Waiting => return,
+            Stage::Creating => {
+                self.prefix = format!("_c_{:016x}-lock-", at.rng.next());
+                self.next_attempt = at.now + at.rng.exponential(ATTEMPT_INTERVAL);
+                text = format!("{PATH}/{}", self.prefix);
+                create(&text, &[], EPHEMERAL_SEQUENTIAL)
+            }
+            Stage::Listing => Request::GetChildren(WatchedRequest { path: PATH, watch: true }),
+            Stage::ReadingToken => Request::Exists(WatchedRequest { path, watch: false }),
+            Stage::Writing(token) => {
+                text = token.as_u64().to_string();
+                let set =
+                    SetDataRequest { path: WRITTEN, data: Some(text.as_bytes()), version: -1 };
+                Request::Multi(vec![Request::Check(own), Request::SetData(set)])
+            }
+            Stage::Releasing => Request::Delete(own),
+        };
+        link.send(&request, Purpose::Lock, at.now);
+        self.is_pending = true;
+    }
+
+    /// Handles an event, or the loss of the watches with their connection.
+    pub(super) fn notice(&mut self, path: &str) {
+        if path == PATH && self.stage == Stage::Waiting {
+            self.stage = Stage::Listing;
+        }
+    }
+
+    /// Handles the loss of the connection on which the request was in flight.
+    pub(super) fn interrupted(&mut self) {
+        self.is_pending = false;
+        if self.stage == Stage::Creating {
+            self.stage = Stage::Listing;
+        }
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        code: ErrorCode,
+        response: &Response<'_>,
+        records: &mut Records,
+    ) -> Result<(), String> {
+        self.is_pending = false;
+        self.stage = match (self.stage, response) {
+            (Stage::Creating, Response::Path(_)) => Stage::Listing,
+            (Stage::Listing, Response::Names(children)) => self.find_place(&children.names),
+            (Stage::ReadingToken, Response::Stat(stat)) => {
+                let token = Zxid::new(stat.czxid as u64);
+                records.check_successor(PATH, token)?;
+                Stage::Writing(token)
+            }
+            (Stage::Writing(token), Response::Multi(parts)) => {
+                if let Some(PartResponse::Done(_, Response::Stat(stat))) = parts.last() {
+                    records.wrote(PATH, Zxid::new(stat.mzxid as u64), token);
+                    records.zookeeper_locks += 1;
+                }
+                Stage::Releasing
+            }
+            _ if matches!(code, ErrorCode::Ok | ErrorCode::NoNode) => Stage::Creating,
+            (stage, _) => stage,
+        };
+        Ok(())
+    }
+
+    /// Returns the stage that follows from the contenders with these names.
+    fn find_place(&mut self, names: &[&str]) -> Stage {
+        let Some(own) = names.iter().find(|name| name.starts_with(&self.prefix)) else {
+            return Stage::Creating;
+        };
+        self.path = format!("{PATH}/{own}");
+        let first = names.iter().min_by_key(|name| name.rsplit('-').next());
+        if first == Some(own) { Stage::ReadingToken } else { Stage::Waiting }
+    }
+}
+
+pub(super) const PATH: &str = "/lock";
+const WRITTEN: &str = "/by-holder";
+/// The mean time between two attempts.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(3);

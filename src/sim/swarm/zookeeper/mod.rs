@@ -1,0 +1,251 @@
+//! A ZooKeeper client in each process (docs/design/testing.md, "ZooKeeper clients").
+//!
+//! It shares the registers and the lock of the other workers, appends to a queue of its own kind,
+//! and often reconnects while it has writes in flight.
+
+mod appends;
+mod link;
+mod lock;
+mod registers;
+
+use std::{cell::RefCell, rc::Rc, time::Duration};
+
+pub(super) use self::appends::{APPENDED, Appends};
+use self::{
+    link::{Arrival, Link, Session},
+    lock::Lock,
+    registers::Registers,
+};
+use super::records::Records;
+use crate::{
+    id::NodeId,
+    sim::{Application, Instance, clients::Sockets},
+    zookeeper::proto::{
+        AclEntry, CreateRequest, ErrorCode, Id, OpCode, ReplyHeader, Request, Response,
+    },
+};
+
+pub(super) struct ZooKeeperClient {
+    node: NodeId,
+    records: Rc<RefCell<Records>>,
+    sockets: Sockets,
+    /// Selects the server of the next connection.
+    choice: u64,
+    link: Option<Link>,
+    session: Option<Session>,
+    /// The number of appends in all its sessions so far.
+    appends: u64,
+    /// The highest zxid in any response.
+    zxid: i64,
+    dials_at: Duration,
+    acts_at: Duration,
+    registers: Registers,
+    lock: Lock,
+}
+
+/// The purpose of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    /// Its response needs no attention.
+    Other,
+    Append(u64),
+    /// The entry in the history of the registers, and the register.
+    Write(usize),
+    Read(usize, u64),
+    Lock,
+    Close,
+}
+
+impl ZooKeeperClient {
+    pub(super) fn new(node: NodeId, records: Rc<RefCell<Records>>, sockets: Sockets) -> Self {
+        Self {
+            node,
+            records,
+            sockets,
+            choice: node.as_u64(),
+            link: None,
+            session: None,
+            appends: 0,
+            zxid: 0,
+            dials_at: Duration::ZERO,
+            acts_at: Duration::ZERO,
+            registers: Registers::default(),
+            lock: Lock::default(),
+        }
+    }
+
+    /// Handles the packets that have arrived.
+    fn receive(&mut self, records: &mut Records, at: &Instance<'_>) -> Result<(), String> {
+        while let Some(packet) = self.link.as_mut().and_then(|link| link.receive(at.now)) {
+            let link = self.link.as_mut().expect("it has received");
+            match link.decode(&packet)? {
+                Arrival::Session(Some(session)) => self.session = Some(session),
+                Arrival::Session(None) => self.end_session(records),
+                Arrival::Event(path) => {
+                    self.registers.notice(path);
+                    self.lock.notice(path);
+                }
+                Arrival::Response(purpose, header, response) => {
+                    self.handle(purpose, &header, &response, records)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn handle(
+        &mut self,
+        purpose: Purpose,
+        header: &ReplyHeader,
+        response: &Response<'_>,
+        records: &mut Records,
+    ) -> Result<(), String> {
+        let code = ErrorCode::from_number(header.err).ok_or("an unknown error code")?;
+        if purpose != Purpose::Other && code == ErrorCode::Ok && header.zxid < self.zxid {
+            return Err(format!("{purpose:?} is at zxid {}, after {}", header.zxid, self.zxid));
+        }
+        self.zxid = self.zxid.max(header.zxid);
+        records.zookeeper_answers += u64::from(purpose != Purpose::Other);
+        match purpose {
+            Purpose::Other => {}
+            Purpose::Append(number) => records.appends.answered(&self.name(), number, code),
+            Purpose::Write(entry) => registers::written(entry, code, response, records),
+            Purpose::Read(entry, register) => {
+                self.registers.read(entry, register, code, response, records)?;
+            }
+            Purpose::Lock => self.lock.answered(code, response, records)?,
+            Purpose::Close => self.end_session(records),
+        }
+        Ok(())
+    }
+
+    /// Returns the name under which its appends are recorded. Their order holds within a session.
+    fn name(&self) -> String {
+        format!("session-{}", self.session.as_ref().map_or(0, |session| session.id))
+    }
+
+    fn end_session(&mut self, records: &mut Records) {
+        self.disconnect(records);
+        self.session = None;
+        self.lock = Lock::default();
+    }
+
+    /// Closes the connection. The outcomes of its pending requests stay unknown.
+    fn disconnect(&mut self, records: &mut Records) {
+        for purpose in self.link.take().into_iter().flat_map(Link::close) {
+            match purpose {
+                Purpose::Read(entry, _) => records.linear.refused(entry),
+                Purpose::Lock => self.lock.interrupted(),
+                _ => {}
+            }
+        }
+        self.registers = Registers::default();
+        self.lock.notice(lock::PATH);
+    }
+
+    fn dial(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+        self.choice = self.choice.wrapping_add(1);
+        self.dials_at = at.now + DIAL_INTERVAL;
+        let socket = self.sockets.dial(self.node, self.choice);
+        let timeout = (2 * records.ttl()).max(TIMEOUT_MIN);
+        let gives_up_at = at.now + 2 * records.bounds.call() + records.bounds.sum(300, 3, 0);
+        self.link = Some(Link::new(socket, self.session.as_ref(), self.zxid, timeout, gives_up_at));
+        // Like ZooKeeper's own client, it does not wait for the response to the handshake.
+        if self.session.is_some() && !records.over {
+            self.append(records, at);
+        }
+    }
+
+    /// Sends a few appends without waiting.
+    fn append(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+        let name = self.name();
+        let Some(link) = &mut self.link else { return };
+        for _ in 0..=at.rng.below(BURST_MAX) {
+            self.appends += 1;
+            if !link.is_open() {
+                records.appends.sent_early(&name, self.appends, link.was_resumed_late());
+            }
+            let path = format!("{APPENDED}/n-");
+            let data = format!("{name} {}", self.appends);
+            let request = create(&path, data.as_bytes(), PERSISTENT_SEQUENTIAL);
+            link.send(&request, Purpose::Append(self.appends), at.now);
+        }
+    }
+
+    /// Makes a random request on an open connection.
+    fn act(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+        self.acts_at = at.now + at.rng.exponential(PACE_FACTOR * records.pace);
+        let Some(link) = self.link.as_mut().filter(|link| link.pending() < PENDING_MAX) else {
+            return;
+        };
+        match at.rng.below(10) {
+            0..3 => registers::read(link, records, at),
+            3..6 => registers::write(link, records, at),
+            6..8 => self.append(records, at),
+            // Writes of a register with unknown outcomes would make its history hard to decide.
+            _ if link.has_register_write() => {}
+            _ => {
+                self.append(records, at);
+                // It leaves before, or just after, these requests are answered.
+                let delay = at.rng.between(Duration::ZERO, records.bounds.sum(2, 2, 2));
+                self.link.iter_mut().for_each(|link| link.leave_at(at.now + delay));
+                self.choice = at.rng.next();
+            }
+        }
+    }
+
+    fn work(&mut self, records: &mut Records, at: &mut Instance<'_>) -> Result<(), String> {
+        self.receive(records, at)?;
+        if self.link.as_ref().is_some_and(|link| link.is_over(at.now)) {
+            self.disconnect(records);
+        }
+        let needs_link = self.session.is_some() || !records.over;
+        if self.link.is_none() && needs_link && at.now >= self.dials_at {
+            self.dial(records, at);
+        }
+        let Some(link) = self.link.as_mut().filter(|link| link.is_open()) else { return Ok(()) };
+        link.ping_if_due(at.now);
+        if records.over {
+            if link.pending() == 0 {
+                link.send(&Request::CloseSession, Purpose::Close, at.now);
+            }
+            return Ok(());
+        }
+        self.lock.advance(link, at);
+        if at.now >= self.acts_at {
+            self.act(records, at);
+        }
+        Ok(())
+    }
+}
+
+impl Application for ZooKeeperClient {
+    fn poll(&mut self, at: &mut Instance<'_>) {
+        let records = Rc::clone(&self.records);
+        let records = &mut *records.borrow_mut();
+        if let Err(why) = self.work(records, at) {
+            records.broken("zookeeper", format!("for the client on {}, {why}", self.node));
+        }
+        if records.over && self.session.is_none() && self.link.is_none() {
+            records.zookeeper_clients.remove(&self.node);
+        } else {
+            records.zookeeper_clients.insert(self.node);
+        }
+    }
+}
+
+fn create<'a>(path: &'a str, data: &'a [u8], flags: i32) -> Request<'a> {
+    let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
+    Request::Create(OpCode::Create, CreateRequest { path, data: Some(data), acl, flags })
+}
+
+const PERSISTENT: i32 = 0;
+const PERSISTENT_SEQUENTIAL: i32 = 2;
+const EPHEMERAL_SEQUENTIAL: i32 = 3;
+/// The shortest session timeout that a port grants by default.
+const TIMEOUT_MIN: Duration = Duration::from_secs(4);
+const DIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// It acts this much less often than a worker.
+const PACE_FACTOR: u32 = 6;
+const PENDING_MAX: usize = 8;
+const BURST_MAX: u64 = 2;

@@ -1,0 +1,85 @@
+//! The swarm on each kind of machine, and with each kind of client.
+
+use std::time::Duration;
+
+use testkit::length;
+
+use super::swarm;
+use crate::sim::{
+    FaultKind, Faults, Plan,
+    builder::MachineKind,
+    swarm::{Report, Swarm},
+};
+
+/// Runs a few seeds on three founders, and returns the sum of one statistic.
+fn total(swarm: Swarm, statistic: impl Fn(Report) -> u64) -> u64 {
+    let swarm = Swarm { nodes: Some(3), ..swarm };
+    let run = |seed| swarm.run(&Plan::new(seed)).unwrap_or_else(|violation| panic!("{violation}"));
+    (0..length::pick(1, 10)).map(run).map(statistic).sum()
+}
+
+fn total_healed(machines: MachineKind) -> u64 {
+    let faults = Faults::none().every(FaultKind::Wipe, Duration::from_secs(3));
+    let swarm = Swarm { machines: Some(machines), faults, harsh_world: false, ..swarm() };
+    total(swarm, |report| report.healed)
+}
+
+#[test]
+fn a_host_that_has_healed_runs_the_whole_workload() {
+    assert!(total_healed(MachineKind::HealingHost) > 0);
+}
+
+#[test]
+#[cfg(feature = "tcp")]
+fn a_member_that_has_healed_runs_the_whole_workload() {
+    assert!(total_healed(MachineKind::Member) > 0);
+}
+
+#[test]
+fn workers_run_the_whole_workload() {
+    let swarm = Swarm { workers: Some(true), harsh_world: false, ..swarm() };
+    assert!(total(swarm, |report| report.service_calls.min(report.acquired)) > 0);
+}
+
+#[test]
+fn zookeeper_clients_share_the_lock_of_the_others() {
+    let swarm = Swarm { zookeeper: Some(true), harsh_world: false, ..swarm() };
+    assert!(total(swarm, |report| report.zookeeper_locks.min(report.acquired)) > 0);
+}
+
+#[test]
+#[cfg(feature = "tcp")]
+fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
+    use crate::{
+        node::{Consistency, Node, ReadOp},
+        path::Path,
+        sim::Cluster,
+    };
+
+    let second = Duration::from_secs(1);
+    let mut cluster = Cluster::builder().machines(MachineKind::Member).build().unwrap();
+    cluster.set_load(20);
+    cluster.run_for(6 * second).unwrap();
+    let at = cluster.machines.iter().position(|it| Some(it.id) != cluster.leader()).unwrap();
+    let (id, member) = (cluster.machines[at].id, cluster.machines[at].member);
+    let image = cluster.machines[at].disk.image();
+    cluster.crash(id, None, Duration::from_millis(1));
+    cluster.run_for(3 * second).unwrap();
+    // The peers have seen a later boot, so they reject this store.
+    cluster.crash(id, None, Duration::from_millis(1));
+    cluster.machines[at].destroyed = true;
+    cluster.machines[at].replace_disk(image);
+
+    let (mut reads, mut zxids) = (Vec::new(), Vec::new());
+    let has_healed = |cluster: &Cluster| {
+        cluster.machines[at].member != member && cluster.node(id).is_some_and(Node::is_ready)
+    };
+    while !has_healed(&cluster) {
+        assert!(cluster.now() < 60 * second, "it does not heal");
+        let read = ReadOp::Exists(Path::root());
+        reads.extend(cluster.client(id).map(|client| client.read(read, Consistency::Local)));
+        cluster.run_script_for(Duration::from_millis(5)).unwrap();
+    }
+    zxids.extend(reads.iter_mut().filter_map(|read| Some(read.try_take()?.ok()?.zxid)));
+    assert!(zxids[0].as_u64() > 0 && zxids.is_sorted(), "{zxids:?}");
+}
