@@ -50,10 +50,8 @@ impl Node {
     /// Stops the node because an invariant does not hold. Its memory cannot be trusted, so it sends
     /// no queued message and issues no further write.
     pub(crate) fn end_with_violation(&mut self, violation: String) {
-        let why = format!(
-            "an internal invariant is violated: {violation}; restart the member, and please report \
-             this as a bug"
-        );
+        let why =
+            format!("{VIOLATED}: {violation}; restart the member, and please report this as a bug");
         self.violation.get_or_insert(violation);
         self.disk.held = None;
         self.drain.messages.clear();
@@ -76,6 +74,16 @@ impl Node {
         sent.try_for_each(|outgoing| outgoing.check_invariants())
     }
 }
+
+#[cfg(any(feature = "tcp", feature = "sim"))]
+impl Ended {
+    /// Returns whether a violated invariant has stopped the node. That says nothing about its store.
+    pub(crate) fn is_violation(&self) -> bool {
+        matches!(self, Self::Consensus { why } if why.starts_with(VIOLATED))
+    }
+}
+
+const VIOLATED: &str = "an internal invariant is violated";
 
 impl LogEnd {
     pub(super) fn of(consensus: &Consensus) -> Self {

@@ -287,6 +287,7 @@ fn is_damage(error: &MemberError) -> bool {
                 | OpenError::NoSnapshot
                 | OpenError::Log { .. }
         ),
+        MemberError::Ended(ended) if ended.is_violation() => false,
         MemberError::Ended(ended) => matches!(
             ended,
             Ended::RolledBack { .. }
@@ -314,6 +315,8 @@ mod tests {
     fn lost_entries_are_damage_and_other_failures_are_not() {
         let why = || "durable entries were lost".to_owned();
         assert!(is_damage(&Ended::Consensus { why: why() }.into()));
+        let violation = "an internal invariant is violated: entry 7 follows entry 5".to_owned();
+        assert!(!is_damage(&Ended::Consensus { why: violation }.into()));
         assert!(!is_damage(&Ended::DiskFailed { fault: DiskFault::Failed, why: why() }.into()));
         let file = std::path::PathBuf::from("MANIFEST");
         let denied = WalError::io("open", &file, std::io::ErrorKind::PermissionDenied.into());
