@@ -28,11 +28,17 @@ type NodeFn = Box<dyn FnOnce(Result<&mut Node, Error>) + Send>;
 
 impl LocalCall {
     pub(super) fn view(caller: Caller, promise: Promise<View>) -> Self {
-        Self::on_node(NO_VIEW, promise, move |node| Ok(node.view_of(&caller)?))
+        Self::on_node(NO_VIEW, promise, move |node| {
+            node.check_floor()?;
+            Ok(node.view_of(&caller)?)
+        })
     }
 
     pub(super) fn past(caller: Caller, promise: Promise<Past>) -> Self {
-        Self::on_node(NO_HISTORY, promise, move |node| Ok(node.past_of(&caller)?))
+        Self::on_node(NO_HISTORY, promise, move |node| {
+            node.check_floor()?;
+            Ok(node.past_of(&caller)?)
+        })
     }
 
     pub(super) fn on_node<T: 'static>(
@@ -46,7 +52,9 @@ impl LocalCall {
     pub(crate) fn answer(self, node: &mut Node) {
         match self {
             Self::Status(promise) => promise.fill(Ok(node.status())),
-            Self::Image(promise) => promise.fill(Ok(node.image())),
+            Self::Image(promise) => {
+                promise.fill(node.check_floor().map(|()| node.image()).map_err(Error::from));
+            }
             Self::TransferLeader(to, promise) => {
                 promise.fill(node.transfer_leader(to).map_err(Error::from));
             }

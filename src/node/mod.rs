@@ -225,6 +225,7 @@ impl Node {
                 self.consensus.tick();
             }
         }
+        self.tick_floor();
         self.tick_waiting();
         self.tick_keep_alives();
         self.tick_leaderless();

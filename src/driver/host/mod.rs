@@ -422,7 +422,7 @@ impl Host {
         }
         match self.publish_until {
             None => {}
-            Some(until) if now < until && !self.node.is_quarantined() => {
+            Some(until) if now < until && self.may_publish() => {
                 drop(published.publish(Some(self.node.view())))
             }
             Some(_) => {
@@ -432,10 +432,14 @@ impl Host {
         }
     }
 
+    fn may_publish(&self) -> bool {
+        !self.node.is_quarantined() && self.node.check_floor().is_ok()
+    }
+
     /// Updates the view before handles are notified, so that they never see an older tree
     /// afterwards.
     fn renew_view(&self) {
-        if self.shared.published.is_older(self.node.zxid()) && !self.node.is_quarantined() {
+        if self.shared.published.is_older(self.node.zxid()) && self.may_publish() {
             drop(self.shared.published.publish(Some(self.node.view())));
         }
     }

@@ -35,7 +35,12 @@ impl Endpoint for Node {
         self.counted(armed)
     }
 
-    fn arm(&mut self, watch: Watch, _: bool) -> Result<(WatchId, Option<View>), SubmitError> {
+    fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
+        // A follower decides for itself whether the tree is new enough.
+        #[cfg(feature = "driver")]
+        if !content && watch.from.is_none() {
+            self.check_floor()?;
+        }
         let armed = Self::watch(self, watch).map(|armed| (armed.id, Some(armed.view)));
         self.counted(armed)
     }

@@ -104,6 +104,23 @@ impl Node {
         (may_continue && self.namespace.zxid() < zxid).then_some(zxid)
     }
 
+    /// Fails while the tree is older than one that the handles have seen.
+    #[cfg(feature = "driver")]
+    pub(crate) fn check_floor(&self) -> Result<(), crate::request::SubmitError> {
+        let applied = self.namespace.zxid();
+        let behind = |from| crate::request::SubmitError::Behind { from, applied };
+        self.unreached_floor().map(behind).map_or(Ok(()), Err)
+    }
+
+    /// Releases the reads that wait for the floor, if it belongs to another history after all.
+    pub(in crate::node) fn tick_floor(&mut self) {
+        if self.unreached_floor().is_none() {
+            let floor = self.reads.floor.take();
+            let waiting = floor.and_then(|(_, zxid)| self.reads.at_zxid.remove(&zxid.as_u64()));
+            self.reads.ready.extend(waiting.into_iter().flatten());
+        }
+    }
+
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
         let needs_confirmation = self.freshness.needs_confirmation(self.clock.now.mono);
