@@ -89,8 +89,19 @@ impl Cluster {
             self.check_member(at)?;
         }
         let Some(ended) = ended else { return Ok(()) };
+        if ended.is_violation() {
+            return Err(self.violation("invariants", format!("member {member}: {ended}")));
+        }
         #[cfg(feature = "tcp")]
         if self.machines[at].is_instance() {
+            // The instance would replace its store, and so hide a false alarm.
+            let is_damage = matches!(
+                ended,
+                Ended::RolledBack { .. } | Ended::Forgot { .. } | Ended::Consensus { .. }
+            );
+            if is_damage && !self.machines[at].destroyed {
+                return Err(self.violation("ending", format!("member {member}: {ended}")));
+            }
             let process = self.machines[at].process_mut().expect("it has just been turned");
             process.hand_over_end(ended, self.now);
             return Ok(());
@@ -150,7 +161,7 @@ impl Cluster {
             let why = format!("member {id} participates although it has lost its disk");
             return Err(self.violation("identity", why));
         }
-        if process.futile_turns > FUTILE_TURNS_MAX {
+        if process.futile_turns > FUTILE_TURNS_MAX || process.restless_turns > RESTLESS_TURNS_MAX {
             return Err(self.violation("idle", format!("the loop of member {id} spins")));
         }
         self.record(&[id.as_u64(), seen.term, seen.commit, seen.applied, seen.zxid]);
@@ -260,3 +271,4 @@ const FOUNDING_TERM: u64 = 1;
 /// The delay before a process that has exited is restarted.
 const RESTART: Duration = Duration::from_millis(700);
 const FUTILE_TURNS_MAX: u32 = 1_000;
+const RESTLESS_TURNS_MAX: u32 = 20_000;

@@ -58,6 +58,8 @@ pub(super) struct Process {
     working_until: Duration,
     /// The number of consecutive turns that have done no work, and asked for another at once.
     pub(super) futile_turns: u32,
+    /// The number of consecutive turns that have asked for the next at once, whatever they did.
+    pub(super) restless_turns: u32,
 }
 
 /// The result of a turn.
@@ -96,6 +98,7 @@ impl Machine {
         let next_turn = host.next_turn(&turn, shown);
         up.turn_at = next_turn.map_or(now + HOP, |at| self.clock.when(at));
         let is_futile = next_turn.is_none() && after == before;
+        up.restless_turns = if next_turn.is_none() { up.restless_turns + 1 } else { 0 };
         up.futile_turns = if is_futile { up.futile_turns + 1 } else { 0 };
         if turn.told {
             up.poll_by(up.working_until);
@@ -165,6 +168,7 @@ impl Process {
             busy_until: starts_at,
             working_until: Duration::ZERO,
             futile_turns: 0,
+            restless_turns: 0,
         }
     }
 

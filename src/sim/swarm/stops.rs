@@ -11,7 +11,8 @@ use crate::{
     sim::{Cluster, Rng, Violation},
 };
 
-/// Asks voters for the permission, first with all of them up, and then with a bare quorum.
+/// Asks voters for the permission, with all of them up, with one more than a quorum, and with a
+/// bare quorum.
 pub(super) fn check(
     cluster: &mut Cluster,
     live: &[NodeId],
@@ -36,12 +37,31 @@ pub(super) fn check(
             return Err(cluster.violation("stops", why));
         }
     }
-    for other in &others[..spare] {
-        cluster.crash(*other, None, 2 * DECISION_MAX);
+    let (last, first) =
+        others[..spare].split_last().map_or((None, &[][..]), |(last, first)| (Some(*last), first));
+    for other in first {
+        cluster.crash(*other, None, 4 * DECISION_MAX + 2 * bounds.catch_up());
+    }
+    if !first.is_empty() {
+        cluster.run_for(LAG + bounds.catch_up())?;
+        if let Err(why) = ask(cluster, asker, bounds)? {
+            let why = format!("{asker} may not stop, although a quorum of {count} remains: {why}");
+            return Err(cluster.violation("stops", why));
+        }
+    }
+    let leader = cluster.leader().filter(|leader| *leader != asker && Some(*leader) != last);
+    match (last, leader.filter(|_| rng.chance(500_000))) {
+        // It still responds to the asker, but gets no entries.
+        (Some(last), Some(leader)) => {
+            cluster.cut(leader, last);
+            cluster.run_for(LAG + bounds.catch_up())?;
+        }
+        (Some(last), None) => cluster.crash(last, None, 2 * DECISION_MAX),
+        (None, _) => {}
     }
     cluster.run_for(rng.between(Duration::ZERO, Duration::from_secs(2)))?;
     if ask(cluster, asker, bounds)?.is_ok() {
-        let why = format!("{asker} may stop, although {spare} other of {count} voters are down");
+        let why = format!("{asker} may stop, although {spare} other of {count} voters have failed");
         return Err(cluster.violation("stops", why));
     }
     cluster.heal();
@@ -66,3 +86,5 @@ fn ask(
 
 /// The request timeout, and a margin.
 const DECISION_MAX: Duration = Duration::from_secs(12);
+/// The time after which a voter without entries is known to lag, and a silent leader is replaced.
+const LAG: Duration = Duration::from_secs(3);

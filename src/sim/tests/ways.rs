@@ -52,6 +52,7 @@ fn zookeeper_clients_share_the_lock_of_the_others() {
 fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     use crate::{
         node::{Consistency, Node, ReadOp},
+        op::Filter,
         path::Path,
         sim::Cluster,
     };
@@ -71,6 +72,7 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     cluster.machines[at].replace_disk(image);
 
     let (mut reads, mut zxids) = (Vec::new(), Vec::new());
+    let (mut views, mut watches, mut images) = (Vec::new(), Vec::new(), Vec::new());
     let has_healed = |cluster: &Cluster| {
         cluster.machines[at].member != member && cluster.node(id).is_some_and(Node::is_ready)
     };
@@ -78,8 +80,30 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
         assert!(cluster.now() < 60 * second, "it does not heal");
         let read = ReadOp::Exists(Path::root());
         reads.extend(cluster.client(id).map(|client| client.read(read, Consistency::Local)));
+        let root = || Filter::Node(Path::root());
+        views.extend(cluster.client(id).map(|client| client.view()));
+        watches.extend(cluster.client(id).map(|client| client.watch(root(), None)));
+        images.extend(cluster.client(id).map(|client| client.image()));
         cluster.run_script_for(Duration::from_millis(5)).unwrap();
     }
+    let views = views.iter_mut().filter_map(|view| Some(view.try_take()?.ok()?.zxid()));
+    let watches = watches.iter_mut().filter_map(|call| Some(call.try_take()?.ok()?.view().zxid()));
+    let images = images.iter_mut().filter_map(|image| Some(image.try_take()?.ok()?.zxid()));
+    let oldest = views.chain(watches).chain(images).min();
+    assert!(oldest.unwrap().as_u64() > 0);
     zxids.extend(reads.iter_mut().filter_map(|read| Some(read.try_take()?.ok()?.zxid)));
     assert!(zxids[0].as_u64() > 0 && zxids.is_sorted(), "{zxids:?}");
+}
+
+#[test]
+fn a_violated_invariant_is_reported_on_every_kind_of_machine() {
+    for machines in MachineKind::ALL {
+        let mut cluster = crate::sim::Cluster::builder().machines(machines).build().unwrap();
+        cluster.run_for(Duration::from_secs(6)).unwrap();
+        cluster.machines[0].destroyed = true;
+        let node = cluster.machines[0].process_mut().unwrap().node_mut().unwrap();
+        node.end_with_violation("a test says so".to_owned());
+        let violation = cluster.run_for(Duration::from_secs(2)).unwrap_err();
+        assert_eq!(violation.check, "invariants", "{machines:?}");
+    }
 }

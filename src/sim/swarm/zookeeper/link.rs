@@ -100,6 +100,10 @@ impl Link {
         self.sent_at = now;
     }
 
+    pub(super) fn close_session(&mut self) {
+        self.send(&Request::CloseSession, Purpose::Close, self.sent_at);
+    }
+
     pub(super) fn ping_if_due(&mut self, now: Duration) {
         if self.timeout.is_some_and(|timeout| now >= self.sent_at + timeout / 3) {
             self.send(&Request::Ping, Purpose::Other, now);

@@ -21,7 +21,8 @@ use crate::{
     id::NodeId,
     sim::{Application, Instance, clients::Sockets},
     zookeeper::proto::{
-        AclEntry, CreateRequest, ErrorCode, Id, OpCode, ReplyHeader, Request, Response,
+        AclEntry, CreateRequest, ErrorCode, Id, OpCode, PathRecord, ReplyHeader, Request, Response,
+        SetDataRequest, VersionRequest, WatchedRequest,
     },
 };
 
@@ -53,6 +54,8 @@ enum Purpose {
     Write(usize),
     Read(usize, u64),
     Lock,
+    /// It follows one request of each kind.
+    Last,
     Close,
 }
 
@@ -114,6 +117,10 @@ impl ZooKeeperClient {
                 self.registers.read(entry, register, code, response, records)?;
             }
             Purpose::Lock => self.lock.answered(code, response, records)?,
+            Purpose::Last => {
+                let link = self.link.as_mut().expect("it has received");
+                link.close_session();
+            }
             Purpose::Close => self.end_session(records),
         }
         Ok(())
@@ -207,7 +214,7 @@ impl ZooKeeperClient {
         link.ping_if_due(at.now);
         if records.over {
             if link.pending() == 0 {
-                link.send(&Request::CloseSession, Purpose::Close, at.now);
+                send_each_kind(link, at.now);
             }
             return Ok(());
         }
@@ -232,6 +239,26 @@ impl Application for ZooKeeperClient {
             records.zookeeper_clients.insert(self.node);
         }
     }
+}
+
+/// Sends requests that change nothing. The client closes its session only after one connection has
+/// answered them all.
+fn send_each_kind(link: &mut Link, now: Duration) {
+    let path = "/absent/child";
+    let watched = || WatchedRequest { path, watch: false };
+    let delete = Request::Delete(VersionRequest { path, version: -1 });
+    let requests = [
+        create(path, b"", PERSISTENT),
+        Request::SetData(SetDataRequest { path, data: None, version: -1 }),
+        Request::Multi(vec![delete.clone()]),
+        delete,
+        Request::Exists(watched()),
+        Request::GetData(watched()),
+        Request::GetChildren(watched()),
+        Request::GetAcl(PathRecord { path }),
+    ];
+    requests.iter().for_each(|request| link.send(request, Purpose::Other, now));
+    link.send(&Request::Sync(PathRecord { path }), Purpose::Last, now);
 }
 
 fn create<'a>(path: &'a str, data: &'a [u8], flags: i32) -> Request<'a> {
