@@ -1,10 +1,10 @@
-//! Counts the work of a thread, so that the simulator can let it take virtual time
-//! (docs/design/testing.md, "Work takes time").
+//! Counts the work of a thread (docs/design/flow-control.md, "The budget of a turn").
 //!
-//! Nothing but the simulator reads the counts. Without the feature `sim`, there are none.
+//! The count bounds a turn without a clock, and lets work take virtual time in the simulator. Only
+//! differences between two readings are used, so a run does not depend on what the thread did
+//! before it.
 
-#[cfg(feature = "sim")]
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 /// A kind of work whose amount depends on the input.
 #[derive(Clone, Copy, Debug)]
@@ -19,24 +19,54 @@ pub(crate) enum Unit {
     Byte,
 }
 
-#[cfg(feature = "sim")]
+impl Unit {
+    /// Returns the time that `amount` units take.
+    pub(crate) fn time(self, amount: u64) -> Duration {
+        Duration::from_nanos(amount.saturating_mul(self.picoseconds()) / 1_000)
+    }
+
+    /// `cargo bench --bench costs` has measured these on one core of the machine that
+    /// docs/performance.md describes.
+    const fn picoseconds(self) -> u64 {
+        match self {
+            Self::Visit => 120_000,
+            Self::Change => 1_200_000,
+            Self::Event => 175_000,
+            Self::Byte => 700,
+        }
+    }
+}
+
 thread_local! {
-    static COUNTS: [Cell<u64>; 4] = const { [const { Cell::new(0) }; 4] };
+    static PICOSECONDS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Adds `amount` units to the work of this thread.
 #[inline]
-#[cfg_attr(not(feature = "sim"), expect(unused_variables, reason = "nothing is counted"))]
 pub(crate) fn count(unit: Unit, amount: usize) {
-    #[cfg(feature = "sim")]
-    COUNTS.with(|counts| {
-        let count = &counts[unit as usize];
-        count.set(count.get().wrapping_add(amount as u64));
-    });
+    let added = unit.picoseconds().wrapping_mul(amount as u64);
+    PICOSECONDS.set(PICOSECONDS.get().wrapping_add(added));
 }
 
-/// Returns the units that this thread has counted so far.
-#[cfg(feature = "sim")]
-pub(crate) fn counted(unit: Unit) -> u64 {
-    COUNTS.with(|counts| counts[unit as usize].get())
+/// A reading of all the work that this thread has counted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Spent(u64);
+
+impl Spent {
+    #[inline]
+    pub(crate) fn now() -> Self {
+        Self(PICOSECONDS.get())
+    }
+
+    /// Returns the time for the work since an `earlier` reading.
+    #[inline]
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        Duration::from_nanos(self.0.wrapping_sub(earlier.0) / 1_000)
+    }
+
+    /// Returns the time for the work since this reading.
+    #[inline]
+    pub(crate) fn elapsed(self) -> Duration {
+        Self::now().since(self)
+    }
 }

@@ -156,6 +156,12 @@ mutants! {
     DialsOneByOne, "dials-one-by-one", "remote", "a client dials a stale list, one at a time";
     PaceStaysLow, "pace-stays-low", "remote", "a session's pace does not grow after a refusal";
     ReusesTokens, "reuses-tokens", "remote", "a restarted member gives workers the same tokens";
+    // Flow control.
+    TurnsUnbounded, "turns-unbounded", "flow-control", "a turn does all the work that is waiting";
+    ConfirmationWaits, "confirmation-waits", "flow-control", "a confirmation queues behind events";
+    FlowsInOneLine, "flows-in-one-line", "flow-control", "requests wait in the order of arrival";
+    LinkSendsAll, "link-sends-all", "flow-control", "a remote client has no window for requests";
+    LeavesSlowMember, "leaves-slow-member", "flow-control", "writes go at the pace of a quorum";
     // ZooKeeper clients.
     ReplacedConnectionWrites, "replaced-connection-writes", "zookeeper", "a stale resume is served";
     // Recipes.

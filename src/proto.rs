@@ -1507,7 +1507,7 @@ pub struct AskRecord {
     pub number: u64,
     #[prost(
         oneof = "ask_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub kind: ::core::option::Option<ask_record::Kind>,
 }
@@ -1556,6 +1556,10 @@ pub mod ask_record {
         /// Since version 4: the zxid of a scan that reads no further page. Has no response.
         #[prost(uint64, tag = "18")]
         EndScan(u64),
+        /// Since version 4: the member sends no further data once the frames of this connection have this
+        /// many bytes in all. Has no response.
+        #[prost(uint64, tag = "19")]
+        WindowEnd(u64),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1678,6 +1682,9 @@ pub struct WatchAsk {
     /// Since release 0.5: the client joins the parts of a transaction's events.
     #[prost(bool, tag = "12")]
     pub in_parts: bool,
+    /// Since release 0.5: the watch guards a claim, so its messages overtake data.
+    #[prost(bool, tag = "13")]
+    pub is_claim: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAsk {

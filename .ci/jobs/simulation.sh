@@ -26,6 +26,7 @@ swarm() {
     local program=$output/checked/examples/swarm mix
     # The seeds take the three kinds of machine in turn.
     "$program" --seeds 240
+    "$program" --offender --seeds 90
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done

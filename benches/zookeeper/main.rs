@@ -6,6 +6,7 @@
 //!
 //! `--server` selects another build of `examples/zookeeper_server`, and `--ours` skips Apache
 //! ZooKeeper. `--tls` uses TLS on all connections, and also skips Apache ZooKeeper.
+//! `--isolation` runs other scenarios, in which one client overloads the servers.
 
 #![expect(
     clippy::disallowed_methods,
@@ -15,8 +16,10 @@
 mod clients;
 mod connection;
 mod fan_out;
+mod isolation;
 mod load;
 mod memory;
+mod narrow;
 mod servers;
 mod table;
 
@@ -39,6 +42,7 @@ const IN_FLIGHT: usize = 512;
 struct Arguments {
     quick: bool,
     ours: bool,
+    isolation: bool,
     json: Option<PathBuf>,
     dir: PathBuf,
     /// The scenarios to run, or all of them if this is empty.
@@ -105,12 +109,16 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<Row>, Box<dyn Error>> {
             println!("skipping Apache ZooKeeper: Java or Debian's zookeeper package is missing")
         }
     }
+    let only = &arguments.only;
+    let wants = |name: &str| only.is_empty() || only.iter().any(|wanted| wanted == name);
+    if arguments.isolation {
+        isolation::run(&software, dir, wants)?;
+        return Ok(Vec::new());
+    }
     let mut rows = Vec::new();
     table::head();
     for server in &software {
         let dir = dir.join(server.name());
-        let only = &arguments.only;
-        let wants = |name: &str| only.is_empty() || only.iter().any(|it| it == name);
         rows.extend(of_one(server, &dir, size, wants)?);
     }
     table::compare(&rows);
@@ -149,6 +157,7 @@ fn arguments() -> Result<Arguments, Box<dyn Error>> {
     let mut this = Arguments {
         quick: false,
         ours: false,
+        isolation: false,
         json: None,
         dir: PathBuf::from(env!("CARGO_TARGET_TMPDIR")),
         only: Vec::new(),
@@ -158,6 +167,7 @@ fn arguments() -> Result<Arguments, Box<dyn Error>> {
     while let Some(word) = words.next() {
         match word.as_str() {
             "--quick" => this.quick = true,
+            "--isolation" => this.isolation = true,
             "--ours" => this.ours = true,
             "--tls" => {
                 connection::secure()?;

@@ -13,7 +13,7 @@ use std::{
 
 use testkit::{example::executable, ports};
 
-use crate::{clients::Clients, connection};
+use crate::{clients::Clients, connection, narrow};
 
 /// A server implementation.
 pub(crate) enum Software {
@@ -53,6 +53,8 @@ pub(crate) struct Servers {
     name: &'static str,
     dir: PathBuf,
     addresses: Vec<SocketAddr>,
+    /// The addresses at which quorate's own clients connect.
+    members: Vec<String>,
     processes: Vec<Child>,
 }
 
@@ -85,6 +87,16 @@ impl Cpu {
 impl Servers {
     /// Starts the servers on free ports, and waits until each accepts clients.
     pub(crate) fn start(software: &Software, dir: &Path) -> Result<Self, Box<dyn Error>> {
+        Self::start_with(software, dir, None)
+    }
+
+    /// Like [`start`](Self::start). The links between the first server and the others may have only
+    /// `megabits` per second.
+    pub(crate) fn start_with(
+        software: &Software,
+        dir: &Path,
+        megabits: Option<u32>,
+    ) -> Result<Self, Box<dyn Error>> {
         let ports = [(); SERVERS].map(|()| [(); 3].map(|()| ports::port()));
         // The third port of a quorate server is for TLS clients.
         let port = if connection::files().is_some() { 2 } else { 0 };
@@ -93,11 +105,18 @@ impl Servers {
             name: software.name(),
             dir: dir.to_owned(),
             addresses: ports.iter().map(address).collect(),
+            members: ports.iter().map(|[_, peer, _]| format!("127.0.0.1:{peer}")).collect(),
             processes: Vec::new(),
         };
         for id in 1..=ports.len() {
             let dir = dir.join(id.to_string());
             fs::create_dir_all(&dir)?;
+            let mut ports = ports;
+            for (other, [_, peer, _]) in (1..).zip(&mut ports) {
+                if let Some(megabits) = megabits.filter(|_| (id == 1) != (other == 1)) {
+                    *peer = narrow::proxy(*peer, megabits)?;
+                }
+            }
             let mut command = match software {
                 Software::Ours(program) => our_command(program, &dir, id, &ports),
                 Software::Apache(jars) => apache_command(jars, &dir, id, &ports)?,
@@ -124,6 +143,16 @@ impl Servers {
         &self.addresses
     }
 
+    pub(crate) fn members(&self) -> &[String] {
+        &self.members
+    }
+
+    /// Returns the highest resident set that any server has had, in bytes.
+    pub(crate) fn peak_bytes(&self) -> Result<f64, Box<dyn Error>> {
+        let mut peaks = self.processes.iter().map(|process| memory(process.id(), "VmHWM:"));
+        peaks.try_fold(0.0, |highest, peak| Ok(peak?.max(highest)))
+    }
+
     /// Returns the user and system CPU time used so far.
     pub(crate) fn cpu(&self) -> io::Result<Cpu> {
         let mut cpu = Cpu { clients: cpu_of("self")?, ..Cpu::default() };
@@ -140,7 +169,7 @@ impl Servers {
     pub(crate) fn memory_bytes(&self) -> Result<[f64; 2], Box<dyn Error>> {
         let mut bytes = [0.0; 2];
         for (id, process) in (1..).zip(&self.processes) {
-            let resident = resident(process.id())?;
+            let resident = memory(process.id(), "VmRSS:")?;
             let live = match self.name {
                 "apache" => live_heap(process.id()),
                 _ => live_malloc(process.id(), &self.dir.join(format!("{id}/log"))),
@@ -227,9 +256,9 @@ fn switches_of(process: u32) -> io::Result<u64> {
     Ok(switches)
 }
 
-fn resident(process: u32) -> Result<f64, Box<dyn Error>> {
+fn memory(process: u32, field: &str) -> Result<f64, Box<dyn Error>> {
     let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|it| it.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
+    let line = status.lines().find_map(|it| it.strip_prefix(field)).ok_or("no such field")?;
     let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kib * 1024.0)
 }

@@ -4,6 +4,7 @@
 //!
 //! Each seed runs the swarm, a simulation of whole instances, and one of numbered servers.
 //! `--instances` and `--numbered` run only one of the latter, or with a value only that seed of it.
+//! `--offender` does the same for a client that overloads the cluster, which runs only on request.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -29,6 +30,7 @@ mod instances;
 mod mix;
 mod mutants;
 mod numbered;
+mod offender;
 mod options;
 mod reproduce;
 mod totals;
@@ -60,6 +62,7 @@ fn main() -> ExitCode {
 fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let only_instances = take_flag(&mut arguments, "--instances");
     let only_numbered = take_flag(&mut arguments, "--numbered");
+    let only_offender = take_flag(&mut arguments, "--offender");
     let options = Options::parse(&arguments, &OPTIONS)?;
     let batch = Batch::from_options(&options, 1000)?;
     let selected = |name, is_flag: bool| match options.get(name) {
@@ -68,7 +71,9 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     };
     let instances = selected("--instances", only_instances)?;
     let numbered = selected("--numbered", only_numbered)?;
-    if instances.is_some() || numbered.is_some() {
+    let offender = selected("--offender", only_offender)?;
+    if instances.is_some() || numbered.is_some() || offender.is_some() {
+        offender.iter().try_for_each(offender::table)?;
         instances.iter().try_for_each(instances::table)?;
         return numbered.iter().try_for_each(numbered::table);
     }
@@ -143,7 +148,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 17] = [
+const OPTIONS: [&str; 18] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -161,4 +166,5 @@ const OPTIONS: [&str; 17] = [
     "--small-messages",
     "--instances",
     "--numbered",
+    "--offender",
 ];

@@ -233,7 +233,8 @@ macro_rules! calls {
         /// Like [`watch`](Self::watch), but with all options of a [`Watch`].
         ///
         /// The watch's caller is replaced by this handle. Its credit is the maximum number of
-        /// buffered events, and is replenished as they are consumed.
+        /// buffered events, and is replenished as they are consumed. A transaction is never split,
+        /// and the watches of one member share the events of a large one.
         pub fn watch_with(&self, watch: Watch) -> Completion<Watcher> {
             let watch = Watch { caller: self.caller(), ..watch };
             self.request(identity, |promise| Call::Watch { watch, promise })

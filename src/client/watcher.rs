@@ -9,7 +9,12 @@ use std::{
 };
 
 use crate::{
-    client::{Changes, Error, call::Call, mailbox::Mailbox, state::stream::Stream},
+    client::{
+        Changes, Error,
+        call::Call,
+        mailbox::Mailbox,
+        state::stream::{Delivery, Stream},
+    },
     namespace::View,
     recipes::Leadership,
     request::WatchId,
@@ -39,7 +44,7 @@ use crate::{
 pub struct Watcher {
     id: WatchId,
     view: View,
-    cell: Arc<Stream<Changes>>,
+    cell: Arc<Stream<Delivery>>,
     mailbox: Arc<Mailbox>,
     buffer: u32,
     /// The number of events consumed since credit was last returned.
@@ -50,7 +55,7 @@ impl Watcher {
     pub(crate) fn new(
         id: WatchId,
         view: View,
-        cell: Arc<Stream<Changes>>,
+        cell: Arc<Stream<Delivery>>,
         mailbox: Arc<Mailbox>,
         buffer: u32,
     ) -> Self {
@@ -109,7 +114,8 @@ impl Watcher {
     }
 
     /// Returns credit to the node in batches of half the buffer.
-    fn took(&mut self, next: Option<Result<Changes, Error>>) -> Option<Result<Changes, Error>> {
+    fn took(&mut self, next: Option<Result<Delivery, Error>>) -> Option<Result<Changes, Error>> {
+        let next = next.map(|next| next.map(Delivery::into_changes));
         if let Some(Ok(changes)) = &next {
             let events = u32::try_from(changes.events.len().max(1)).unwrap_or(u32::MAX);
             self.taken = self.taken.saturating_add(events);

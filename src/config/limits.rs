@@ -222,8 +222,8 @@ settings! {
     txn_ops_max: usize = 1 << 16, "operations of a transaction", 1..=TXN_OPS_MAX
         => 12 txn_ops_max;
     /// Total number of znodes that one transaction may remove as subtrees or ranges, count for a
-    /// list or a new quota, or create as the missing parents of a put (*replicated*). Default:
-    /// 10,000.
+    /// list or a new quota, or create as the missing parents of a put (*replicated*). If it has
+    /// several operations, 16 znodes that the filter of a list skips count as one. Default: 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
     /// (*replicated*). Default: false, which rejects the write.
@@ -247,10 +247,10 @@ settings! {
     /// znodes by which a backlog shrinks per batch, at any rate of creation. Default: 1,000.
     reaps_max: usize = 1_000, "reaped nodes", 1..=1 << 16;
     /// Maximum number of requests in flight, counted separately for writes and reads. Default:
-    /// 65,536.
+    /// 65,536. A further eighth is reserved for sessions and clients that have little in flight.
     pending_count_max: usize = 65_536, "pending count", 1..=1 << 32;
     /// Maximum size of the writes in flight, in bytes. Default: 64 MiB. It must be at least
-    /// `payload_bytes_max` plus 64 KiB.
+    /// `payload_bytes_max` plus 64 KiB. It has a reserve like `pending_count_max`.
     pending_bytes_max: usize = 64 << 20, "pending bytes", pending_bytes_min(limits)..=1 << 40;
     /// Maximum number of requests in flight per session on one member, counted separately for
     /// writes and reads. Default: 8,192.

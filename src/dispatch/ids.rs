@@ -1,6 +1,6 @@
 //! Identifiers of the owners of requests, sessions and watches.
 
-use crate::request::WatchId;
+use crate::{flow::Source, request::WatchId};
 
 /// A client in another process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -25,6 +25,13 @@ impl ConnectionId {
 
     pub(crate) fn remote(queue: u64, number: u64) -> Self {
         Self { protocol: Protocol::Remote, queue, number }
+    }
+
+    /// Returns the sender of its requests that have no session. Each client of a gateway opens
+    /// only one session, so they count together.
+    pub(crate) fn source(self) -> Source {
+        let number = if self.protocol == Protocol::Remote { self.number } else { u64::MAX };
+        Source::Connection { queue: self.queue, number }
     }
 }
 

@@ -12,10 +12,14 @@ use foldhash::fast::FixedState;
 
 use crate::{
     client::{
-        Changes, Lease, NodeGone, Session, Watcher,
+        Lease, NodeGone, Session, Watcher,
         answer::Reply,
         completion::{Failure, Promise},
-        state::{followed::FollowedCell, stream::Stream, writes::QueuedWrite},
+        state::{
+            followed::FollowedCell,
+            stream::{Delivery, Stream},
+            writes::QueuedWrite,
+        },
     },
     dispatch::{
         ids::{ConnectionId, RecipeRequest},
@@ -78,7 +82,7 @@ pub(crate) enum Waiter {
 #[derive(Debug)]
 pub(crate) enum Watching {
     /// A handle, with the credit that it has yet to return.
-    Handle(Arc<Stream<Changes>>, Cell<u64>),
+    Handle(Arc<Stream<Delivery>>, Cell<u64>),
     /// A handle that waits for the watch to be armed, with the size of its buffer.
     Arming(Promise<Watcher>, u32),
     Recipe(u64),
@@ -95,7 +99,7 @@ pub(crate) enum Routed {
     Renewed { session: SessionId, lease: Option<LeaseId>, until: Duration },
     LeaseEnded { session: SessionId, lease: LeaseId },
     Detached { session: SessionId, cause: Detach },
-    Changes(u64, Changes),
+    Changes(u64, Delivery),
     Progress(u64, Zxid),
     WatchEnded(u64, WatchEnd),
 }

@@ -1,9 +1,11 @@
 //! ACL enforcement. All permission checks are in this module.
 
+use std::cell::OnceCell;
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use crate::{
     id::SessionId,
+    id::Zxid,
     mutant::Mutant,
     namespace::{
         digest,
@@ -30,6 +32,17 @@ pub(super) struct Actor {
 pub(crate) struct Lists<'a> {
     /// Empty unless there are several changes and at least one involves an ACL.
     by_path: BTreeMap<&'a str, Vec<&'a Change>>,
+    /// The distinct ACLs among the changes, or `None` if there are too many.
+    distinct: OnceCell<Option<Vec<&'a Acl>>>,
+}
+
+/// The part of a watcher's identities that decides which events it gets of one transaction.
+#[derive(PartialEq, Debug)]
+pub(crate) enum Sight {
+    /// A bit for each ACL of the transaction that lets it read.
+    Readable { acls: u64, is_super: bool },
+    /// All identities, and the zxid of the last change to any ACL.
+    Exact(Identities, Zxid),
 }
 
 impl<'a> Lists<'a> {
@@ -42,7 +55,31 @@ impl<'a> Lists<'a> {
                 by_path.entry(change.path.as_str()).or_insert_with(Vec::new).push(change);
             }
         }
-        Self { by_path }
+        Self { by_path, distinct: OnceCell::new() }
+    }
+
+    /// Returns the sight of `who`. Watchers with equal sights see the same. No ACL was replaced
+    /// after `acls_replaced`.
+    pub(super) fn sight(&self, who: &Identities, zxid: Zxid, acls_replaced: Zxid) -> Sight {
+        let distinct = self.distinct.get_or_init(|| {
+            let values = self.by_path.values().flatten().flat_map(|change| change.values());
+            let mut distinct = Vec::new();
+            for acl in values.filter_map(|value| value.acl()) {
+                if !distinct.contains(&acl) {
+                    distinct.push(acl);
+                }
+                if distinct.len() > u64::BITS as usize {
+                    return None;
+                }
+            }
+            Some(distinct)
+        });
+        // The ACLs of later transactions count too.
+        let Some(distinct) = distinct.as_ref().filter(|_| acls_replaced <= zxid) else {
+            return Sight::Exact(who.clone(), acls_replaced);
+        };
+        let add = |bits: u64, acl: &&Acl| bits << 1 | u64::from(acl.allows(who, Rights::READ));
+        Sight::Readable { acls: distinct.iter().fold(0, add), is_super: who.is_super() }
     }
 
     /// Returns the last change to `path`, or `None` if the changes were not indexed.

@@ -10,6 +10,7 @@ use crate::{
         Frozen, Namespace,
         access::Actor,
         history::Change,
+        list::SKIPS_PER_NODE,
         numbering::Numbering,
         put::ParentBudget,
         quota,
@@ -104,6 +105,8 @@ struct Run<'a> {
     nodes_left: u64,
     /// Total length of the paths of the missing parents created so far.
     parent_path_bytes: usize,
+    /// Whether the transaction has several operations. A single list is bounded by its page.
+    is_one_of_many: bool,
     /// Whether anything was written.
     wrote: bool,
 }
@@ -122,6 +125,7 @@ impl<'a> Run<'a> {
             at,
             nodes_left,
             parent_path_bytes: 0,
+            is_one_of_many: false,
             wrote: false,
         }
     }
@@ -136,6 +140,7 @@ impl<'a> Run<'a> {
 
     /// Executes all operations. After an error, the caller must undo the earlier ones.
     fn all(mut self, steps: &[Step], held: bool) -> Result<Outcome, OpError> {
+        self.is_one_of_many = steps.len() > 1;
         let mut results = Vec::with_capacity(steps.len());
         let (mut value, max) = (0, results_bytes_max(&self.state.parameters));
         for (index, step) in (0..).zip(steps) {
@@ -215,8 +220,10 @@ impl<'a> Run<'a> {
             Op::List(list) => {
                 let parent = state.tree.readable(&list.path, who)?;
                 let may_read = |_: &str, znode: &Znode| znode.allows(who, Rights::READ);
-                let page = state.tree.list(parent, list, &may_read);
-                let left = self.nodes_left.checked_sub(page.count.unwrap_or(0));
+                let (page, skipped) = state.tree.list_counting(parent, list, &may_read);
+                let counts_skips = state.release >= Release::V0_5 && self.is_one_of_many;
+                let skipped = if counts_skips { skipped / SKIPS_PER_NODE } else { 0 };
+                let left = self.nodes_left.checked_sub(page.count.unwrap_or(0) + skipped);
                 self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
                 Ok(Outcome::Listed(page))
             }

@@ -20,13 +20,23 @@ impl Tree {
         list: &List,
         may_read: &dyn Fn(&str, &Znode) -> bool,
     ) -> Page {
+        self.list_counting(parent, list, may_read).0
+    }
+
+    /// Like [`list`](Self::list), and also returns the number of znodes that its filter skipped.
+    pub(super) fn list_counting(
+        &self,
+        parent: &Znode,
+        list: &List,
+        may_read: &dyn Fn(&str, &Znode) -> bool,
+    ) -> (Page, u64) {
         let mut children = Vec::new();
-        let head =
-            self.visit_page(parent, list, may_read, &mut PageProgress::default(), &mut |child| {
-                let data = child.value.map(Value::shared_data);
-                children.push(Child { name: child.name.to_owned(), stat: child.stat, data });
-            });
-        Page { children, ..head }
+        let mut progress = PageProgress::default();
+        let head = self.visit_page(parent, list, may_read, &mut progress, &mut |child| {
+            let data = child.value.map(Value::shared_data);
+            children.push(Child { name: child.name.to_owned(), stat: child.stat, data });
+        });
+        (Page { children, ..head }, (progress.looks - progress.added) as u64)
     }
 
     /// Passes the children of one page to `add`, and returns the page without them. The caller must
@@ -297,4 +307,7 @@ const CHILD_BYTES: usize = 64;
 /// The approximate memory use of a stat.
 const STAT_BYTES: usize = 128;
 /// The maximum number of children that are examined for one page.
-const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;
+pub(super) const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;
+/// The number of znodes that the lists of a transaction may skip for each one that it may delete.
+/// They take about as long.
+pub(super) const SKIPS_PER_NODE: u64 = 16;

@@ -15,6 +15,7 @@ mod access;
 mod contents;
 mod digest;
 mod ending;
+mod estimate;
 mod execute;
 mod frozen;
 mod history;
@@ -58,7 +59,7 @@ pub(crate) use self::record::{
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::snapshot::{Assembler, ForeignZnode};
 pub(crate) use self::{
-    access::Lists,
+    access::{Lists, Sight},
     digest::Digest,
     frozen::Frozen,
     history::Change,
@@ -262,6 +263,11 @@ impl Namespace {
         let then = lists.allow(change, who)?;
         // Most changes are delivered before any ACL is replaced, so the lookup can be skipped.
         (change.zxid > self.acls_replaced || self.state.tree.shows(change, who)).then_some(then)
+    }
+
+    /// Returns what `who` may see of the transaction `zxid`, which has several changes.
+    pub(crate) fn sight(&self, lists: &Lists<'_>, zxid: Zxid, who: &Identities) -> Sight {
+        lists.sight(who, zxid, self.acls_replaced)
     }
 
     /// Returns the ACL of the changed znode's parent, or its last ACL if the same transaction

@@ -96,6 +96,7 @@ use crate::{
     config::Config,
     consensus::Consensus,
     cost::{self, Unit},
+    flow::{Flow, Source},
     id::{Lineage, NodeId, SessionId, Zxid},
     mutant::Mutant,
     namespace::{Namespace, Past, Scans, View},
@@ -112,6 +113,7 @@ use crate::{
         cluster::releases::Releases,
         cluster::strangers::Strangers,
         invariants::LogEnd,
+        replication::entries::Unapplied,
         replication::leader::Leadership,
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
@@ -168,9 +170,12 @@ pub struct Node {
     /// The replicated state.
     namespace: Namespace,
     log: AppliedLog,
+    unapplied: Unapplied,
     /// Snapshots that are being written, sent or received.
     transfers: Transfers,
     integrity: Integrity,
+    /// The sender of the sessionless requests that are being submitted.
+    source: Source,
     early: EarlyRequests,
     pending: PendingCommands,
     reads: Reads,
@@ -228,6 +233,7 @@ impl Node {
         self.tick_floor();
         self.tick_waiting();
         self.tick_keep_alives();
+        self.tick_pace();
         self.tick_leaderless();
         self.tick_divergence();
         self.tick_transfers();
@@ -253,6 +259,7 @@ impl Node {
         if self.check_no_write().is_ok() && !self.is_out() {
             self.drain.is_due = true;
             self.consensus.unreachable(peer);
+            self.leadership.iter_mut().for_each(|leadership| leadership.disconnected(peer));
         }
     }
 
@@ -267,6 +274,7 @@ impl Node {
         if !self.is_out() {
             self.drain.is_due = true;
             self.consensus.suspect(peer);
+            self.leadership.iter_mut().for_each(|leadership| leadership.disconnected(peer));
         }
     }
 
@@ -276,6 +284,20 @@ impl Node {
     pub(crate) fn is_crowded(&self) -> bool {
         let limits = &self.config.limits;
         self.reads.len() > limits.pending_count_max / 2 || self.pending.is_crowded(limits)
+    }
+
+    /// Returns whether a small request of `flow` would be accepted, however crowded the node is.
+    #[cfg(feature = "driver")]
+    pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize) -> bool {
+        let limits = &self.config.limits;
+        self.pending.has_reserve_for(flow, bytes, limits)
+            && self.reads.check_room(flow, limits).is_ok()
+    }
+
+    /// Sets the sender of the following requests that have no session.
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_source(&mut self, source: Source) {
+        self.source = source;
     }
 
     /// Reports the disk usage.
@@ -309,8 +331,8 @@ impl Node {
     pub fn read(&mut self, mut read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         self.check_no_conflict()?;
-        let max = self.config.limits.pending_count_max;
-        refuse_if(self.reads.len() >= max, "pending_count_max", max)?;
+        let flow = read.caller.session().map_or(Flow::Sessionless(self.source), Flow::Session);
+        self.reads.check_room(flow, &self.config.limits)?;
         let position = match read.caller {
             Caller::Plain(_) => requests::reads::SessionPosition::default(),
             Caller::Session(session) => {
@@ -330,7 +352,7 @@ impl Node {
         }
         let ticket = self.pending.take_ticket();
         self.drain.is_due = true;
-        self.reads.push(ticket, read, position, self.clock.tick);
+        self.reads.push(ticket, flow, read, position, self.clock.tick);
         Ok(ticket)
     }
 
@@ -506,7 +528,7 @@ impl Node {
     /// with other members.
     #[doc(alias("snapshot", "backup"))]
     pub fn image(&self) -> Image {
-        Image::new(self.log.applied, self.source())
+        self.whole_image()
     }
 
     /// Returns the zxid of the last applied transaction.

@@ -6,6 +6,7 @@
 mod access;
 mod error;
 mod event;
+mod event_list;
 mod list;
 mod range;
 pub(crate) mod reserved;
@@ -37,6 +38,7 @@ pub(crate) use self::{
     range::NameBounds,
     txn::{Body, Step},
 };
+pub(crate) use event_list::{EventList, SharedEvents};
 
 /// An operation on the tree. Operations are submitted in a [`Txn`].
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -183,6 +183,12 @@ impl Contender {
         self.watched.iter().find(|filter| *filter.path() != own.path)
     }
 
+    /// Returns whether `filter` watches the contender's own znode.
+    #[cfg(feature = "driver")]
+    pub(crate) fn is_own(&self, filter: &Filter) -> bool {
+        self.own.as_ref().is_some_and(|own| own.path == *filter.path())
+    }
+
     /// Returns whether the contender's znode may exist.
     #[cfg(feature = "driver")]
     pub(crate) fn has_znode(&self) -> bool {

@@ -1,35 +1,55 @@
-//! The responses that wait for one client, and the backpressure that follows from them.
+//! The messages that wait for one client, and the backpressure that follows from them
+//! (docs/design/flow-control.md, "From a member to a client").
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     time::Duration,
-    vec,
 };
 
+use foldhash::fast::FixedState;
+
 use crate::{
-    id::Zxid,
-    op::Event,
-    remote::{ClientPayload, ServerMessage, ServerPayload},
-    request::Request,
+    cost::{self, Unit},
+    id::{SessionId, Zxid},
+    mutant::Mutant,
+    op::{EventList, Outcome},
+    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},
+    request::{ReadOutcome, Request},
 };
 
 /// A member's account of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// Each message with the size of its event data.
-    outgoing: VecDeque<(ServerMessage, usize)>,
-    /// The sum of those sizes.
+    /// The messages on which leases depend. They go first, whatever the window.
+    control: VecDeque<ServerMessage>,
+    /// The other messages in the member's order, each with the size of its event data.
+    ordered: VecDeque<(ServerMessage, usize)>,
+    /// The rest of a message that is being sent in parts. It precedes `ordered`.
+    rest: Option<Parts>,
+    /// The number of messages that have left `ordered`.
+    ordered_sent: u64,
+    /// Large values, and the later responses of their sessions. Those in `ordered` may pass them.
+    values: VecDeque<Value>,
+    /// The number of entries in `values` for each session.
+    values_of: BTreeMap<SessionId, usize>,
+    /// The value of `sent` from which it is the turn of `values` again.
+    values_due: u64,
+    /// The session of each unanswered request and of each watch that has one, by number.
+    sessions: HashMap<u64, SessionId, FixedState>,
+    /// The numbers of the watches that guard claims.
+    claims: BTreeSet<u64>,
+    /// The size of the event data in `ordered`.
     event_bytes: usize,
     /// The part of that sum that is in large messages, by transaction.
     large: BTreeMap<Zxid, usize>,
-    /// The confirmations of keep-alives. They go first, so that events cannot cost a lease.
-    renewals: VecDeque<ServerMessage>,
-    /// The rest of a message that is being sent in parts. It precedes `outgoing`.
-    rest: Option<Parts>,
     /// Whether the client takes the events of a transaction in several messages.
     takes_parts: bool,
-    /// The number of unanswered requests.
-    in_flight: usize,
+    /// The size of all frames so far, and the size up to which the client takes data. Clients
+    /// before release 0.5 have no window, and get all messages in order.
+    sent: u64,
+    window_end: Option<u64>,
+    /// The number of requests whose response has not been sent.
+    unanswered: usize,
 }
 
 /// The events of one transaction for one watch, which are encoded as the connection takes them.
@@ -37,61 +57,102 @@ pub(crate) struct Backlog {
 struct Parts {
     number: u64,
     zxid: Zxid,
-    events: vec::IntoIter<Event>,
+    events: EventList,
+    next: usize,
+}
+
+#[derive(Debug)]
+struct Value {
+    message: ServerMessage,
+    session: Option<SessionId>,
+    /// The value of [`Backlog::ordered_sent`] at which all earlier events have been sent.
+    after: u64,
 }
 
 impl Backlog {
-    /// Counts a message from the client.
-    pub(crate) fn received(&mut self, what: &ClientPayload) {
-        self.takes_parts |= matches!(what, ClientPayload::Watch { in_parts: true, .. });
-        let is_answered = match what {
+    /// Takes note of a message from the client.
+    pub(crate) fn received(&mut self, message: &ClientMessage) {
+        let session = match &message.what {
             ClientPayload::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => {
-                false
+                return;
             }
-            ClientPayload::Request(_)
-            | ClientPayload::Read(_)
-            | ClientPayload::Watch { .. }
-            | ClientPayload::Admin(_) => true,
-            _ => false,
+            ClientPayload::Request(
+                Request::SessionTxn { seq, .. } | Request::CloseSession { seq },
+            ) => Some(seq.session),
+            ClientPayload::Request(_) | ClientPayload::Admin(_) => None,
+            ClientPayload::Read(read) => read.caller.session(),
+            ClientPayload::Watch { watch, in_parts, is_claim, .. } => {
+                self.takes_parts |= in_parts;
+                self.claims.extend(is_claim.then_some(message.number));
+                watch.caller.session()
+            }
+            ClientPayload::Unwatch => return self.forget(message.number),
+            ClientPayload::WindowEnd(end) => return self.window_end = Some(*end),
+            _ => return,
         };
-        self.in_flight += usize::from(is_answered);
+        self.unanswered += 1;
+        self.sessions.extend(session.map(|session| (message.number, session)));
     }
 
     /// Queues a message to the client.
     pub(crate) fn push(&mut self, message: ServerMessage) {
-        let is_answer = matches!(
-            message.what,
-            ServerPayload::Reply { .. }
-                | ServerPayload::Found { .. }
-                | ServerPayload::Attached(_)
-                | ServerPayload::Refused(_)
-                | ServerPayload::Chunk { last: true, .. }
-                | ServerPayload::Armed { .. }
-        );
-        self.in_flight = self.in_flight.saturating_sub(usize::from(is_answer));
-        let bytes = match &message.what {
-            ServerPayload::Renewed => return self.renewals.push_back(message),
-            ServerPayload::Events { zxid, events } => self.charge(*zxid, events),
-            _ => 0,
+        let is_control =
+            matches!(message.what, ServerPayload::Renewed | ServerPayload::Attached(_))
+                || self.claims.contains(&message.number);
+        let session = match message.what {
+            ServerPayload::Detached { session, .. } | ServerPayload::LeaseEnded { session, .. } => {
+                Some(session)
+            }
+            _ => self.sessions.get(&message.number).copied(),
         };
-        self.outgoing.push_back((message, bytes));
-    }
-
-    /// Appends queued messages to `frame` until it has at least `bytes` bytes.
-    pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes: usize) {
-        while frame.len() < bytes {
-            let Some(message) = self.next_message() else { break };
-            message.put(frame);
+        let is_result = is_result(&message.what);
+        if is_result || matches!(message.what, ServerPayload::WatchEnded(_)) {
+            self.forget(message.number);
+        }
+        let may_reorder = self.window_end.is_some();
+        let is_behind = session.is_some_and(|session| self.values_of.contains_key(&session));
+        if is_control && may_reorder && !Mutant::ConfirmationWaits.active() {
+            self.control.push_back(message);
+        } else if is_result && (is_behind || may_reorder && is_large_value(&message.what)) {
+            self.push_value(message, session);
+        } else {
+            session.filter(|_| is_behind).into_iter().for_each(|own| self.order_values_of(own));
+            let bytes = match &message.what {
+                ServerPayload::Events { zxid, events } => self.charge(*zxid, events),
+                _ => 0,
+            };
+            self.ordered.push_back((message, bytes));
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0 && self.rest.is_none()
+    /// Appends queued messages to `frame`, as far as the window allows, until it has at least
+    /// `bytes` bytes.
+    pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes: usize) {
+        while frame.len() < bytes {
+            let Some(message) = self.next_message() else { break };
+            let is_answer = is_result(&message.what)
+                || matches!(
+                    message.what,
+                    ServerPayload::Chunk { last: true, .. } | ServerPayload::Armed { .. }
+                );
+            self.unanswered = self.unanswered.saturating_sub(usize::from(is_answer));
+            let start = frame.len();
+            message.put(frame);
+            cost::count(Unit::Byte, frame.len() - start);
+            self.sent += (frame.len() - start) as u64;
+        }
     }
 
-    /// Returns whether more requests may be read.
+    /// Returns whether [`fill`](Self::fill) would append anything.
+    pub(crate) fn has_sendable(&self) -> bool {
+        let has_data = !(self.ordered.is_empty() && self.rest.is_none() && self.values.is_empty());
+        !self.control.is_empty() || has_data && self.has_room()
+    }
+
+    /// Returns whether more requests may be read. Waiting events do not count, because keep-alives
+    /// arrive behind the requests.
     pub(crate) fn takes_more(&self) -> bool {
-        self.in_flight < IN_FLIGHT_MAX && self.len() < IN_FLIGHT_MAX
+        self.unanswered < UNANSWERED_MAX && self.control.len() < UNANSWERED_MAX
     }
 
     /// Returns whether so much event data is queued that the connection must be closed. The client
@@ -104,16 +165,37 @@ impl Backlog {
 
     /// Returns whether so many messages are queued that the connection must be closed.
     pub(crate) fn is_overlong(&self) -> bool {
-        self.len() > OUTGOING_MAX
+        self.control.len() + self.ordered.len() + self.values.len() > OUTGOING_MAX
     }
 
-    fn len(&self) -> usize {
-        self.outgoing.len() + self.renewals.len()
+    fn has_room(&self) -> bool {
+        // While nothing is read, neither is the next window.
+        self.window_end.is_none_or(|end| self.sent < end) || !self.takes_more()
+    }
+
+    fn forget(&mut self, number: u64) {
+        self.sessions.remove(&number);
+        self.claims.remove(&number);
+    }
+
+    fn push_value(&mut self, message: ServerMessage, session: Option<SessionId>) {
+        session.into_iter().for_each(|session| *self.values_of.entry(session).or_default() += 1);
+        let after = self.ordered_sent + self.ordered.len() as u64;
+        self.values.push_back(Value { message, session, after });
+    }
+
+    /// Lets nothing further pass the responses of `session`.
+    fn order_values_of(&mut self, session: SessionId) {
+        self.values_of.remove(&session);
+        let (own, others): (VecDeque<Value>, _) =
+            self.values.drain(..).partition(|value| value.session == Some(session));
+        self.values = others;
+        self.ordered.extend(own.into_iter().map(|value| (value.message, 0)));
     }
 
     /// Counts the data of `events` against the limit, and returns its size.
-    fn charge(&mut self, zxid: Zxid, events: &[Event]) -> usize {
-        let bytes = events.iter().map(data_bytes).sum();
+    fn charge(&mut self, zxid: Zxid, events: &EventList) -> usize {
+        let bytes = events.data_bytes();
         self.event_bytes += bytes;
         if bytes > LARGE_BYTES {
             *self.large.entry(zxid).or_default() += bytes;
@@ -130,34 +212,61 @@ impl Backlog {
     }
 
     fn next_message(&mut self) -> Option<ServerMessage> {
-        if let Some(renewal) = self.renewals.pop_front() {
-            return Some(renewal);
+        if !(self.control.is_empty() && self.has_room()) {
+            return self.control.pop_front();
         }
         if let Some(parts) = self.rest.take() {
             return Some(self.next_part(parts));
         }
-        let (ServerMessage { number, what }, bytes) = self.outgoing.pop_front()?;
+        let is_due = self.ordered.is_empty() || self.sent >= self.values_due;
+        if is_due && self.values.front().is_some_and(|value| value.after <= self.ordered_sent) {
+            return self.next_value();
+        }
+        let (ServerMessage { number, what }, bytes) = self.ordered.pop_front()?;
+        self.ordered_sent += 1;
         if let ServerPayload::Events { zxid, .. } = what {
             self.discharge(zxid, bytes);
         }
         Some(match what {
             ServerPayload::Events { zxid, events } if self.takes_parts && events.len() > 1 => {
-                self.next_part(Parts { number, zxid, events: events.into_iter() })
+                self.next_part(Parts { number, zxid, events, next: 0 })
+            }
+            ServerPayload::Events { zxid, events } => {
+                cost::count(Unit::Event, events.len());
+                ServerMessage { number, what: ServerPayload::Events { zxid, events } }
             }
             what => ServerMessage { number, what },
         })
     }
 
-    fn next_part(&mut self, mut parts: Parts) -> ServerMessage {
-        let Parts { number, zxid, .. } = parts;
-        let mut events = Vec::new();
-        let mut bytes = 0;
-        while bytes < PART_BYTES {
-            let Some(event) = parts.events.next() else { break };
-            bytes += data_bytes(&event) + event.path.as_str().len() + EVENT_OVERHEAD;
-            events.push(event);
+    fn next_value(&mut self) -> Option<ServerMessage> {
+        let Value { message, session, .. } = self.values.pop_front()?;
+        if let Some(session) = session {
+            let count = self.values_of.remove(&session).expect("`push_value` has counted it") - 1;
+            self.values_of.extend((count > 0).then_some((session, count)));
         }
-        if parts.events.len() == 0 {
+        // The other messages get as many bytes.
+        self.values_due = self.sent + 2 * value_bytes(&message.what) as u64;
+        Some(message)
+    }
+
+    fn next_part(&mut self, mut parts: Parts) -> ServerMessage {
+        let Parts { number, zxid, next: start, .. } = parts;
+        let mut bytes = 0;
+        while let Some(event) = parts.events.get(parts.next).filter(|_| bytes < PART_BYTES) {
+            bytes += event.data_bytes() + event.path.as_str().len() + EVENT_OVERHEAD;
+            parts.next += 1;
+        }
+        cost::count(Unit::Event, parts.next - start);
+        let is_last = parts.next == parts.events.len();
+        if is_last && start == 0 {
+            return ServerMessage {
+                number,
+                what: ServerPayload::Events { zxid, events: parts.events },
+            };
+        }
+        let events = parts.events[start..parts.next].to_vec().into();
+        if is_last {
             return ServerMessage { number, what: ServerPayload::Events { zxid, events } };
         }
         self.rest = Some(parts);
@@ -165,15 +274,38 @@ impl Backlog {
     }
 }
 
-fn data_bytes(event: &Event) -> usize {
-    [&event.before, &event.after].into_iter().flatten().map(|content| content.data.len()).sum()
+/// Returns whether nothing follows a message under its number.
+fn is_result(what: &ServerPayload) -> bool {
+    matches!(
+        what,
+        ServerPayload::Reply { .. }
+            | ServerPayload::Found { .. }
+            | ServerPayload::Attached(_)
+            | ServerPayload::Refused(_)
+    )
+}
+
+fn is_large_value(what: &ServerPayload) -> bool {
+    value_bytes(what) >= VALUE_BYTES_MIN
+}
+
+/// Returns the size of a result that later events may pass. Recipes combine lists with events, so
+/// those do not count.
+fn value_bytes(what: &ServerPayload) -> usize {
+    match what {
+        ServerPayload::Reply { result: Ok(Some(Outcome::Node { data, .. })), .. } => data.len(),
+        ServerPayload::Found { outcome: ReadOutcome::Scanned { page, .. }, .. } => {
+            page.children_bytes()
+        }
+        _ => 0,
+    }
 }
 
 /// The time without a message after which a connection is closed. A live client sends one every
 /// few seconds.
 pub(crate) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The number of a client's unanswered requests at which reading pauses.
-const IN_FLIGHT_MAX: usize = 1_024;
+pub(super) const UNANSWERED_MAX: usize = 1_024;
 /// The number of queued responses and events above which a client is disconnected.
 const OUTGOING_MAX: usize = 65_536;
 /// The limit of event data queued for one client. Events keep old values in memory.
@@ -181,8 +313,11 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 /// The event data above which a message can be exempt from that limit. Tracking every message
 /// would slow down the usual ones.
 const LARGE_BYTES: usize = EVENT_BYTES_MAX / 512;
+/// The size from which a value may be passed. A connection's smaller ones take at most 3 s together
+/// on the slowest link.
+const VALUE_BYTES_MIN: usize = 4 << 10;
 /// The size after which the events of a transaction continue in another message.
-const PART_BYTES: usize = 1 << 20;
+const PART_BYTES: usize = 128 << 10;
 /// The approximate encoded size of an event without its path and data.
 const EVENT_OVERHEAD: usize = 128;
 

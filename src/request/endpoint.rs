@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
+    op::EventList,
     request::{Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
 
@@ -27,6 +28,14 @@ pub(crate) trait Endpoint {
 
     /// Registers a watch.
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError>;
+
+    /// Registers a watch by which the holder of a lock or another claim learns that its znode is
+    /// gone. No renewal of its session is reported before an earlier event of this watch.
+    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError>;
+
+    /// Returns the events of an [`Output::Events`](super::Output::Events) that has none, because
+    /// several watches share them. Call this once for each such output, in order.
+    fn take_shared_events(&mut self) -> EventList;
 
     /// Registers a watch, and returns the tree at that moment if it is available locally.
     /// Otherwise, a later event confirms the registration and, if `content` is set, has the initial

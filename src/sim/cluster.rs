@@ -52,6 +52,8 @@ pub struct Cluster {
     pub(super) founders: usize,
     pub(super) kind: MachineKind,
     pub(super) clients: ClientKind,
+    /// The kind of client on a machine without a member, if `clients` are local.
+    pub(super) client_machines: ClientKind,
     /// The machine on which each member has run.
     pub(super) homes: BTreeMap<NodeId, NodeId>,
     pub(super) network: Network,
@@ -114,6 +116,7 @@ impl Cluster {
             founders: configs.len(),
             kind: builder.kind,
             clients: builder.clients,
+            client_machines: ClientKind::Worker,
             homes: BTreeMap::new(),
             network: Network::new(Rng::stream(seed, NETWORK), builder.links),
             #[cfg(feature = "tcp")]

@@ -11,6 +11,8 @@ pub(super) struct Links {
     pub(super) round_trip: Box<dyn Fn(usize, usize) -> Duration>,
     /// The bits per second of each link and direction. `None` is unlimited.
     pub(super) bandwidth: Option<NonZeroU64>,
+    /// A machine whose links have another bandwidth.
+    pub(super) narrow: Option<(NodeId, NonZeroU64)>,
     /// The longest time for which a frame waits for its link. Later ones are dropped.
     pub(super) queue: Duration,
     /// The machines, in the order of their creation.
@@ -27,6 +29,7 @@ impl Links {
         Self {
             round_trip: Box::new(|_, _| Duration::ZERO),
             bandwidth: None,
+            narrow: None,
             queue: Duration::MAX,
             machines: Vec::new(),
             latencies: BTreeMap::new(),
@@ -53,7 +56,8 @@ impl Links {
         link: (NodeId, NodeId),
         bytes: usize,
     ) -> Option<Range<Duration>> {
-        if self.bandwidth.is_none() || link.0 == link.1 {
+        let bandwidth = self.bandwidth_of(link);
+        if bandwidth.is_none() || link.0 == link.1 {
             return Some(now..now);
         }
         let idle_at = self.idle_at.entry(link).or_default();
@@ -61,8 +65,13 @@ impl Links {
         if start - now > self.queue {
             return None;
         }
-        *idle_at = start + transmission_time(bytes, self.bandwidth);
+        *idle_at = start + transmission_time(bytes, bandwidth);
         Some(start..*idle_at)
+    }
+
+    pub(super) fn bandwidth_of(&self, (from, to): (NodeId, NodeId)) -> Option<NonZeroU64> {
+        let narrow = self.narrow.filter(|(machine, _)| [from, to].contains(machine));
+        narrow.map(|(_, bandwidth)| bandwidth).or(self.bandwidth)
     }
 
     /// Forgets the frames that wait for the links of a machine, whose connections have closed.

@@ -145,7 +145,6 @@ mod names;
 mod network;
 mod numbered;
 mod packet;
-mod prices;
 mod process;
 mod program;
 mod rng;

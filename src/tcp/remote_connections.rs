@@ -23,6 +23,8 @@ use super::{
 };
 use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
+    cost::Spent,
+    flow::TURN_WORK_MAX,
     id::NodeId,
     net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
@@ -142,22 +144,27 @@ impl RemoteConnections {
         if self.buffer.is_empty() && !self.connections.is_empty() {
             self.buffer = vec![0; READ_BYTES];
         }
-        for number in mem::take(&mut self.touched) {
+        let began = Spent::now();
+        let mut touched = mem::take(&mut self.touched).into_iter();
+        while let Some(number) = (began.elapsed() < TURN_WORK_MAX).then(|| touched.next()).flatten()
+        {
             let Some(connection) = self.connections.get_mut(&number) else { continue };
             connection.touched = false;
             let (buffer, connection_events) = (&mut self.buffer, &mut self.connection_events);
             let served = connection
-                .write()
+                .write(WRITES_PER_TURN)
                 .and_then(|()| connection.read(number, buffer, connection_events, local, now));
             let served = served.and_then(|()| connection.check_events());
             match served {
-                Ok(()) if connection.stream.is_readable() && connection.backlog.takes_more() => {
+                Ok(()) if connection.has_work() => {
                     connection.touch(number, &mut self.touched);
                 }
                 Ok(()) => {}
                 Err(error) => self.close(number, &error.to_string(), local),
             }
         }
+        // The connections that have not had their turn go first in the next.
+        self.touched.splice(..0, touched);
         if now >= self.next_check {
             if self.close_idle(local, now) < IDLE_CLOSES_MAX {
                 self.next_check = now.saturating_add(CHECK_INTERVAL);
@@ -185,7 +192,7 @@ impl RemoteConnections {
             for number in self.connections.keys().copied().collect::<Vec<_>>() {
                 if let Some(connection) = self.connections.get_mut(&number) {
                     // Send the final responses if the socket accepts them.
-                    let _ = connection.write();
+                    let _ = connection.write(usize::MAX);
                 }
                 self.close(number, "the node has ended", local);
             }
@@ -251,6 +258,11 @@ impl RemoteConnection {
         }
     }
 
+    fn has_work(&self) -> bool {
+        self.stream.is_readable() && self.backlog.takes_more()
+            || self.written == self.out.len() && self.backlog.has_sendable()
+    }
+
     /// Fails if too much event data is queued. The client resumes its watches on a new connection.
     fn check_events(&self) -> io::Result<()> {
         if self.backlog.has_too_many_events() {
@@ -296,7 +308,7 @@ impl RemoteConnection {
                     ));
                     continue;
                 }
-                self.backlog.received(&message.what);
+                self.backlog.received(&message);
                 connection_events
                     .push((number as u64, ConnectionEvent::Message(Box::new(message))));
             }
@@ -319,10 +331,14 @@ impl RemoteConnection {
         Ok(Some(frame.slice(PREFIX_BYTES..)))
     }
 
-    /// Writes as many queued messages as the socket accepts.
-    fn write(&mut self) -> io::Result<()> {
+    /// Writes queued messages while the socket accepts them, in at most `frames` further frames.
+    fn write(&mut self, mut frames: usize) -> io::Result<()> {
         loop {
             if self.written == self.out.len() {
+                if frames == 0 && self.backlog.has_sendable() {
+                    return Ok(());
+                }
+                frames = frames.saturating_sub(1);
                 self.fill();
             }
             if self.out.is_empty() {
@@ -344,7 +360,7 @@ impl RemoteConnection {
             self.out = Vec::new();
         }
         self.out.clear();
-        if self.backlog.is_empty() {
+        if !self.backlog.has_sendable() {
             return;
         }
         self.out.extend_from_slice(&[0; PREFIX_BYTES]);
@@ -383,6 +399,8 @@ const READ_BYTES: usize = 64 << 10;
 /// The size of one write, and the buffer capacity that an idle connection keeps.
 const OUT_BYTES: usize = 64 << 10;
 const OUT_BYTES_KEPT: usize = 1 << 10;
+/// The frames that one turn writes to a connection, so that the others get their turns.
+const WRITES_PER_TURN: usize = 8;
 /// The idle connections that one turn closes. In a partition, thousands of clients fall silent
 /// together, and closing them all at once can delay heartbeats enough to cause an election.
 const IDLE_CLOSES_MAX: usize = 128;

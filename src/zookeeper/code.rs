@@ -119,6 +119,20 @@ impl OpCode {
                 | Self::CloseSession
         )
     }
+
+    /// Returns whether the operation is a read that may visit many znodes.
+    pub(super) fn is_listing(self) -> bool {
+        matches!(
+            self,
+            Self::GetChildren
+                | Self::GetChildren2
+                | Self::GetEphemerals
+                | Self::GetAllChildrenNumber
+                | Self::MultiRead
+                | Self::SetWatches
+                | Self::SetWatches2
+        )
+    }
 }
 
 numbers! {

@@ -13,11 +13,13 @@ mod answers;
 mod life;
 mod pauses;
 mod requests;
+mod turns;
 
 use std::{mem, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
+use self::turns::Permit;
 use crate::{
     client::{GatewayAnswer, GatewayRequest},
     id::{Secret, Zxid},
@@ -76,6 +78,7 @@ pub struct Connection {
     /// Whether the owner handles `reconfig` requests, and the request that it has yet to take.
     reconfigures: bool,
     reconfig: Option<Reconfig>,
+    listings: Permit,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -137,6 +140,7 @@ impl Connection {
             denies_session: false,
             reconfigures: false,
             reconfig: None,
+            listings: Permit::Any,
         }
     }
 
@@ -445,16 +449,23 @@ impl Connection {
         if self.phase == Phase::Serving && self.must_wait() {
             return None;
         }
+        if self.listings == Permit::One {
+            self.listings = Permit::None;
+        }
         self.whole = self.whole.saturating_sub(4 + length);
         self.input.advance(4);
         Some(self.input.split_to(length).freeze())
     }
 
-    /// Returns whether the next packet must wait: a write waits for earlier syncs, and `auth` and
-    /// `reconfig` wait for all earlier requests.
+    fn next_op(&self) -> Option<OpCode> {
+        OpCode::from_number(i32::from_be_bytes(self.input.get(8..12)?.try_into().ok()?))
+    }
+
+    /// Returns whether the next packet must wait: a write waits for earlier syncs, a listing for
+    /// its turn, and `auth` and `reconfig` for all earlier requests.
     fn must_wait(&self) -> bool {
-        let op: Option<[u8; 4]> = self.input.get(8..12).and_then(|it| it.try_into().ok());
-        match op.and_then(|op| OpCode::from_number(i32::from_be_bytes(op))) {
+        match self.next_op() {
+            Some(op) if op.is_listing() => self.listings == Permit::None,
             Some(OpCode::Auth | OpCode::Reconfig) => !self.slots.is_empty(),
             Some(op) => self.slots.syncs > 0 && op.is_write(),
             None => false,
@@ -470,7 +481,8 @@ impl Connection {
     /// Queues an event. Missed events are sent without a zxid: a client that recorded it and then
     /// disconnected before receiving the rest would not request them again.
     fn send_event(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
-        self.zxid = self.zxid.max(zxid.unwrap_or(Zxid::ZERO));
+        // A ping may be answered before the other events of this transaction.
+        self.zxid = self.zxid.max(zxid.map_or(Zxid::ZERO, Zxid::before));
         let zxid = zxid.map_or(-1, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
         self.traffic.sent += 1;
         if self.outbox.len() > WAITING_BYTES_MAX {

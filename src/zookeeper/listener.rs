@@ -37,6 +37,7 @@ use crate::{
     zookeeper::{
         client_socket::ClientSocket,
         connection::Connection,
+        listings::Listings,
         options::{ConnectionOptions, ListenerOptions, ServerAddress},
         reconfig::Reconfigs,
         status_query::StatusQueries,
@@ -219,6 +220,7 @@ struct Server {
     overflow: Overflow,
     next: u64,
     watches: Watches,
+    listings: Listings,
     status_queries: StatusQueries,
     reconfigs: Reconfigs,
     /// Connections that are being sent the response to a four-letter word.
@@ -229,6 +231,8 @@ struct Server {
     started: Duration,
     clock: SystemClock,
     gateway_events: VecDeque<GatewayEvent>,
+    /// The number of changes at the front of `gateway_events` whose watches have fired.
+    fired: usize,
     asks: Vec<(u64, GatewayRequest)>,
     /// Connections that have input, requests or output to process.
     touched: Vec<u64>,
@@ -282,6 +286,7 @@ impl Server {
             overflow: Overflow::default(),
             next: FIRST_CONNECTION,
             watches: Watches::default(),
+            listings: Listings::default(),
             status_queries: StatusQueries::new(client, waker.clone()),
             reconfigs: Reconfigs::new(client, waker, allows_reconfig),
             word_connections: BTreeSet::new(),
@@ -290,6 +295,7 @@ impl Server {
             started: client.now(),
             clock: SystemClock::start(),
             gateway_events: VecDeque::new(),
+            fired: 0,
             asks: Vec::new(),
             touched: Vec::new(),
             buffer: vec![0; READ_BYTES],
@@ -362,7 +368,7 @@ impl Server {
         self.next += 1;
         let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
-        let mut connection = connection.takes_reconfig();
+        let mut connection = connection.takes_reconfig().with_listings_in_turn();
         if let Some(limit) = limit {
             connection.deny_session();
             self.overflow.insert(id, limit);
@@ -383,8 +389,8 @@ impl Server {
         self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
     }
 
-    /// Dispatches gateway events to the connections. After slow view reads, the remaining events
-    /// wait for the next turn so that other work is not starved.
+    /// Dispatches gateway events to the connections. After slow listings or many notifications, the
+    /// rest waits for the next turn.
     fn take_events(&mut self, now: Duration) {
         if self.gateway_events.is_empty() {
             let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
@@ -393,6 +399,7 @@ impl Server {
         }
         let Self { client_sockets, watches, touched, system_znodes, .. } = self;
         let mut gone = false;
+        let mut notifications = 0;
         while let Some(event) = self.gateway_events.pop_front() {
             let reads_view = reads_view(&event);
             match event {
@@ -403,19 +410,28 @@ impl Server {
                     }
                 }
                 GatewayEvent::Changes(changes) => {
-                    for event in &changes.events {
+                    let mut next = mem::take(&mut self.fired);
+                    while next < changes.events.len() && notifications < NOTIFICATIONS_MAX {
+                        let event = &changes.events[next];
+                        next += 1;
                         system_znodes.notice(&event.path);
                         watches.fire(event, |id, kind, path| {
+                            notifications += 1;
                             if let Some(client_socket) = client_sockets.get_mut(&id) {
                                 client_socket.connection.event((kind, path), event);
                                 client_socket.touch(id, touched);
                             }
                         });
                     }
+                    if next < changes.events.len() {
+                        self.fired = next;
+                        self.gateway_events.push_front(GatewayEvent::Changes(changes));
+                        break;
+                    }
                 }
                 GatewayEvent::Gone(_) => gone = true,
             }
-            if reads_view && self.client.now().saturating_sub(now) > VIEW_READS_MAX {
+            if reads_view && self.client.now().saturating_sub(now) > STAGE_TIME_MAX {
                 break;
             }
         }
@@ -544,7 +560,10 @@ const STOP_GRACE: Duration = Duration::from_secs(5);
 const LISTENER: usize = 0;
 const FIRST_CONNECTION: u64 = 1;
 const READ_BYTES: usize = 64 << 10;
-/// The time budget in each turn for reading views and sockets.
-const VIEW_READS_MAX: Duration = Duration::from_millis(20);
+/// The time in each turn for the member's responses, and again for reading sockets. It is measured,
+/// because TLS and system calls take much of it.
+const STAGE_TIME_MAX: Duration = Duration::from_millis(20);
+/// The notifications that take about that long.
+const NOTIFICATIONS_MAX: usize = 1 << 17;
 /// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);

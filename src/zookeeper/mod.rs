@@ -57,6 +57,7 @@ mod connection;
 mod import;
 mod jute;
 mod listener;
+pub(crate) mod listings;
 mod machine;
 mod options;
 mod outbox;

@@ -26,6 +26,8 @@ pub(super) struct Slots {
     queue: VecDeque<Slot>,
     /// The number of pending syncs.
     pub(super) syncs: usize,
+    /// The number of pending writes.
+    pub(super) writes: usize,
     /// The number of pending view reads.
     pub(super) views: usize,
     /// The size of the packets that pending requests retain, here or in the member.
@@ -35,6 +37,7 @@ pub(super) struct Slots {
 impl Slots {
     pub(super) fn push(&mut self, slot: Slot) {
         self.syncs += usize::from(matches!(slot.waits, Waits::Sync(_)));
+        self.writes += usize::from(matches!(slot.waits, Waits::Write(_) | Waits::Multi(_)));
         self.views += usize::from(matches!(slot.waits, Waits::View(_)));
         self.kept_bytes += slot.bytes;
         self.queue.push_back(slot);
@@ -43,6 +46,7 @@ impl Slots {
     pub(super) fn pop(&mut self) -> Option<Slot> {
         let slot = self.queue.pop_front()?;
         self.syncs -= usize::from(matches!(slot.waits, Waits::Sync(_)));
+        self.writes -= usize::from(matches!(slot.waits, Waits::Write(_) | Waits::Multi(_)));
         self.views -= usize::from(matches!(slot.waits, Waits::View(_)));
         self.kept_bytes -= slot.bytes;
         debug_assert!(

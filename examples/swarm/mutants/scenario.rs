@@ -6,7 +6,7 @@ use quorate::{
     mutant::Mutant,
     sim::{
         FaultKind, Faults, Plan, Violation, run_deployment, run_instances, run_numbered,
-        swarm::{MachineKind, Swarm},
+        swarm::{MachineKind, Swarm, run_offender},
     },
 };
 
@@ -25,6 +25,7 @@ pub(super) enum Scenario {
     Instances,
     Numbered,
     Deployments,
+    Offender,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -47,6 +48,10 @@ pub(super) enum Setup {
     Workers,
     /// A ZooKeeper client leaves a paused server that has its handshake.
     ZooKeeper,
+    /// Members lose power just after they have voted.
+    PowerLosses,
+    /// Members need snapshots, whose chunks are lost.
+    LostChunks,
     /// Four voters without random faults.
     EvenVoters,
 }
@@ -57,6 +62,8 @@ impl Scenario {
             Mutant::ServerVotesTwice => return Self::Numbered,
             Mutant::HeldPastLease => return Self::EveryMachine,
             Mutant::HalfMayStop => Setup::EvenVoters,
+            Mutant::VoteBeforeSync => Setup::PowerLosses,
+            Mutant::TransferNotResumed => Setup::LostChunks,
             Mutant::ReusesTokens => Setup::Workers,
             Mutant::ReplacedConnectionWrites => Setup::ZooKeeper,
             // The progress check of the recipes detects these.
@@ -65,6 +72,7 @@ impl Scenario {
             | Mutant::KeepsWorkUnfit
             | Mutant::OnePermitAtATime
             | Mutant::TrustsRestarts => return Self::Instances,
+            _ if mutant.source() == "flow-control" => return Self::Offender,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
             Mutant::ReadyWhileBehind => Setup::Progress,
@@ -90,6 +98,10 @@ impl Scenario {
             }
             Self::EveryMachine => {
                 let violation = on_every_machine(seed, is_mutated)?;
+                Some(failed(&violation.check, violation.why.into()))
+            }
+            Self::Offender => {
+                let violation = run_offender(seed).err()?;
                 Some(failed(&violation.check, violation.why.into()))
             }
             Self::Instances => Some(failed("instances", run_instances(seed).err()?)),
@@ -124,7 +136,8 @@ impl Setup {
         let mut swarm = Swarm::default();
         swarm.outside = is_remote.then_some(true);
         swarm.harsh_world = matches!(self, Self::Harsh | Self::HarshAndCalm);
-        swarm.checks_progress = !matches!(self, Self::Ideal | Self::FullDisks | Self::ZooKeeper);
+        swarm.checks_progress =
+            !matches!(self, Self::Ideal | Self::FullDisks | Self::ZooKeeper | Self::PowerLosses);
         match self {
             Self::Ideal | Self::Progress | Self::Harsh => {}
             Self::HarshAndCalm => {
@@ -134,6 +147,21 @@ impl Setup {
             Self::RareIsolation => {
                 swarm.nodes = Some(3);
                 swarm.faults = Faults::none().every(FaultKind::Isolation, Duration::from_secs(8));
+            }
+            Self::PowerLosses => {
+                swarm.nodes = Some(3);
+                let interval = Duration::from_millis(700);
+                swarm.faults = Faults::none()
+                    .every(FaultKind::PowerLoss, interval)
+                    .every(FaultKind::SlowDisk, interval)
+                    .outage_max(Duration::from_secs(1));
+            }
+            Self::LostChunks => {
+                swarm.nodes = Some(3);
+                let interval = Duration::from_secs(3);
+                swarm.faults = Faults::none()
+                    .every(FaultKind::Isolation, interval)
+                    .every(FaultKind::Loss, interval);
             }
             Self::EvenVoters => {
                 swarm.nodes = Some(4);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::{
     client::Error,
     id::Zxid,
-    op::Event,
+    op::{Event, EventList},
     task::{block_on, wake},
 };
 
@@ -27,6 +27,19 @@ pub struct Changes {
     /// The events that match the watch. Empty in a progress notification, which confirms that all
     /// events up to `zxid` were delivered ([`Watch::progress_ticks`](crate::node::Watch)).
     pub events: Vec<Event>,
+}
+
+/// [`Changes`] that have not reached their reader, and may still share their events.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) zxid: Zxid,
+    pub(crate) events: EventList,
+}
+
+impl Delivery {
+    pub(crate) fn into_changes(self) -> Changes {
+        Changes { zxid: self.zxid, events: self.events.into_vec() }
+    }
 }
 
 /// The buffer between a host and the reader of a stream. The producer bounds it: a watch has

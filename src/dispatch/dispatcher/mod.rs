@@ -11,7 +11,7 @@ use std::{sync::Arc, task::Waker, time::Duration};
 
 use crate::{
     client::{
-        Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared,
+        Client, Error, Lease, NodeGone, Session, SessionKey, Shared,
         answer::{done, found, written},
         call::{Call, Start},
         completion::{Failure, Promise},
@@ -21,6 +21,7 @@ use crate::{
         state::{
             gate::Seen,
             session::SessionCell,
+            stream::Delivery,
             writes::{Outlet, WriteQueue},
         },
     },
@@ -49,6 +50,8 @@ pub(crate) struct Dispatcher {
     pub(super) follows: Follows,
     /// The wakers of the promises that were filled in this batch.
     wakers: Vec<Waker>,
+    /// The number of shared events that followers have copied in this turn.
+    followed_events: usize,
     /// The start of the current turn, a lower bound for the time of any new request.
     now: Duration,
 }
@@ -75,6 +78,7 @@ impl Dispatcher {
             routes: Routes::default(),
             recipes: Recipes::default(),
             wakers: Vec::new(),
+            followed_events: 0,
             now: Duration::ZERO,
         }
     }
@@ -218,11 +222,13 @@ impl Dispatcher {
                 self.detached(session, owner, cause, endpoint);
             }
             Output::Events { watch, zxid, events } => {
-                self.events(watch, Changes { zxid, events }, endpoint);
+                let is_shared = events.is_empty();
+                let events = if is_shared { endpoint.take_shared_events() } else { events.into() };
+                self.events(watch, Delivery { zxid, events }, endpoint);
             }
             Output::Progress { watch, zxid } => match self.routes.watching(watch) {
                 Some(Watching::Handle(..)) => {
-                    self.events(watch, Changes { zxid, events: Vec::new() }, endpoint);
+                    self.events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
                 }
                 Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
                 Some(&Watching::Connection(client, number)) => {
@@ -243,6 +249,7 @@ impl Dispatcher {
     pub(crate) fn begin_turn(&mut self, now: Duration) {
         self.now = now;
         self.routes.now = now;
+        self.followed_events = 0;
     }
 
     /// Runs the timers of recipes, followers and sessions.

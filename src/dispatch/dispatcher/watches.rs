@@ -5,16 +5,20 @@ use std::{cell::Cell, sync::Arc};
 use super::Dispatcher;
 use crate::{
     client::{
-        Changes, Error, Watcher,
+        Error, Watcher,
         completion::Promise,
-        state::{followed::Scope, stream::Stream},
+        state::{
+            followed::Scope,
+            stream::{Delivery, Stream},
+        },
     },
+    cost::{self, Unit},
     dispatch::{
         ids::Protocol,
         routes::{Routed, Waiter, Watching},
     },
     namespace::View,
-    op::EventKind,
+    op::{EventKind, EventList},
     request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
 };
 
@@ -54,11 +58,17 @@ impl Dispatcher {
         promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
     }
 
-    pub(super) fn events(&mut self, watch: WatchId, changes: Changes, endpoint: &mut dyn Endpoint) {
+    pub(super) fn events(
+        &mut self,
+        watch: WatchId,
+        changes: Delivery,
+        endpoint: &mut dyn Endpoint,
+    ) {
         let Some(watching) = self.routes.watching(watch) else {
             return;
         };
         let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
+        let is_shared = matches!(changes.events, EventList::Shared(_));
         match *watching {
             // The reader of the stream returns the credit.
             Watching::Handle(ref stream, ref owed) => {
@@ -67,15 +77,23 @@ impl Dispatcher {
             }
             Watching::Recipe(id) => {
                 endpoint.credit(watch, taken);
-                self.recipes.events(id, changes.events);
+                self.recipes.events(id, changes.events.into_vec());
+            }
+            // A view takes no time to make, and each reader walks its own.
+            Watching::Follower(ref cell) if is_shared && self.followed_events >= FOLLOWED_MAX => {
+                let id = cell.id;
+                self.routes.unwatch(watch, endpoint);
+                self.follows.watch_ended(id, endpoint, &mut self.routes);
             }
             Watching::Follower(ref cell) => {
+                self.followed_events += if is_shared { changes.events.len() } else { 0 };
+                cost::count(Unit::Event, changes.events.len());
                 endpoint.credit(watch, taken);
                 let mut kinds = changes.events.iter().map(|event| event.kind);
                 if cell.scope != Scope::Value && kinds.any(|kind| kind == EventKind::AclChanged) {
                     self.follows.acl_changed(cell.id, self.now);
                 }
-                cell.apply(changes.events);
+                cell.apply(changes.events.into_vec());
             }
             Watching::Connection(client, number) => {
                 // A remote client returns the credit itself.
@@ -125,3 +143,6 @@ impl Dispatcher {
         }
     }
 }
+
+/// The shared events that followers copy in one turn. Further followers are loaded again instead.
+const FOLLOWED_MAX: usize = 1 << 16;

@@ -463,7 +463,9 @@ impl Recipe {
             }
             Action::Watch { filter, from } => {
                 let watch = self.machine.watch(filter.clone(), from);
-                match endpoint.watch(watch) {
+                let is_claim = matches!(&self.machine, Machine::Contender(contention)
+                    if contention.contender.is_own(&filter));
+                match if is_claim { endpoint.watch_claim(watch) } else { endpoint.watch(watch) } {
                     Ok(id) => {
                         self.watches.push(ArmedWatch { id, filter, from });
                         routes.watch(id, Watching::Recipe(self.id));

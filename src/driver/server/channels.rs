@@ -259,7 +259,7 @@ impl Connection {
             let Some(frame) = channel.next_frame(FRAME_BYTES_MAX).ok()? else { break };
             for message in ClientMessage::all(frame) {
                 let message = message.ok()?;
-                self.backlog.received(&message.what);
+                self.backlog.received(&message);
                 events.push((token, ConnectionEvent::Message(Box::new(message))));
             }
         }

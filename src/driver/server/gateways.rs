@@ -20,6 +20,7 @@ use crate::{
         routes::{Routed, Routes, Waiter, Watching},
         sessions::{SessionWrite, Sessions},
     },
+    flow::{Flow, Source},
     id::{Secret, SessionId, Zxid},
     node::Node,
     op::{EventKind, Filter, Identities, OpError},
@@ -35,6 +36,8 @@ pub(super) struct Gateways {
     open: BTreeMap<u64, OpenGateway>,
     /// The clients whose requests wait for capacity, in round-robin order.
     queue: VecDeque<ConnectionId>,
+    /// Those of them whose last request in flight has just been answered.
+    idle: Vec<ConnectionId>,
 }
 
 #[derive(Debug)]
@@ -59,8 +62,10 @@ struct Client {
     answered: u64,
     /// Refusals that wait for the responses to earlier requests, with their request numbers.
     late: VecDeque<(u64, GatewayAnswer)>,
-    /// The requests that wait for capacity. If there are any, the client is in `Gateways::queue`.
+    /// The requests that wait for capacity.
     waiting: VecDeque<GatewayRequest>,
+    /// Whether the client is in `Gateways::queue`. It is if any request waits.
+    is_queued: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -96,6 +101,15 @@ impl Gateways {
     /// any.
     pub(super) fn pump(&mut self, node: &mut Node, routes: &mut Routes) -> bool {
         let mut submitted = false;
+        for id in mem::take(&mut self.idle) {
+            let client = self.client(id).filter(|client| {
+                client.waiting.front().is_some_and(|next| client.has_reserve(id, next, node))
+            });
+            if let Some(request) = client.and_then(|client| client.waiting.pop_front()) {
+                submitted = true;
+                self.submit(id, request, node, routes);
+            }
+        }
         while !self.queue.is_empty() && !node.is_crowded() {
             let Some(id) = self.queue.pop_front() else {
                 break;
@@ -104,7 +118,8 @@ impl Gateways {
                 continue;
             };
             let next = client.waiting.pop_front();
-            if !client.waiting.is_empty() {
+            client.is_queued = !client.waiting.is_empty();
+            if client.is_queued {
                 self.queue.push_back(id);
             }
             if let Some(request) = next {
@@ -146,7 +161,7 @@ impl Gateways {
                 self.deliver(id, GatewayAnswer::Renewed(until));
             }
             Routed::Detached { cause, .. } => self.detached(id, cause),
-            Routed::Changes(_, changes) => self.changed(id.queue, changes),
+            Routed::Changes(_, changes) => self.changed(id.queue, changes.into_changes()),
             Routed::WatchEnded(_, cause) => {
                 self.end_one(id.queue, Error::WatchEnded(cause), node, routes);
             }
@@ -193,6 +208,8 @@ impl Gateways {
             gateway.events.push(GatewayEvent::Guest(id.number, answer));
             client.answered += 1;
             client.deliver_late(id.number, &mut gateway.events);
+            let is_idle = client.answered == client.requested && !client.waiting.is_empty();
+            self.idle.extend(is_idle.then_some(id));
         }
     }
 
@@ -310,10 +327,12 @@ impl Gateways {
             }
             _ => clients.get_mut(&id.number)?,
         };
-        if client.waiting.is_empty() {
-            if !node.is_crowded() {
-                return Some(request);
-            }
+        if client.waiting.is_empty()
+            && (!node.is_crowded() || client.has_reserve(id, &request, node))
+        {
+            return Some(request);
+        }
+        if !mem::replace(&mut client.is_queued, true) {
             self.queue.push_back(id);
         }
         client.waiting.push_back(request);
@@ -346,7 +365,10 @@ impl Gateways {
             }
             return;
         }
-        match client.submit(request, node, &mut routes.sessions).map_err(|answer| *answer) {
+        node.set_source(id.source());
+        let submitted = client.submit(request, node, &mut routes.sessions);
+        node.set_source(Source::Local);
+        match submitted.map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
                 routes.expect(ticket, write, Waiter::Connection(id, 0));
@@ -392,6 +414,19 @@ impl OpenGateway {
 impl Client {
     fn session(&self) -> Option<SessionId> {
         self.attachment.map(|attachment| attachment.session)
+    }
+
+    /// Returns whether `request` need not wait although the node is crowded, because it is small
+    /// and the client has no other in flight.
+    fn has_reserve(&self, id: ConnectionId, request: &GatewayRequest, node: &Node) -> bool {
+        let (session, bytes) = match request {
+            GatewayRequest::Attach { session, .. } => (Some(*session), 0),
+            GatewayRequest::Txn(txn) => (self.session(), txn.bytes()),
+            _ => (self.session(), 0),
+        };
+        let flow = session.map_or(Flow::Openings(id.source()), Flow::Session);
+        // The encoded command is larger than its paths and data.
+        self.answered == self.requested && node.has_reserve_for(flow, 4 * bytes + (1 << 10))
     }
 
     /// Submits a request, or returns its immediate response.

@@ -497,6 +497,7 @@ impl Node {
             return Ok(());
         }
         if let Some(leadership) = &mut self.leadership {
+            leadership.forwarded(from, self.clock.now.mono);
             keep_alives.into_iter().for_each(|it| leadership.hold(it));
             parts.into_iter().for_each(|part| leadership.push(part));
         }

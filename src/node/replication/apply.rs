@@ -1,131 +1,27 @@
-//! Applying committed entries, and responding to the requests that they complete.
+//! Applying commands, and responding to the requests that they complete.
 //!
 //! Outputs are in log order, and a transaction's events precede its reply.
 
-use std::{collections::BTreeSet, iter, mem, time::Duration};
-
-use bytes::Bytes;
+use std::{collections::BTreeSet, time::Duration};
 
 use crate::{
-    command::{Command, CommandError, Entry, KeepAlive},
+    command::{Command, KeepAlive},
     consensus::MembershipChange,
-    cost::{self, Unit},
-    id::{LeaseId, Lineage, Origin as OriginId, SessionId, Zxid},
+    id::{LeaseId, Origin as OriginId, SessionId},
     mutant::Mutant,
-    namespace::{Applied, PageReader, SessionState, page_work},
+    namespace::{Applied, SessionState},
     node::{
         Ended, Node,
         requests::pending::outbox::Resend,
         requests::{pending::PlainCommand, reads::PendingRead},
-        verification::digests::EntryDigest,
     },
-    op::{List, OpError, Outcome, Reply},
-    request::{Attachment, Caller, Detach, Output, ReadOp, ReadOutcome, RequestError, Unknown},
-    time::{as_micros, lease_deadline},
-    wire::{DigestReport, EntryKind, LogEntry},
+    op::{OpError, Outcome, Reply},
+    request::{Attachment, Detach, Output, RequestError, Unknown},
+    time::lease_deadline,
+    wire::{DigestReport, LogEntry},
 };
 
 impl Node {
-    pub(in crate::node) fn apply_all(&mut self, entries: Vec<LogEntry>) {
-        let Some(last) = entries.last().map(|entry| entry.index) else {
-            return;
-        };
-        if self.violation.is_some() {
-            return;
-        }
-        // Most pending commands are about to be answered, so avoid repeated reallocation.
-        self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
-        let count = entries.len();
-        for entry in entries {
-            let (index, bytes) = (entry.index, entry.data.len());
-            if let Err(violation) = self.check_next_entry(index) {
-                return self.end_with_violation(violation);
-            }
-            cost::count(Unit::Byte, bytes);
-            let covered = self.integrity.covers(index);
-            if entry.term > self.log.term && !covered {
-                self.log.term = entry.term;
-                self.pending.earlier_terms_ended(entry.term);
-            }
-            if Mutant::EntryAppliedTwice.active() && index == self.log.snapshot_index + 1 {
-                self.apply_entry(index, entry.data.clone());
-            }
-            let changes = match entry.kind {
-                EntryKind::Normal => self.apply_entry(index, entry.data),
-                EntryKind::Membership => {
-                    self.apply_change(&entry);
-                    false
-                }
-            };
-            if self.ended.is_some() {
-                return;
-            }
-            if !covered {
-                self.log.applied = index;
-                let at = EntryDigest::new(index, &self.namespace);
-                self.integrity.digests.push_entry(at, changes, self.clock.tick);
-            }
-            self.log.tail.push(index, bytes);
-        }
-        self.consensus.applied(last);
-        self.compact_tail(count);
-        self.compare_digests();
-    }
-
-    /// Answers the reads that the current tree can satisfy, as far as the drain's budget allows.
-    pub(in crate::node) fn answer_reads(&mut self) {
-        self.answer_reads_before(None);
-    }
-
-    /// Also answers, whatever the budget, the reads that precede the next write of `writer`.
-    fn answer_reads_before(&mut self, writer: Option<SessionId>) {
-        if self.is_out() || self.reads.len() == 0 {
-            return;
-        }
-        let zxid = self.namespace.zxid();
-        let mut view = None;
-        loop {
-            let has_budget = self.drain.read_bytes < READ_BYTES_MAX;
-            let Some(mut waiting) =
-                self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
-            else {
-                return self.drain.garbage.add(self.scans.take_dropped());
-            };
-            let view = view.get_or_insert_with(|| self.namespace.view());
-            let who = match &waiting.read.caller {
-                Caller::Plain(identities) => Ok(identities),
-                Caller::Session(id) => self.namespace.identities(*id, waiting.position.epoch),
-            };
-            let session = waiting.session();
-            // The parts grow with the backlog, so that many scans do not each take many drains.
-            let looks = PART_LOOKS * (1 + self.reads.deferred_len());
-            let looks = if writer.is_some() { usize::MAX } else { looks };
-            let result = who.and_then(|who| {
-                view.show_to(who.clone());
-                let scan = |list: &List, at| {
-                    let begin = || Box::new(PageReader::new(list.clone(), at));
-                    let reader = waiting.reader.get_or_insert_with(begin);
-                    let now = self.clock.now.mono;
-                    let page = self.scans.read(&self.namespace, who, reader, looks, now)?;
-                    Ok(page.map(|(page, snapshot)| ReadOutcome::Scanned { page, snapshot }))
-                };
-                look(view, session, &waiting.read.op, scan)
-            });
-            self.drain.read_bytes += self.scans.take_read_bytes();
-            let Some(result) = result.transpose() else {
-                // Let writes in before the next part of the page.
-                self.drain.read_bytes = READ_BYTES_MAX;
-                self.reads.pause(waiting);
-                continue;
-            };
-            self.drain.read_bytes +=
-                result.as_ref().map_or(0, |outcome| read_bytes(&waiting.read.op, outcome));
-            let result = result.map_err(RequestError::Op);
-            self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
-            session.into_iter().for_each(|session| self.unblock(session));
-        }
-    }
-
     /// Times out requests, and retries membership changes that were lost with a
     /// leader.
     pub(in crate::node) fn tick_waiting(&mut self) {
@@ -191,68 +87,9 @@ impl Node {
         lease_deadline(sent, Duration::from_micros(ttl_us), self.config.max_drift_ppm)
     }
 
-    /// Applies a normal entry. Returns whether it does more than request a state comparison.
-    fn apply_entry(&mut self, index: u64, data: Bytes) -> bool {
-        if data.is_empty() {
-            // A new leader's no-op entry, or a membership change that Raft has replaced with one.
-            return false;
-        }
-        let cannot_apply = |error: CommandError| Ended::Command {
-            index,
-            error,
-            needs: Entry::needs(data.clone()),
-        };
-        let entry = match Entry::decode(data.clone()) {
-            Ok(entry) => entry,
-            Err(error) => {
-                self.end(cannot_apply(error));
-                return false;
-            }
-        };
-        let covered = self.integrity.covers(index);
-        let Entry { commands: mut batch, mut advance_us, mut wall_ms, .. } = entry;
-        if Mutant::OwnClock.active() {
-            advance_us = as_micros(self.clock.now.mono).saturating_sub(self.namespace.clock_us());
-        } else if Mutant::OwnWallClock.active() {
-            wall_ms = self.clock.now.wall_ms;
-        }
-        if !covered {
-            self.namespace.begin_entry(advance_us, wall_ms);
-        }
-        let mut changes = batch.0.is_empty();
-        let mut next = mem::take(&mut self.drain.commands);
-        loop {
-            next.clear();
-            next.extend(iter::from_fn(|| batch.next_command()).take(COMMANDS_AHEAD));
-            if next.is_empty() {
-                self.drain.commands = next;
-                return changes;
-            }
-            self.namespace.look_ahead(next.iter().flatten());
-            for command in &next {
-                match command {
-                    // The kind is known but a field is invalid, so every member skips the command.
-                    Err(error @ CommandError::Field(_)) => {
-                        slog::warn!(
-                            self.config.logger,
-                            "skipping an invalid command on all members; please report this as a \
-                             bug";
-                            "index" => index, "why" => %error
-                        );
-                    }
-                    Err(error) => {
-                        self.end(cannot_apply(error.clone()));
-                        return false;
-                    }
-                    Ok(command) => changes |= self.take_command(command, covered),
-                }
-            }
-        }
-    }
-
     /// Applies a command. `covered` is set if the state already includes its entry. Returns whether
     /// the command does more than request a state comparison.
-    fn take_command(&mut self, command: &Command, covered: bool) -> bool {
+    pub(super) fn take_command(&mut self, command: &Command, covered: bool) -> bool {
         if let (Command::ReapNode { .. }, Some(leadership)) = (command, &mut self.leadership) {
             leadership.reaper.record_reap();
         }
@@ -321,7 +158,6 @@ impl Node {
             Applied::KeepAlives { accepted, .. } => {
                 for keep_alive in accepted {
                     if let Some((sent, ttl_us)) = self.pending.keep_alives.committed(&keep_alive) {
-                        self.pending.resume(keep_alive.session);
                         let late = Mutant::PromiseFromArrival.active();
                         let until =
                             self.until(if late { self.clock.now.mono } else { sent }, ttl_us);
@@ -343,7 +179,7 @@ impl Node {
         let is_attached = self.pending.session(session).is_some_and(|queue| queue.epoch == epoch);
         match &reply.result {
             // The command had no effect and did not consume its sequence number, so it is resent in
-            // order. A full window drains as keep-alives deliver acknowledgements.
+            // order. A full window drains as the client acknowledges replies.
             Err(OpError::Gap { .. }) => {
                 if is_attached {
                     self.pending.gap(session);
@@ -469,59 +305,3 @@ fn revoked(reply: &Reply, mut each: impl FnMut(LeaseId)) {
         }
     }
 }
-
-/// Executes a read with the permissions of `view`. Returns `None` if `scan` has paused.
-fn look(
-    view: &crate::node::View,
-    session: Option<SessionId>,
-    op: &ReadOp,
-    scan: impl FnOnce(&List, Option<(Lineage, Zxid)>) -> Result<Option<ReadOutcome>, OpError>,
-) -> Result<Option<ReadOutcome>, OpError> {
-    Ok(Some(match op {
-        ReadOp::Get(path) => {
-            let (data, stat) = view.read(path)?;
-            ReadOutcome::Node { data, stat }
-        }
-        ReadOp::Exists(path) => ReadOutcome::Exists(view.stat(path)?),
-        ReadOp::List(list) => ReadOutcome::Listed(view.list(list)?),
-        ReadOp::GetAcl(path) => {
-            let (acl, stat) = view.acl(path)?;
-            ReadOutcome::Acl { acl, stat }
-        }
-        ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
-        ReadOp::Lease(lease) => {
-            // A session can read only its own leases.
-            let own = view.lease(*lease).filter(|stat| Some(stat.session) == session);
-            ReadOutcome::Lease(own.ok_or(OpError::NoLease { lease: *lease })?)
-        }
-        ReadOp::Owned { lease, after } => ReadOutcome::Owned(view.owned(*lease, after.as_ref())?),
-        ReadOp::Descendants { path, max } => {
-            let (nodes, more) = view.descendants(path, (*max).min(ReadOp::DESCENDANTS_MAX))?;
-            ReadOutcome::Descendants { nodes, more }
-        }
-        ReadOp::View => ReadOutcome::View(Box::new(view.clone())),
-        ReadOp::Barrier => ReadOutcome::Barrier,
-        ReadOp::Scan { list, snapshot } => return scan(list, *snapshot),
-    }))
-}
-
-/// Returns the share of [`READ_BYTES_MAX`] that a read has used. Scans count their own.
-fn read_bytes(op: &ReadOp, outcome: &ReadOutcome) -> usize {
-    match (op.list(), outcome) {
-        (Some(list), ReadOutcome::Listed(page)) => page_work(list, page),
-        (_, ReadOutcome::Owned(owned)) => owned.paths.len() * VISITED_BYTES,
-        (_, ReadOutcome::Descendants { nodes, .. }) => *nodes as usize * VISITED_BYTES,
-        _ => 0,
-    }
-}
-
-/// The size of the pages after which a drain defers further ones.
-const READ_BYTES_MAX: usize = 2 << 20;
-/// The number of znodes of a scan's page that a drain examines, if no other page waits.
-const PART_LOOKS: usize = 512;
-/// The size of a page that takes about as long as visiting one znode.
-const VISITED_BYTES: usize = 64;
-/// The number of commands decoded ahead of being applied.
-const COMMANDS_AHEAD: usize = 16;
-/// The maximum number of outputs to reserve capacity for.
-const ANSWERS_MAX: usize = 256;

@@ -5,16 +5,21 @@
 //! its ticks, and a leader's first tick does not count. The replicated clock may therefore run
 //! slow, but never fast.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
     command::{Batch, Command, Entry, KEEP_ALIVES_MAX, KeepAlive},
+    consensus::{Consensus, Replication},
     id::{LeaseId, NodeId, SessionId, StoreId},
     mutant::Mutant,
-    node::{Node, replication::reaper::Reaper},
+    node::{
+        Node,
+        replication::{pace::Pace, reaper::Reaper},
+    },
     release::Release,
+    time::Now,
     wire::{DigestReport, FRAME_BYTES_MAX},
 };
 
@@ -31,6 +36,11 @@ pub(crate) struct Leadership {
     /// Batches of length-prefixed commands for the next entries.
     buffer: Vec<Bytes>,
     buffer_bytes: usize,
+    /// The number of batches at the front of `buffer` that do not wait for a slow member.
+    urgent: usize,
+    pace: Pace,
+    /// The number of ticks at which commands have waited for a slow member.
+    paced_ticks: u64,
     /// The newest keep-alive of each session and lease since the last renewal.
     held: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
     pub(in crate::node) since_renewal_us: u64,
@@ -92,6 +102,16 @@ impl Leadership {
     pub(crate) fn push(&mut self, commands: Bytes) {
         self.buffer_bytes += commands.len();
         self.buffer.push(commands);
+    }
+
+    /// Records that the follower `from` has forwarded something.
+    pub(crate) fn forwarded(&mut self, from: NodeId, now: Duration) {
+        self.pace.forwarded(from, now);
+    }
+
+    /// Records that the connection from the follower `from` has closed.
+    pub(crate) fn disconnected(&mut self, from: NodeId) {
+        self.pace.disconnected(from);
     }
 
     /// Holds a keep-alive until the next renewal.
@@ -171,6 +191,7 @@ impl Leadership {
         }
         commands.extend(due.into_iter().map(|lease| Command::Expire { lease }.encode()));
         self.buffer_bytes += commands.iter().map(Bytes::len).sum::<usize>();
+        self.urgent += commands.len();
         self.buffer.splice(0..0, commands);
     }
 
@@ -179,25 +200,29 @@ impl Leadership {
     pub(crate) fn take_entry(
         &mut self,
         entry_bytes_max: usize,
-        wall_ms: u64,
+        now: Now,
         clock_due: bool,
     ) -> Option<Bytes> {
-        if self.buffer.is_empty() && !clock_due {
+        let is_paced = self.pace.waits_for(now.mono).is_some();
+        let available = if is_paced { &self.buffer[..self.urgent] } else { &self.buffer[..] };
+        if available.is_empty() && !clock_due {
             return None;
         }
-        let parts: Vec<Bytes> =
-            self.buffer.drain(..fitting(&self.buffer, entry_bytes_max)).collect();
+        let count = fitting(available, entry_bytes_max);
+        let parts: Vec<Bytes> = self.buffer.drain(..count).collect();
+        self.urgent = self.urgent.saturating_sub(count);
         self.buffer_bytes -= parts.iter().map(Bytes::len).sum::<usize>();
         let advance_us = self.waiting_us;
         if !Mutant::TicksCarriedTwice.active() {
             self.waiting_us = 0;
         }
-        Some(Entry::encode(advance_us, wall_ms, &parts))
+        Some(Entry::encode(advance_us, now.wall_ms, &parts))
     }
 
     fn put_first(&mut self, commands: Bytes) {
         if !commands.is_empty() {
             self.buffer_bytes += commands.len();
+            self.urgent += 1;
             self.buffer.insert(0, commands);
         }
     }
@@ -219,10 +244,17 @@ impl Node {
         if self.pending.has_outbox() {
             // If the buffer is full, commands stay in the bounded pending queue and need no resend.
             let has_room = leadership.buffer_bytes < self.config.limits.pending_bytes_max;
-            let outbox = self.pending.take_outbox(self.following.term, has_room && is_in_service);
+            let outbox = self.pending.take_outbox(
+                self.following.term,
+                has_room && is_in_service,
+                &mut self.reads,
+            );
             outbox.commands.into_iter().for_each(|part| leadership.push(part));
             outbox.keep_alives.into_iter().for_each(|it| leadership.hold(it));
         }
+        let others = self.membership.members.keys().filter(|id| **id != self.config.id);
+        let followers = others.filter_map(|&id| Some((id, streamed(&self.consensus, id)?)));
+        leadership.pace.update(followers, self.clock.now.mono);
         // While the disk or the followers lag, commands accumulate into fewer, larger entries.
         let next_bytes = leadership.next_bytes();
         if self.disk.has_room()
@@ -263,13 +295,14 @@ impl Node {
         {
             leadership.push(command);
         }
-        let (bytes_max, wall_ms) = (self.config.limits.entry_bytes_max, self.clock.now.wall_ms);
+        let bytes_max = self.config.limits.entry_bytes_max;
+        let now = self.clock.now;
         let mut room = self.disk.room_for_entries();
         while self.consensus.has_room(bytes_max.max(leadership.next_bytes()))
             && leadership.next_bytes() < room
         {
             let bytes_max = bytes_max.min(room);
-            let Some(entry) = leadership.take_entry(bytes_max, wall_ms, clock_due) else {
+            let Some(entry) = leadership.take_entry(bytes_max, now, clock_due) else {
                 return;
             };
             clock_due = false;
@@ -282,6 +315,21 @@ impl Node {
                 }
                 return;
             }
+            leadership.pace.proposed(self.consensus.last_index(), entry.len() as u64, now.mono);
+        }
+    }
+
+    /// Forgets the followers that no longer get a stream of entries, and reports, once, that a
+    /// follower limits the writes.
+    pub(in crate::node) fn tick_pace(&mut self) {
+        let Some(leadership) = &mut self.leadership else { return };
+        leadership.pace.retain(|id| streamed(&self.consensus, id).is_some());
+        let slowest = leadership.pace.waits_for(self.clock.now.mono);
+        let Some(slowest) = slowest.filter(|_| !leadership.buffer.is_empty()) else { return };
+        leadership.paced_ticks += 1;
+        if leadership.paced_ticks == u64::from(self.config.limits.request_ticks_max) {
+            slog::warn!(self.config.logger, "writes wait for a member that receives them more \
+                slowly than a quorum does: check its link and its disk"; "member" => %slowest);
         }
     }
 
@@ -296,6 +344,12 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns the last index that `follower` has acknowledged, if entries are streamed to it.
+fn streamed(consensus: &Consensus, follower: NodeId) -> Option<u64> {
+    let progress = consensus.progress(follower)?;
+    (progress.replication == Replication::Replicate).then_some(progress.matched)
 }
 
 /// Returns how many leading parts fit into `bytes_max`, but at least one unless `parts` is empty.
@@ -318,7 +372,11 @@ mod tests {
         assert!(leadership.has_room(10, 4), "or its origin would send it for ever");
         leadership.push(Bytes::from_static(b"0123456789"));
         assert!(!leadership.has_room(1, 4));
-        assert!(leadership.take_entry(1 << 20, 0, false).is_some());
+        assert!(
+            leadership
+                .take_entry(1 << 20, Now { mono: Duration::ZERO, wall_ms: 0 }, false)
+                .is_some()
+        );
         assert!(leadership.has_room(10, 4));
     }
 }

@@ -55,7 +55,7 @@ impl Node {
 
     /// Returns the digest of the applied replicated state.
     pub(crate) fn digest(&self) -> u64 {
-        self.namespace.digest().value
+        self.applied_digest()
     }
 
     /// Returns the term and checksum of an entry, if it is in memory.

@@ -439,7 +439,7 @@ impl Node {
             znodes,
             ephemerals,
             tree_bytes: self.namespace.tree_bytes(),
-            digest: self.namespace.digest().value,
+            digest: self.applied_digest(),
             synced: self.synced(),
             disk: self.disk.usage,
             full_disks: self.full_disks(),

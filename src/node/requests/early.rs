@@ -11,6 +11,7 @@ use std::{collections::VecDeque, mem};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::check_total;
 use crate::{
+    flow::Source,
     id::Lineage,
     node::{
         Node,
@@ -35,6 +36,7 @@ pub(in crate::node) struct EarlyRequests {
 struct EarlyRequest {
     ticket: Ticket,
     request: Request,
+    source: Source,
     bytes: usize,
     tick: u64,
 }
@@ -71,15 +73,18 @@ impl Node {
         refuse_if(early.bytes > 0 && early.bytes + bytes > max, "pending_bytes_max", max)?;
         early.bytes += bytes;
         let tick = self.clock.tick;
-        early.waiting.push_back(EarlyRequest { ticket, request, bytes, tick });
+        early.waiting.push_back(EarlyRequest { ticket, request, source: self.source, bytes, tick });
         Ok(())
     }
 
     /// Submits the requests that need wait no longer, and fails those that have timed out.
     pub(in crate::node) fn release_early(&mut self) {
         while self.may_release_early() {
-            let EarlyRequest { ticket, request, .. } = self.early.pop();
-            match self.submit_as(ticket, request) {
+            let EarlyRequest { ticket, request, source, .. } = self.early.pop();
+            let current = mem::replace(&mut self.source, source);
+            let submitted = self.submit_as(ticket, request);
+            self.source = current;
+            match submitted {
                 Ok(()) => {}
                 Err(error) if self.mistakes.is_hosted => self.early.refused.push((ticket, error)),
                 // No output carries a rejection. The caller gets it when it retries.

@@ -6,6 +6,7 @@ use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
     node::Node,
+    op::EventList,
     request::{Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
     time::as_micros,
 };
@@ -33,6 +34,14 @@ impl Endpoint for Node {
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
         let armed = Self::watch(self, watch).map(|armed| armed.id);
         self.counted(armed)
+    }
+
+    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
+        Endpoint::watch(self, watch)
+    }
+
+    fn take_shared_events(&mut self) -> EventList {
+        self.watches.sharing.take()
     }
 
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {

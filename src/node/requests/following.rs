@@ -96,7 +96,8 @@ impl Node {
             for (number, commands) in self.pending.take_retransmits(term) {
                 self.send_forward(leader, number, commands.concat().into());
             }
-            let Outbox { commands, keep_alives, plain } = self.pending.take_outbox(term, true);
+            let Outbox { commands, keep_alives, plain } =
+                self.pending.take_outbox(term, true, &mut self.reads);
             for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
                 let command = Command::KeepAlives(items.to_vec()).encode();
                 let number = self.following.next_number();

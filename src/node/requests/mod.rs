@@ -1,5 +1,7 @@
 //! Requests of local clients, from submission to response.
 
+mod answers;
+mod capacity;
 pub(super) mod early;
 #[cfg(feature = "driver")]
 pub(super) mod endpoint;

@@ -8,12 +8,13 @@ mod session_queue;
 mod window;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use bytes::Bytes;
 
+pub(in crate::node) use self::window::Load;
 use self::{
     outbox::{CommandKey, Sent},
     session_queue::SessionQueue,
@@ -23,10 +24,16 @@ use self::{
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::{Config, Limits},
+    flow::{FairQueue, Flow},
     id::{LeaseId, SessionId, Zxid},
     mutant::Mutant,
     node::{
-        cluster::changes::PendingChange, requests::keep_alives::KeepAlives, run_loop::clock::Clock,
+        cluster::changes::PendingChange,
+        requests::{
+            capacity::{Held, check_bytes, check_count},
+            keep_alives::KeepAlives,
+        },
+        run_loop::clock::Clock,
     },
     op::{OpError, Outcome},
     request::{Output, RequestError, Seq, SubmitError, Ticket, Unknown},
@@ -41,6 +48,8 @@ pub(crate) struct PendingCommands {
     waiting: BTreeSet<SessionId>,
     /// Sessionless commands, by ticket.
     plain: BTreeMap<u64, PlainCommand>,
+    /// The part of `plain` that each flow holds.
+    plain_held: BTreeMap<Flow, Held>,
     /// The pending membership change.
     pub(in crate::node) change: Option<PendingChange>,
     /// Invariant: the number and total size of the commands in `sessions` and `plain`. Checked by
@@ -51,11 +60,11 @@ pub(crate) struct PendingCommands {
     pub(in crate::node) resend: BTreeSet<SessionId>,
     /// Sessions whose newest command in flight must be resent.
     probes: BTreeSet<SessionId>,
-    /// The commands that the current leader has not been sent, in order. Some may have ended.
-    outbox: VecDeque<CommandKey>,
-    /// The tickets of unsent commands that open or attach a session. They pass the outbox, because
-    /// a session that has moved is not renewed until it is attached.
-    openings: BTreeSet<u64>,
+    /// The commands that the current leader has not been sent. Some may have ended.
+    outbox: FairQueue<CommandKey>,
+    /// The tickets of unsent commands that attach a session. They pass the outbox, because a
+    /// session that has moved is not renewed until it is attached.
+    attaches: BTreeSet<u64>,
     window: Window,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
@@ -85,9 +94,18 @@ pub(crate) struct PlainCommand {
     /// The submission time if the command opens or attaches a session, and so is safe to resend.
     /// Otherwise `None`.
     pub(crate) session: Option<Duration>,
+    /// The flow. That of an attach request is its session's.
+    flow: Flow,
     command: Bytes,
+    work: Duration,
     sent: Option<Sent>,
     tick: u64,
+}
+
+impl PlainCommand {
+    fn load(&self) -> Load {
+        Load { bytes: self.command.len() as u64, work: self.work }
+    }
 }
 
 impl PendingCommands {
@@ -107,10 +125,37 @@ impl PendingCommands {
         self.count > limits.pending_count_max / 2 || self.bytes > limits.pending_bytes_max / 2
     }
 
-    pub(crate) fn check_room(&self, bytes: usize, limits: &Limits) -> Result<(), SubmitError> {
-        let (count_max, bytes_max) = (limits.pending_count_max, limits.pending_bytes_max);
-        refuse_if(self.count >= count_max, "pending_count_max", count_max)?;
-        refuse_if(self.bytes + bytes > bytes_max, "pending_bytes_max", bytes_max)
+    /// Fails if there is no room for a command of `flow` with `bytes`.
+    pub(crate) fn check_room(
+        &self,
+        flow: Flow,
+        bytes: usize,
+        limits: &Limits,
+    ) -> Result<(), SubmitError> {
+        check_count(self.count, limits, || self.held_with(flow, bytes))?;
+        check_bytes(self.bytes + bytes, limits, || self.held_with(flow, bytes))
+    }
+
+    /// Returns whether a command of `flow` with `bytes` may use the reserve, and fits.
+    #[cfg(feature = "driver")]
+    pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize, limits: &Limits) -> bool {
+        self.held_with(flow, bytes).is_little(limits)
+            && self.check_room(flow, bytes, limits).is_ok()
+    }
+
+    /// Returns what `flow` holds, with `bytes` more.
+    fn held_with(&self, flow: Flow, bytes: usize) -> Held {
+        let plain = self.plain_held.get(&flow).copied().unwrap_or_default();
+        let (count, own_bytes) = match flow {
+            Flow::Session(session) => self.session(session).map_or((0, 0), SessionQueue::totals),
+            Flow::Sessionless(_) | Flow::Openings(_) => (0, 0),
+        };
+        Held { count: plain.count + count, bytes: plain.bytes + own_bytes + bytes }
+    }
+
+    /// Returns the most znodes that the pending commands are likely to create.
+    pub(crate) fn creations_max(&self) -> u64 {
+        (self.bytes / CREATION_BYTES_MIN) as u64
     }
 
     /// Counts an accepted request against the session's rate limit.
@@ -124,7 +169,7 @@ impl PendingCommands {
     }
 
     /// Stores a validated session command and queues it for sending.
-    pub(crate) fn push_seq(&mut self, ticket: Ticket, place: &Seq, command: Bytes) {
+    pub(crate) fn push_seq(&mut self, ticket: Ticket, place: &Seq, command: Bytes, work: Duration) {
         let &Seq { session, seq, .. } = place;
         let Some(queue) = self.sessions.get_mut(&session) else {
             return;
@@ -134,8 +179,9 @@ impl PendingCommands {
         }
         self.count += 1;
         self.bytes += command.len();
-        self.outbox.push_back(CommandKey::Session { session, seq });
-        queue.push(ticket, place, command, self.tick);
+        let load = Load { bytes: command.len() as u64, work };
+        self.outbox.push(Flow::Session(session), load.cost(), CommandKey::Session { session, seq });
+        queue.push(ticket, place, command, work, self.tick);
     }
 
     /// Exempts the newest command of a session from the request timeout.
@@ -146,18 +192,25 @@ impl PendingCommands {
         }
     }
 
-    /// Stores a sessionless command and queues it for sending. `session` is the current time if the
-    /// command opens or attaches a session.
-    pub(crate) fn push_plain(&mut self, ticket: Ticket, session: Option<Duration>, command: Bytes) {
+    /// Stores a command that has no sequence number, and queues it for sending.
+    pub(crate) fn push_plain(
+        &mut self,
+        ticket: Ticket,
+        flow: Flow,
+        now: Duration,
+        command: Bytes,
+        work: Duration,
+    ) {
         self.count += 1;
         self.bytes += command.len();
-        if session.is_some() {
-            self.openings.insert(ticket.0);
-        } else {
-            self.outbox.push_back(CommandKey::Plain { ticket: ticket.0 });
-        }
-        let plain = PlainCommand { ticket, session, command, sent: None, tick: self.tick };
+        let held = self.plain_held.entry(flow).or_default();
+        held.count += 1;
+        held.bytes += command.len();
+        let session = (!matches!(flow, Flow::Sessionless(_))).then_some(now);
+        let tick = self.tick;
+        let plain = PlainCommand { ticket, session, flow, command, work, sent: None, tick };
         self.plain.insert(ticket.0, plain);
+        self.queue_plain(ticket.0);
     }
 
     /// Queues a keep-alive for a session.
@@ -172,6 +225,7 @@ impl PendingCommands {
         let queue = attached.ok_or(SubmitError::NotAttached { session, epoch })?;
         queue.acknowledge(acked);
         self.keep_alives.ask(session, None, queue.acked(), now);
+        self.resume(session);
         Ok(())
     }
 
@@ -221,6 +275,7 @@ impl PendingCommands {
         let tick = clock.tick;
         self.tick = tick;
         self.window.tick(clock.now.mono);
+        self.outbox.unpark();
         self.hopeless_ticks = Some(give_up_ticks - (2 * self.latency_ticks).min(give_up_ticks / 2));
         if let Some(resend) = resend {
             self.repeat_due(resend);
@@ -315,7 +370,13 @@ impl PendingCommands {
 
     fn remove_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.plain.remove(&ticket)?;
-        self.openings.remove(&ticket);
+        self.attaches.remove(&ticket);
+        let held = self.plain_held.get_mut(&plain.flow).expect("`push_plain` has counted it");
+        held.count -= 1;
+        held.bytes -= plain.command.len();
+        if held.count == 0 {
+            self.plain_held.remove(&plain.flow);
+        }
         self.count -= 1;
         self.bytes -= plain.command.len();
         Some(plain)
@@ -344,7 +405,7 @@ impl PendingCommands {
             // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
             // attaching").
             if is_session || Mutant::PlainInstalledAgain.active() {
-                self.openings.insert(ticket);
+                self.queue_plain(ticket);
                 continue;
             }
             let error = RequestError::Unknown(Unknown::SnapshotInstalled);
@@ -419,6 +480,9 @@ impl PendingCommands {
     }
 }
 
+/// About the fewest bytes of a command for each znode that it creates.
+const CREATION_BYTES_MIN: usize = 16;
+
 /// Returns [`SubmitError::Overloaded`] if `is_full` is set.
 pub(in crate::node) fn refuse_if(
     is_full: bool,
@@ -442,8 +506,14 @@ mod tests {
             let session = SessionId::new(7).expect("not 0");
             let mut pending = PendingCommands::default();
             pending.attach(session, 1, 1_000_000, 0);
-            pending.push_seq(Ticket(1), &Seq { session, epoch: 1, seq: 1, acked: 0 }, "abc".into());
-            pending.push_plain(Ticket(2), None, "de".into());
+            pending.push_seq(
+                Ticket(1),
+                &Seq { session, epoch: 1, seq: 1, acked: 0 },
+                "abc".into(),
+                Duration::ZERO,
+            );
+            let flow = Flow::Sessionless(crate::flow::Source::Local);
+            pending.push_plain(Ticket(2), flow, Duration::ZERO, "de".into(), Duration::ZERO);
             pending
         };
         assert_detected::<PendingCommands>(

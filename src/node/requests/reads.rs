@@ -7,14 +7,19 @@ use std::{
 };
 
 use crate::{
+    config::Limits,
+    flow::{Admission, FairQueue, Flow},
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
     namespace::PageReader,
     node::{
         Node,
-        requests::rounds::{Context, ReadRounds, RoundRequest},
+        requests::{
+            capacity::{Held, check_count},
+            rounds::{Context, ReadRounds, RoundRequest},
+        },
     },
-    request::{Consistency, Read, ReadOp, Ticket},
+    request::{Consistency, Read, ReadOp, SubmitError, Ticket},
     wire::Body,
 };
 
@@ -22,6 +27,7 @@ use crate::{
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct PendingRead {
     pub(crate) ticket: Ticket,
+    flow: Flow,
     pub(crate) read: Read,
     pub(crate) position: SessionPosition,
     /// The page of a scan, once it is begun.
@@ -56,6 +62,12 @@ impl PendingRead {
         )
     }
 
+    /// Returns the key under which the read counts in [`Reads::pages`], if it does.
+    fn page_key(&self) -> Option<(SessionId, u64)> {
+        let session = self.session().filter(|session| self.precedes_write_of(*session))?;
+        self.is_page().then_some((session, self.position.after_seq))
+    }
+
     /// Returns whether the read must be answered before the next write of `session` is applied. A
     /// linearizable read need not be, because the write can also overtake its round.
     fn precedes_write_of(&self, session: SessionId) -> bool {
@@ -75,9 +87,12 @@ pub(crate) struct Reads {
     at_zxid: BTreeMap<u64, Vec<PendingRead>>,
     ready: VecDeque<PendingRead>,
     /// Pages that are ready but exceeded a drain's budget, and the later reads of their sessions.
-    deferred: VecDeque<PendingRead>,
-    /// Per session, the number of deferred reads.
-    deferred_counts: BTreeMap<SessionId, usize>,
+    deferred: FairQueue<PendingRead>,
+    /// The number of pages that must be read before a session's next write, by the session and the
+    /// write that they follow.
+    pages: BTreeMap<(SessionId, u64), usize>,
+    /// Whether one of those has ended since the outbox has last asked.
+    has_fewer_pages: bool,
     count: usize,
     /// The state that the handles have seen on the node that this one replaces.
     floor: Option<(Lineage, Zxid)>,
@@ -152,22 +167,37 @@ impl Reads {
             at_index: BTreeMap::new(),
             at_zxid: BTreeMap::new(),
             ready: VecDeque::new(),
-            deferred: VecDeque::new(),
-            deferred_counts: BTreeMap::new(),
+            deferred: FairQueue::default(),
+            pages: BTreeMap::new(),
+            has_fewer_pages: false,
             count: 0,
             floor: None,
         }
     }
 
+    /// Fails if there is no room for another read of `flow`.
+    pub(crate) fn check_room(&self, flow: Flow, limits: &Limits) -> Result<(), SubmitError> {
+        check_count(self.count, limits, || {
+            let count = match flow {
+                Flow::Session(session) => self.of_session(session),
+                // The others leave within a round trip.
+                _ if self.has_deferred() => self.deferred.len_of(flow),
+                _ => self.count,
+            };
+            Held { count, bytes: 0 }
+        })
+    }
+
     pub(crate) fn push(
         &mut self,
         ticket: Ticket,
+        flow: Flow,
         read: Read,
         position: SessionPosition,
         tick: u64,
     ) {
-        self.count += 1;
-        let waiting = PendingRead { ticket, read, position, reader: None, tick };
+        let waiting = PendingRead { ticket, flow, read, position, reader: None, tick };
+        self.add(&waiting);
         let Some(session) = waiting.session() else {
             self.start(waiting);
             return;
@@ -209,9 +239,7 @@ impl Reads {
         self.at_zxid.values_mut().for_each(&mut sweep);
         self.at_index.retain(|_, queue| !queue.is_empty());
         self.at_zxid.retain(|_, queue| !queue.is_empty());
-        while self.deferred.front().is_some_and(|waiting| !keep(waiting)) {
-            late.extend(self.take_deferred(0));
-        }
+        late.extend(self.deferred.extract(|waiting| !keep(waiting)));
         let mut never_ran = Vec::new();
         for queue in self.blocked.values_mut() {
             while queue.front().is_some_and(|waiting| !keep(waiting)) {
@@ -221,7 +249,7 @@ impl Reads {
         for waiting in &late {
             self.finish(waiting);
         }
-        self.count -= never_ran.len();
+        never_ran.iter().for_each(|waiting| self.subtract(waiting));
         late.extend(never_ran);
         late
     }
@@ -245,13 +273,14 @@ impl Reads {
         }
         let next = loop {
             let Some(waiting) = self.ready.pop_front() else {
-                break has_budget.then(|| self.take_deferred(0))??;
+                break has_budget.then(|| self.deferred.pop(|_, _| Admission::Take))??;
             };
             let is_urgent = writer.is_some_and(|writer| waiting.precedes_write_of(writer));
             if is_urgent || !self.must_defer(&waiting, has_budget) {
                 break waiting;
             }
-            self.defer(waiting);
+            self.deferred.push(waiting.flow, 1, waiting);
+            self.deferred.separate();
         };
         self.finish(&next);
         Some(next)
@@ -260,12 +289,11 @@ impl Reads {
     /// Takes back the read that [`next_ready`](Self::next_ready) has just returned, to continue it
     /// before the other deferred reads.
     pub(crate) fn pause(&mut self, waiting: PendingRead) {
-        self.count += 1;
+        self.add(&waiting);
         if let Some(session) = waiting.session() {
             self.count_running(session, &waiting);
         }
-        self.defer(waiting);
-        self.deferred.rotate_right(1);
+        self.deferred.push_front(waiting.flow, waiting);
     }
 
     /// Makes ready the deferred read that must precede the next write of `session`. Returns whether
@@ -273,27 +301,33 @@ impl Reads {
     pub(crate) fn resume_before_write(&mut self, session: SessionId) -> bool {
         // A read that is not linearizable runs alone, so there is at most one.
         let runs_alone = self.running.get(&session).is_some_and(|&(_, linearizable)| !linearizable);
-        if !runs_alone || !self.deferred_counts.contains_key(&session) {
-            return false;
-        }
-        let index = self.deferred.iter().position(|waiting| waiting.precedes_write_of(session));
-        let waiting = index.and_then(|index| self.take_deferred(index));
-        self.ready.extend(waiting);
-        true
+        let waiting = runs_alone.then(|| self.deferred.pop_of(Flow::Session(session))).flatten();
+        waiting.map(|waiting| self.ready.push_back(waiting)).is_some()
+    }
+
+    /// Returns the number of pages that applying the write `seq` of `session` would have to read.
+    pub(crate) fn pages_before(&self, session: SessionId, seq: u64) -> usize {
+        self.pages.range((session, 0)..(session, seq)).map(|(_, count)| count).sum()
+    }
+
+    /// Returns whether [`pages_before`](Self::pages_before) may have fallen since the last call.
+    pub(crate) fn take_has_fewer_pages(&mut self) -> bool {
+        mem::take(&mut self.has_fewer_pages)
     }
 
     /// Removes and returns the blocked reads of a session that was detached.
     pub(crate) fn drain_session(&mut self, session: SessionId) -> Vec<PendingRead> {
         let blocked: Vec<PendingRead> =
             self.blocked.remove(&session).into_iter().flatten().collect();
-        self.count -= blocked.len();
+        blocked.iter().for_each(|waiting| self.subtract(waiting));
         blocked
     }
 
     pub(crate) fn drain_all(&mut self) -> Vec<PendingRead> {
         let mut all: Vec<PendingRead> = self.rounds.reads_mut().flat_map(mem::take).collect();
-        all.extend(self.deferred.drain(..).chain(self.ready.drain(..)));
-        self.deferred_counts.clear();
+        all.extend(self.deferred.extract(|_| true));
+        all.extend(self.ready.drain(..));
+        self.pages.clear();
         all.extend(mem::take(&mut self.at_index).into_values().flatten());
         all.extend(mem::take(&mut self.at_zxid).into_values().flatten());
         all.extend(mem::take(&mut self.blocked).into_values().flatten());
@@ -361,32 +395,28 @@ impl Reads {
     }
 
     fn must_defer(&self, waiting: &PendingRead, has_budget: bool) -> bool {
-        let is_behind = |session| self.deferred_counts.contains_key(&session);
+        let is_behind = |_| self.deferred.len_of(waiting.flow) > 0;
         (waiting.is_page() && (!has_budget || self.has_deferred()))
             || waiting.session().is_some_and(is_behind)
     }
 
-    fn defer(&mut self, waiting: PendingRead) {
-        if let Some(session) = waiting.session() {
-            *self.deferred_counts.entry(session).or_default() += 1;
+    fn add(&mut self, waiting: &PendingRead) {
+        self.count += 1;
+        if let Some(key) = waiting.page_key() {
+            *self.pages.entry(key).or_default() += 1;
         }
-        self.deferred.push_back(waiting);
     }
 
-    fn take_deferred(&mut self, index: usize) -> Option<PendingRead> {
-        let waiting = self.deferred.remove(index)?;
-        if let Some(session) = waiting.session() {
-            let count = self.deferred_counts.get_mut(&session).expect("`defer` has counted it");
-            *count -= 1;
-            if *count == 0 {
-                self.deferred_counts.remove(&session);
-            }
-        }
-        Some(waiting)
+    fn subtract(&mut self, waiting: &PendingRead) {
+        self.count -= 1;
+        let Some(key) = waiting.page_key() else { return };
+        let count = self.pages.remove(&key).expect("`add` has counted it") - 1;
+        self.pages.extend((count > 0).then_some((key, count)));
+        self.has_fewer_pages = true;
     }
 
     fn finish(&mut self, waiting: &PendingRead) {
-        self.count -= 1;
+        self.subtract(waiting);
         let Some(session) = waiting.session() else {
             return;
         };

@@ -1,11 +1,14 @@
 //! Validation of requests, and their encoding as log commands.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::{
     command::{Batch, Command},
     config::Limits,
     consensus::MembershipChange,
+    flow::Flow,
     id::Origin as OriginId,
     mutant::Mutant,
     node::{Misuse, Node, Request, Seq, SubmitError, Ticket, cluster::changes::DEMOTION},
@@ -57,7 +60,8 @@ impl Node {
             Request::SessionTxn { seq, txn } => {
                 self.check_txn(&txn)?;
                 self.check_release(txn.min_release())?;
-                self.submit_seq(ticket, seq, true, |numbered| Command::SessionTxn {
+                let work = self.work_of(&txn);
+                self.submit_seq(ticket, seq, true, work, |numbered| Command::SessionTxn {
                     session: numbered.session,
                     epoch: numbered.epoch,
                     seq: numbered.seq,
@@ -66,7 +70,8 @@ impl Node {
                 })?;
             }
             Request::CloseSession { seq } => {
-                self.submit_seq(ticket, seq, false, |numbered| Command::CloseSession {
+                let work = self.namespace.work_of_closing(seq.session);
+                self.submit_seq(ticket, seq, false, work, |numbered| Command::CloseSession {
                     session: numbered.session,
                     epoch: numbered.epoch,
                     seq: numbered.seq,
@@ -76,7 +81,9 @@ impl Node {
                 self.check_txn(&txn)?;
                 self.check_release(txn.min_release())?;
                 let origin = self.origin_id(ticket);
-                self.submit_plain(ticket, false, &Command::PlainTxn { origin, identities, txn })?;
+                let work = self.work_of(&txn);
+                let command = Command::PlainTxn { origin, identities, txn };
+                self.submit_plain(ticket, Flow::Sessionless(self.source), work, &command)?;
             }
             Request::OpenSession { .. } if self.disk.usage.is_full => {
                 return Err(SubmitError::DiskFull);
@@ -85,12 +92,12 @@ impl Node {
                 let (origin, secret) = (self.origin_id(ticket), secret.hash());
                 let ttl_us = as_micros(ttl);
                 let command = Command::OpenSession { origin, secret, ttl_us, identities };
-                self.submit_plain(ticket, true, &command)?;
+                self.submit_plain(ticket, Flow::Openings(self.source), Duration::ZERO, &command)?;
             }
             Request::Attach { session, secret, epoch, identities } => {
                 let (origin, secret) = (self.origin_id(ticket), secret.hash());
                 let command = Command::AttachSession { origin, session, secret, epoch, identities };
-                self.submit_plain(ticket, true, &command)?;
+                self.submit_plain(ticket, Flow::Session(session), Duration::ZERO, &command)?;
             }
             Request::KeepAlive { session, epoch, acked } => {
                 self.pending.keep_alive(session, epoch, acked, self.clock.now.mono)?;
@@ -117,7 +124,12 @@ impl Node {
             Request::FinishUpgrade => {
                 let release = self.finishable()?;
                 let origin = Some(self.origin_id(ticket));
-                self.submit_plain(ticket, false, &Command::RaiseRelease { origin, release })?;
+                self.submit_plain(
+                    ticket,
+                    Flow::Sessionless(self.source),
+                    Duration::ZERO,
+                    &Command::RaiseRelease { origin, release },
+                )?;
             }
         }
         Ok(())
@@ -145,7 +157,12 @@ impl Node {
         self.check_release(LIMITS_CHANGE)?;
         let limits = self.config.parameters_with(limits)?;
         let origin = self.origin_id(ticket);
-        self.submit_plain(ticket, false, &Command::SetLimits { origin, limits })
+        self.submit_plain(
+            ticket,
+            Flow::Sessionless(self.source),
+            Duration::ZERO,
+            &Command::SetLimits { origin, limits },
+        )
     }
 
     /// Submits a session command. Per-session limits apply only if `limited` is set. Closing a
@@ -155,6 +172,7 @@ impl Node {
         ticket: Ticket,
         seq: Seq,
         limited: bool,
+        work: Duration,
         command: impl FnOnce(&Seq) -> Command,
     ) -> Result<(), SubmitError> {
         let Seq { session, epoch, .. } = seq;
@@ -171,27 +189,32 @@ impl Node {
         }
         let command = encode(&command(&seq), &mut self.drain.block);
         self.check_length(&command)?;
-        self.pending.check_room(command.len(), &self.config.limits)?;
+        self.pending.check_room(Flow::Session(session), command.len(), &self.config.limits)?;
         if limited {
             queue.check_room(command.len(), &self.config.limits)?;
             self.pending.charge(session, &self.config);
         }
-        self.pending.push_seq(ticket, &seq, command);
+        self.pending.push_seq(ticket, &seq, command, work);
         Ok(())
     }
 
     fn submit_plain(
         &mut self,
         ticket: Ticket,
-        session: bool,
+        flow: Flow,
+        work: Duration,
         command: &Command,
     ) -> Result<(), SubmitError> {
         let command = encode(command, &mut self.drain.block);
         self.check_length(&command)?;
-        self.pending.check_room(command.len(), &self.config.limits)?;
-        let session = session.then_some(self.clock.now.mono);
-        self.pending.push_plain(ticket, session, command);
+        self.pending.check_room(flow, command.len(), &self.config.limits)?;
+        self.pending.push_plain(ticket, flow, self.clock.now.mono, command, work);
         Ok(())
+    }
+
+    /// Returns about the most time to apply `txn`, beyond that for its bytes.
+    fn work_of(&self, txn: &Txn) -> Duration {
+        self.namespace.work_of(txn, self.pending.creations_max()) + self.watches.work_of(txn)
     }
 
     /// Rejects a command that can never fit, so that the caller does not wait for capacity.

@@ -5,19 +5,24 @@
 //! no longer reaches back that far, the watch ends with `Compacted`, so events are never skipped
 //! silently.
 
+mod sharing;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    mem,
+    iter, mem,
+    time::Duration,
 };
 
 use foldhash::fast::FixedState;
 
+use self::sharing::{Sharing, Transaction};
 use crate::{
-    cost::{self, Unit},
+    cost::{self, Spent, Unit},
+    flow::{Budget, Stage},
     id::{SessionId, Zxid},
     mutant::Mutant,
     namespace::{Change, Lists, Namespace},
-    op::{Event, EventKind, Filter, Identities},
+    op::{EventKind, EventList, Filter, Identities, Op, Txn},
     path::Path,
     request::{Output, Watch, WatchEnd, WatchId},
 };
@@ -25,20 +30,22 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     cursors: BTreeMap<WatchId, Cursor>,
-    /// Never iterated.
+    /// All watches that are up to date, and some that lag. Never iterated.
     by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     /// Lagging watches that have credit to catch up.
     runnable: BTreeSet<WatchId>,
+    /// The lowest id whose turn it is to catch up.
+    next_runnable: u64,
     /// Watches that end when their session is detached.
     by_session: BTreeSet<(SessionId, WatchId)>,
     /// Watches with periodic progress notifications, by the tick of their next check.
     by_progress: BTreeSet<(u64, WatchId)>,
-    /// A reusable buffer for the watches that a transaction matches, with the index of each change.
+    /// A reusable buffer for the filters that a transaction matches, with the index of each change.
+    /// The first watch with a filter stands for it.
     matches: Vec<(WatchId, usize)>,
-    /// Changes that lagging watches have read in this drain.
-    pub(in crate::node) caught_up: usize,
+    pub(in crate::node) sharing: Sharing,
     tick: u64,
 }
 
@@ -73,7 +80,7 @@ impl Watches {
         from: Zxid,
         zxid: Zxid,
     ) {
-        self.index(&watch.filter).entry(watch.filter.path().clone()).or_default().insert(id);
+        self.enter_index(id, &watch.filter);
         let lags = from < zxid && !Mutant::WatchStartsLate.active();
         if lags && watch.credit > 0 {
             self.runnable.insert(id);
@@ -107,14 +114,7 @@ impl Watches {
         if let Some(due) = cursor.progress_due {
             self.by_progress.remove(&(due, id));
         }
-        let path = cursor.watch.filter.path();
-        let index = self.index(&cursor.watch.filter);
-        if let Some(ids) = index.get_mut(path) {
-            ids.remove(&id);
-            if ids.is_empty() {
-                index.remove(path);
-            }
-        }
+        self.leave_index(id, &cursor.watch.filter);
     }
 
     /// Allows a watch to deliver `events` more events.
@@ -144,6 +144,7 @@ impl Watches {
     /// Sends progress notifications for watches that have been idle for their interval.
     pub(crate) fn tick(&mut self, tick: u64, zxid: Zxid, out: &mut Vec<Output>) {
         self.tick = tick;
+        self.sharing.prune();
         if Mutant::EventsLate.active() {
             self.runnable.extend(self.cursors.keys());
         }
@@ -185,81 +186,150 @@ impl Watches {
         };
         let mut matches = mem::take(&mut self.matches);
         for (at, change) in changes.iter().enumerate() {
-            self.each_match(change, |id| matches.push((id, at)));
+            let Some(kind) = change.kind else { continue };
+            self.each_match(kind, &change.path, |ids| {
+                matches.extend(ids.first().map(|id| (*id, at)))
+            });
         }
         matches.sort_unstable();
-        let lists = Lists::new(changes);
-        for its in matches.chunk_by(|one, next| one.0 == next.0) {
-            let id = its[0].0;
-            let Some(cursor) = self.cursors.get_mut(&id) else {
-                continue;
-            };
-            cursor.lags |= Mutant::EventsLate.active();
-            if cursor.lags || cursor.last >= zxid {
-                continue;
-            }
-            let any = cursor.watch.kinds.is_empty();
-            let its = its.iter().map(|&(_, at)| &changes[at]);
-            let its = its.filter(|change| any || cursor.watch.sees(change));
-            let events = its.filter_map(|change| cursor.event(&lists, change, namespace));
-            let events: Vec<Event> = events.collect();
-            if events.is_empty() {
-                continue;
-            }
-            if cursor.watch.credit == 0 {
-                // An up-to-date watch has already processed everything before this transaction.
-                cursor.last = cursor.last.max(zxid.before());
-                cursor.lags = true;
-                continue;
-            }
-            cursor.deliver(id, zxid, events, self.tick, out);
-            if cursor.fired {
-                self.end_fired(id, out);
-            }
+        let txn = Transaction { zxid, lists: Lists::new(changes), namespace };
+        for matched in matches.chunk_by(|one, next| one.0 == next.0) {
+            let selected = matched.iter().map(|&(_, at)| &changes[at]);
+            self.fire_filter(matched[0].0, &txn, &selected, out);
         }
         matches.clear();
         self.matches = matches;
     }
 
-    /// Advances lagging watches through the history, up to the limit for one drain.
-    pub(crate) fn catch_up(&mut self, namespace: &Namespace, out: &mut Vec<Output>) {
-        while let Some(&id) = self.runnable.first() {
-            if self.caught_up >= CATCH_UP_MAX {
-                return;
+    /// Delivers `changes` to all watches that have the filter of the watch `first`.
+    fn fire_filter<'a>(
+        &mut self,
+        first: WatchId,
+        txn: &Transaction<'_>,
+        changes: &(impl ExactSizeIterator<Item = &'a Change> + Clone),
+        out: &mut Vec<Output>,
+    ) {
+        let filter = self.cursors[&first].watch.filter.clone();
+        let index = match filter {
+            Filter::Node(_) => &mut self.by_node,
+            Filter::Children(_) => &mut self.by_parent,
+            Filter::Subtree(_) => &mut self.by_subtree,
+        };
+        let ids = index.get_mut(filter.path()).expect("it has matched");
+        let mut fired = Vec::new();
+        cost::count(Unit::Visit, ids.len());
+        ids.retain(|&id| {
+            let cursor = self.cursors.get_mut(&id).expect("an indexed watch exists");
+            cursor.lags |= Mutant::EventsLate.active();
+            if !cursor.lags && cursor.last < txn.zxid {
+                let events = self.sharing.events(txn, changes.clone(), &cursor.watch, &cursor.who);
+                if cursor.watch.credit > 0 {
+                    cursor.deliver(id, txn.zxid, events, self.tick, &mut self.sharing, out);
+                } else if !events.is_empty() {
+                    // An up-to-date watch has already processed everything before this transaction.
+                    cursor.last = cursor.last.max(txn.zxid.before());
+                    cursor.lags = true;
+                }
             }
-            let Some(cursor) = self.cursors.get_mut(&id) else {
+            fired.extend(cursor.fired.then_some(id));
+            // A watch that is not read must not slow down each later write.
+            !cursor.lags
+        });
+        if ids.is_empty() {
+            index.remove(filter.path());
+        }
+        fired.into_iter().for_each(|id| self.end_fired(id, out));
+    }
+
+    /// Advances lagging watches through the history, in turn, as far as the budget allows.
+    pub(crate) fn catch_up(
+        &mut self,
+        namespace: &Namespace,
+        budget: &mut Budget,
+        out: &mut Vec<Output>,
+    ) {
+        if self.runnable.is_empty() {
+            return;
+        }
+        let began = Spent::now();
+        let has_budget = || budget.allows(Stage::Events, began.elapsed());
+        while has_budget() {
+            let later = self.runnable.range(WatchId(self.next_runnable)..).next();
+            let Some(&id) = later.or(self.runnable.first()) else { break };
+            if self.advance(id, namespace, has_budget, out) {
                 self.runnable.remove(&id);
-                continue;
-            };
-            match namespace.changes_after(cursor.last) {
-                Some(history) => {
-                    // Each contender watches its znode from that znode's creation. Reading the
-                    // history for each of them would make a burst take quadratic time.
-                    let has_no_events = matches!(&cursor.watch.filter, Filter::Node(path)
-                        if namespace.is_unchanged_since(path, cursor.last));
-                    let history = history.take_while(|_| !has_no_events).peekable();
-                    let tick = self.tick;
-                    let read = &mut self.caught_up;
-                    let done = cursor.replay_history(id, history, namespace, tick, read, out);
-                    if done {
-                        self.runnable.remove(&id);
-                        if cursor.fired {
-                            self.end_fired(id, out);
-                        }
-                    }
-                }
-                None => {
-                    self.remove(id);
-                    let cause = WatchEnd::Compacted { resume_at: namespace.watch_floor() };
-                    out.push(Output::WatchEnded { watch: id, cause });
-                }
+            }
+            self.next_runnable = id.0 + 1;
+        }
+        budget.charge(Stage::Events, began.elapsed());
+    }
+
+    /// Delivers whole transactions to a lagging watch. Returns `true` if it has caught up, ended or
+    /// run out of credit, and `false` if the budget was used up first.
+    fn advance(
+        &mut self,
+        id: WatchId,
+        namespace: &Namespace,
+        has_budget: impl Fn() -> bool,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let Some(cursor) = self.cursors.get_mut(&id) else { return true };
+        let Some(history) = namespace.changes_after(cursor.last) else {
+            self.remove(id);
+            let cause = WatchEnd::Compacted { resume_at: namespace.watch_floor() };
+            out.push(Output::WatchEnded { watch: id, cause });
+            return true;
+        };
+        // Each contender watches its znode from that znode's creation. Reading the history for each
+        // of them would make a burst take quadratic time.
+        let has_no_events = matches!(&cursor.watch.filter, Filter::Node(path)
+            if namespace.is_unchanged_since(path, cursor.last));
+        let mut history = history.take_while(|_| !has_no_events).peekable();
+        while let Some(zxid) = history.peek().map(|change| change.zxid) {
+            if cursor.watch.credit == 0 {
+                return true;
+            }
+            if !has_budget() {
+                return false;
+            }
+            let next = || history.next_if(|change| change.zxid == zxid);
+            let mut changes: Vec<&Change> = iter::from_fn(next).collect();
+            cost::count(Unit::Visit, changes.len());
+            let txn = Transaction { zxid, lists: Lists::new(changes.iter().copied()), namespace };
+            changes.retain(|change| cursor.watch.sees(change));
+            let events = self.sharing.events(&txn, changes.into_iter(), &cursor.watch, &cursor.who);
+            cursor.last = zxid;
+            cursor.deliver(id, zxid, events, self.tick, &mut self.sharing, out);
+            if cursor.fired {
+                self.end_fired(id, out);
+                return true;
             }
         }
+        cursor.last = cursor.last.max(namespace.zxid());
+        cursor.lags = cursor.progress_requested && cursor.watch.credit == 0;
+        cursor.send_progress(id, namespace.zxid(), self.tick, out);
+        let filter = cursor.watch.filter.clone();
+        self.enter_index(id, &filter);
+        true
+    }
+
+    /// Returns about the time that the events of `txn` take here, if there are many watches.
+    pub(crate) fn work_of(&self, txn: &Txn) -> Duration {
+        if self.len() <= FEW_WATCHES {
+            return Duration::ZERO;
+        }
+        let mut events = 0;
+        for path in txn.ops().filter_map(changed_path) {
+            self.each_match(EventKind::Created, path, |ids| events += ids.len());
+        }
+        // Each event also wakes its reader.
+        Unit::Change.time(if events > FEW_WATCHES { events as u64 } else { 0 })
     }
 
     /// Handles a snapshot that replaces the tree at `zxid`. Every watch resumes from the snapshot's
     /// history, or ends if that does not reach back far enough.
     pub(crate) fn installed(&mut self, zxid: Zxid) {
+        self.sharing.forget();
         for (&id, cursor) in &mut self.cursors {
             if !cursor.lags && !Mutant::EventTwice.active() {
                 cursor.last = cursor.last.max(zxid);
@@ -284,7 +354,7 @@ impl Watches {
     pub(crate) fn end_all(&mut self, out: &mut Vec<Output>) {
         let ended = |&watch| Output::WatchEnded { watch, cause: WatchEnd::NodeEnded };
         out.extend(self.cursors.keys().map(ended));
-        *self = Self::default();
+        *self = Self { sharing: mem::take(&mut self.sharing), ..Self::default() };
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -314,94 +384,55 @@ impl Watches {
         }
     }
 
-    fn each_match(&self, change: &Change, mut tell: impl FnMut(WatchId)) {
-        let Some(kind) = change.kind else {
-            return;
-        };
-        if let Some(ids) = self.by_node.get(&change.path) {
-            ids.iter().copied().for_each(&mut tell);
+    fn enter_index(&mut self, id: WatchId, filter: &Filter) {
+        self.index(filter).entry(filter.path().clone()).or_default().insert(id);
+    }
+
+    fn leave_index(&mut self, id: WatchId, filter: &Filter) {
+        let index = self.index(filter);
+        if let Some(ids) = index.get_mut(filter.path()) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                index.remove(filter.path());
+            }
         }
+    }
+
+    /// Calls `visit` with the watches of each filter that matches a change.
+    fn each_match(&self, kind: EventKind, path: &Path, mut visit: impl FnMut(&BTreeSet<WatchId>)) {
+        self.by_node.get(path).into_iter().for_each(&mut visit);
         if kind.is_of_parent() && !self.by_parent.is_empty() {
-            let ids = change.path.parent_str().and_then(|parent| self.by_parent.get(parent));
-            let own = self.by_parent.get(&change.path).filter(|_| kind == EventKind::Deleted);
-            ids.into_iter().chain(own).flatten().copied().for_each(&mut tell);
+            let ids = path.parent_str().and_then(|parent| self.by_parent.get(parent));
+            let own = self.by_parent.get(path).filter(|_| kind == EventKind::Deleted);
+            ids.into_iter().chain(own).for_each(&mut visit);
         }
         if !self.by_subtree.is_empty() {
-            let ids = change.path.upward().filter_map(|path| self.by_subtree.get(path));
-            ids.flatten().copied().for_each(&mut tell);
+            path.upward().filter_map(|path| self.by_subtree.get(path)).for_each(&mut visit);
         }
     }
 }
 
 impl Cursor {
-    /// Delivers whole transactions while there is credit. Returns `true` if the watch has caught
-    /// up, fired or run out of credit, and `false` if the limit for one drain was reached.
-    fn replay_history<'a>(
-        &mut self,
-        id: WatchId,
-        mut history: std::iter::Peekable<impl Iterator<Item = &'a Change>>,
-        namespace: &Namespace,
-        tick: u64,
-        read: &mut usize,
-        out: &mut Vec<Output>,
-    ) -> bool {
-        loop {
-            let Some(at) = history.peek().map(|change| change.zxid) else {
-                let zxid = namespace.zxid();
-                self.last = self.last.max(zxid);
-                self.lags = self.progress_requested && self.watch.credit == 0;
-                self.send_progress(id, zxid, tick, out);
-                return true;
-            };
-            if self.watch.credit == 0 || self.fired {
-                return true;
-            }
-            if *read >= CATCH_UP_MAX {
-                return false;
-            }
-            let txn: Vec<&Change> =
-                std::iter::from_fn(|| history.next_if(|change| change.zxid == at)).collect();
-            *read += txn.len();
-            cost::count(Unit::Visit, txn.len());
-            let (lists, mut events) = (Lists::new(txn.iter().copied()), Vec::new());
-            for change in txn.into_iter().filter(|change| self.watch.sees(change)) {
-                events.extend(self.event(&lists, change, namespace));
-            }
-            if events.is_empty() {
-                self.last = at;
-            } else {
-                self.deliver(id, at, events, tick, out);
-            }
-        }
-    }
-
-    /// Returns the event for a change, if the ACLs allow the watcher to see it.
-    fn event(&self, lists: &Lists<'_>, change: &Change, namespace: &Namespace) -> Option<Event> {
-        cost::count(Unit::Event, 1);
-        let may = namespace.learns(lists, change, &self.who)?;
-        let mut event = change.event(self.watch.detail.min(may))?;
-        if self.who.is_super() {
-            event.acl = change.acl().cloned();
-            let listed = event.kind.is_of_parent();
-            event.acl_above = namespace.acl_above(lists, change).filter(|_| listed).cloned();
-        }
-        Some(event)
-    }
-
+    /// Delivers the events of one transaction, if there are any.
     fn deliver(
         &mut self,
         id: WatchId,
         zxid: Zxid,
-        events: Vec<Event>,
+        events: EventList,
         tick: u64,
+        sharing: &mut Sharing,
         out: &mut Vec<Output>,
     ) {
+        if events.is_empty() {
+            return;
+        }
         self.last = if Mutant::EventTwice.active() { zxid.before() } else { zxid };
-        (self.notified, self.notified_tick) = (zxid, tick);
+        self.notified = zxid;
+        self.notified_tick = tick;
         self.fired = self.watch.once;
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         self.watch.credit = self.watch.credit.saturating_sub(count);
-        out.push(Output::Events { watch: id, zxid, events });
+        out.push(sharing.output(id, zxid, events));
     }
 
     /// Sends a requested progress notification, if the watch is up to date and has credit.
@@ -418,7 +449,21 @@ impl Cursor {
     }
 }
 
-/// The maximum number of changes that lagging watches read in one drain.
-const CATCH_UP_MAX: usize = 16_384;
+/// Returns the path of the znode that an operation can write again and again.
+fn changed_path(op: &Op) -> Option<&Path> {
+    match op {
+        Op::Set { path, .. }
+        | Op::Put { path, .. }
+        | Op::PutLeased { path, .. }
+        | Op::PutWithTtl { path, .. }
+        | Op::Delete { path, .. }
+        | Op::DeleteIfPresent { path }
+        | Op::SetAcl { path, .. } => Some(path),
+        _ => None,
+    }
+}
+
+/// The number of watches whose events take no longer than applying a few writes.
+const FEW_WATCHES: usize = 64;
 /// The maximum number of watches checked for progress per tick. The rest wait for the next tick.
 const PROGRESS_PER_TICK: usize = 1024;

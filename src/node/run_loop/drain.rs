@@ -7,8 +7,8 @@ use bytes::BytesMut;
 #[cfg(feature = "tcp")]
 use crate::id::NodeId;
 use crate::{
-    command::{Command, CommandError},
     consensus::RaftWrite,
+    flow::Budget,
     node::{
         DiskError, Ended, Misuse, Node,
         run_loop::{
@@ -29,10 +29,8 @@ pub(in crate::node) struct Drain {
     pub(in crate::node) garbage: Garbage,
     /// A buffer for encoding commands.
     pub(in crate::node) block: BytesMut,
-    /// A buffer for decoded commands.
-    pub(in crate::node) commands: Vec<Result<Command, CommandError>>,
-    /// The size of the pages that this drain has read.
-    pub(in crate::node) read_bytes: usize,
+    /// The work that this drain has done.
+    pub(in crate::node) budget: Budget,
     /// Whether there has been input since the last drain. If so, the next tick requires a drain.
     pub(in crate::node) is_due: bool,
 }
@@ -76,11 +74,11 @@ impl Node {
         self.freshness.applied(self.log.applied);
         self.answer_reads();
         if !self.is_out() {
-            self.watches.catch_up(&self.namespace, &mut self.drain.outputs);
+            self.watches.catch_up(&self.namespace, &mut self.drain.budget, &mut self.drain.outputs);
             self.continue_snapshot();
         }
         self.collect_write(raft);
-        let outputs = mem::take(&mut self.drain.outputs);
+        let outputs = self.take_outputs();
         // Outputs depend only on durable state, so they need not wait for the next fsync.
         let write = if outputs.is_empty() { self.disk.hand_out(tick) } else { None };
         // A boot must be recorded durably before it sends any message.
@@ -91,11 +89,21 @@ impl Node {
             messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
         if quiet && !went_ahead && !self.may_answer_from_snapshot() && !self.may_release_early() {
             self.drain.is_due = false;
-            self.drain.read_bytes = 0;
-            self.watches.caught_up = 0;
+            self.drain.budget = Budget::default();
             return None;
         }
         Some(Ready { messages, write, outputs, garbage })
+    }
+
+    /// Takes the outputs for the next [`Ready`]. A host takes shared lists of events itself.
+    fn take_outputs(&mut self) -> Vec<Output> {
+        if self.mistakes.is_hosted || !self.watches.sharing.has_queued() {
+            return mem::take(&mut self.drain.outputs);
+        }
+        // A node that is out does not ask for another drain.
+        let is_bounded = !self.is_out();
+        let budget = is_bounded.then_some(&mut self.drain.budget);
+        self.watches.sharing.unshare(&mut self.drain.outputs, budget)
     }
 
     /// Confirms a write like [`confirm`](Self::confirm), but returns the messages that were waiting
@@ -232,10 +240,13 @@ impl Node {
 
     /// Returns `true` if work remains although [`ready`](Self::ready) has returned `None`.
     ///
-    /// Each drain advances lagging watches by a bounded amount, and reads a bounded number of
-    /// pages. Tick if a tick is due, and drain again immediately.
+    /// Each drain has a budget for applying commands, delivering events and reading pages. Tick if
+    /// a tick is due, and drain again immediately.
     pub fn has_more(&self) -> bool {
-        let has_work = self.watches.wants_catch_up() || self.reads.has_deferred();
+        let has_work = !self.unapplied.is_empty()
+            || self.watches.wants_catch_up()
+            || self.watches.sharing.has_queued()
+            || self.reads.has_deferred();
         has_work && !self.is_out() && !self.is_blocked()
     }
 
@@ -247,6 +258,9 @@ impl Node {
         }
         let Some(mut batch) = self.consensus.drain() else {
             self.check_consensus();
+            if !self.is_out() {
+                self.apply_committed();
+            }
             return None;
         };
         for (to, message) in batch.messages {
@@ -264,7 +278,8 @@ impl Node {
                 ..Ready::default()
             });
         }
-        self.apply_all(batch.committed);
+        self.unapplied.extend(batch.committed);
+        self.apply_committed();
         if self.violation.is_some() {
             return None;
         }

@@ -13,6 +13,7 @@ use crate::{
     consensus::{Consensus, Options, RestoredLog},
     id::Incarnation,
     namespace::{Decoder, Namespace, RestoreKind, Scans},
+    node::replication::entries::Unapplied,
     node::{
         Node,
         cluster::fragments::Fragments,
@@ -227,6 +228,7 @@ impl Node {
         let consensus = &node.consensus;
         node.identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
         node.log_end = LogEnd::of(consensus);
+        node.unapplied.restored_through = consensus.commit();
         node.log.schedule.recovered(&node.config);
         Ok(node)
     }
@@ -246,6 +248,8 @@ impl Node {
             disk: Disk::new(owner, config.election_ticks, next_write),
             log_end: LogEnd::default(),
             drain: Drain { is_due: true, ..Drain::default() },
+            unapplied: Unapplied::default(),
+            source: Default::default(),
             fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce)
                 .with_addressing(Addressing::new(&config)),
             order: Order::default(),

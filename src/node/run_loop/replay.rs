@@ -87,7 +87,9 @@ impl Node {
             may_vote: false,
         };
         self.consensus = open_consensus(&self.config, piece)?;
-        self.apply_all(entries);
+        self.unapplied.restored_through = index;
+        self.unapplied.extend(entries);
+        self.apply_committed();
         self.log.tail = Tail::default();
         log.snapshot = self.membership.meta(index, term);
         Ok(())

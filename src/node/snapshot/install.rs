@@ -26,6 +26,7 @@ impl Node {
             return self.end(Ended::Consensus { why });
         };
         let before = self.namespace.zxid();
+        self.unapplied.clear();
         self.membership = membership;
         self.identity.forget(&self.membership.removed);
         // Keep the current state if it already covers the snapshot.
@@ -52,6 +53,7 @@ impl Node {
         let old = mem::replace(&mut self.namespace, namespace);
         self.drain.garbage.add(Some(old));
         self.scans.clear();
+        self.unapplied.rewind();
         self.log.applied = index;
         self.integrity.digests.restart(EntryDigest::new(index, &self.namespace));
     }

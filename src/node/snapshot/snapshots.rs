@@ -106,6 +106,7 @@ impl Node {
         let is_possible = self.transfers.local.is_none()
             && self.transfers.incoming.is_none()
             && index > self.log.snapshot_index
+            && !self.is_within_entry()
             && self.consensus.applied_index() >= index
             && self.disk.may_stage(self.log.schedule.snapshot_bytes, tick);
         let Some(term) = self.consensus.term_at(index).filter(|_| is_possible) else {
@@ -162,13 +163,14 @@ impl Node {
         let (first, tick) = (self.consensus.first_index(), self.clock.tick);
         let matched = self.consensus.progress(to).map_or(0, |it| it.matched);
         let helps = |index: u64| index + 1 >= first && index > matched;
+        let is_within_entry = self.is_within_entry();
         let kept = self.transfers.outgoing.get_mut(&to).filter(|it| helps(it.id.index));
         let SnapshotId { index, term } = match kept {
             Some(outgoing) => {
                 outgoing.resume(tick);
                 outgoing.id
             }
-            None if meta.index == self.log.applied => {
+            None if meta.index == self.log.applied && !is_within_entry => {
                 let id = SnapshotId { index: meta.index, term: meta.term };
                 let outgoing = Outgoing::new(id, self.source(), &self.config, tick);
                 self.drain.garbage.add(self.transfers.outgoing.insert(to, outgoing));

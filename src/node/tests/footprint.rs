@@ -42,6 +42,7 @@ fn a_lagging_member_catches_up_from_the_log_even_after_a_change_of_leader() {
     let (mut cluster, leader) = cluster(short_history());
     let lagging = follower(&cluster);
     cluster.kill(lagging);
+    cluster.node(leader).disconnected(lagging);
     overwrite(&mut cluster, leader, 40);
     let heir = *cluster.nodes.keys().find(|member| **member != leader).expect("a follower");
     cluster.node(leader).transfer_leader(heir).expect("a voter");
@@ -61,6 +62,7 @@ fn no_log_is_kept_for_a_member_that_needs_a_snapshot_anyway() {
     let (mut cluster, leader) = cluster(Limits { log_tail_bytes_max: 4 * MIB, ..short_history() });
     let lagging = follower(&cluster);
     cluster.kill(lagging);
+    cluster.node(leader).disconnected(lagging);
     overwrite(&mut cluster, leader, 40);
     cluster.run(15);
     assert!(tails(&cluster).iter().all(|bytes| *bytes <= 2 * MIB), "{:?}", tails(&cluster));
@@ -77,7 +79,10 @@ fn a_member_that_is_catching_up_may_exceed_the_limit() {
         let has_entries = matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty());
         frame.to == slow && has_entries
     });
-    overwrite(&mut cluster, leader, 12);
+    overwrite(&mut cluster, leader, 1);
+    // The leader then no longer keeps to its pace.
+    cluster.run(10);
+    overwrite(&mut cluster, leader, 11);
     cluster.lose = Box::new(|_| false);
     cluster.run(10);
     cluster.assert_agreement();

@@ -11,6 +11,7 @@ mod divergence;
 mod early;
 mod elections;
 mod entries;
+mod flow_control;
 mod footprint;
 mod founding;
 mod full_disks;

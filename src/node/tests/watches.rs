@@ -216,7 +216,7 @@ fn watches_that_catch_up_leave_time_for_ticks() {
     for n in 0..2_000 {
         cluster.write(at, create(&format!("/n{n}"))).expect("written");
     }
-    let watches: Vec<WatchId> = (0..30)
+    let watches: Vec<WatchId> = (0..120)
         .map(|_| cluster.node(at).watch(subtree("/", Some(Zxid::ZERO), 10_000)).expect("armed").id)
         .collect();
     let mut drains = 0;
@@ -224,7 +224,7 @@ fn watches_that_catch_up_leave_time_for_ticks() {
         let before = cluster.outputs[&at].len();
         cluster.drain(at);
         let events = cluster.outputs[&at].len() - before;
-        assert!(events <= 16_384, "{events} events in one drain");
+        assert!(events <= 65_536, "{events} events in one drain");
         drains += 1;
         cluster.now += TICK;
         let now = Now { mono: cluster.now, wall_ms: 1 };

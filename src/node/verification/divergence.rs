@@ -151,6 +151,7 @@ impl Node {
         from: NodeId,
         body: Body,
     ) -> Result<(), StepError> {
+        let begun = self.begun_index();
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return Ok(());
         };
@@ -162,9 +163,7 @@ impl Node {
                 quarantine.search(&self.integrity.digests, &items);
                 self.ask(false);
             }
-            (Phase::Ask, Body::StateOffer { index, term })
-                if asked && index >= self.log.applied =>
-            {
+            (Phase::Ask, Body::StateOffer { index, term }) if asked && index >= begun => {
                 let (id, cluster) = (SnapshotId { index, term }, self.config.cluster);
                 let incoming = Incoming::new(from, id, Decoder::new(cluster), self.clock.tick);
                 quarantine.phase = Phase::Fetch(Box::new(incoming));
@@ -230,10 +229,11 @@ impl Node {
 
     /// Sends the next request needed to replace the state.
     fn ask(&mut self, is_repeat: bool) {
+        let begun = self.begun_index();
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return;
         };
-        let question = quarantine.ask(self.log.applied, self.clock.tick, is_repeat);
+        let question = quarantine.ask(begun, self.clock.tick, is_repeat);
         match (question, quarantine.peer) {
             (Body::DigestAsk { index }, _) => self.ask_digests(index),
             (question, Some(peer)) => self.send(peer, question),
@@ -259,7 +259,7 @@ impl Node {
         let Some(term) = self.consensus.term_at(index) else {
             return;
         };
-        if index < from_index || self.consensus.applied_index() < index {
+        if index < from_index || self.consensus.applied_index() < index || self.is_within_entry() {
             return;
         }
         let id = SnapshotId { index, term };

@@ -2,9 +2,9 @@ use bytes::Bytes;
 
 use super::*;
 use crate::{
-    op::{Content, EventKind, Filter, Stat},
+    op::{Content, Event, EventKind, Filter, Stat},
     path::Path,
-    request::Watch,
+    request::{Caller, Consistency, Read, ReadOp, Watch},
 };
 
 const MIB: usize = 1 << 20;
@@ -12,8 +12,37 @@ const MIB: usize = 1 << 20;
 fn backlog() -> Backlog {
     let mut backlog = Backlog::default();
     let watch = Watch::of(Filter::Node(Path::root()), 1);
-    backlog.received(&ClientPayload::Watch { watch, content: false, in_parts: true });
+    receive(
+        &mut backlog,
+        1,
+        ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: false },
+    );
+    receive(&mut backlog, 0, ClientPayload::WindowEnd(u64::MAX));
     backlog
+}
+
+fn receive(backlog: &mut Backlog, number: u64, what: ClientPayload) {
+    backlog.received(&ClientMessage { number, what });
+}
+
+/// Returns the numbers of the messages that can be sent.
+fn sent(backlog: &mut Backlog) -> Vec<u64> {
+    let mut frame = Vec::new();
+    backlog.fill(&mut frame, usize::MAX);
+    ServerMessage::all(frame.into()).map(|message| message.unwrap().number).collect()
+}
+
+/// Answers the read `number` of `session` with a value of `bytes`.
+fn answer(backlog: &mut Backlog, number: u64, session: u64, bytes: usize) {
+    let caller = SessionId::new(session).map_or(Caller::world(), Caller::Session);
+    let read = Read { caller, op: ReadOp::Get(Path::root()), consistency: Consistency::Local };
+    receive(backlog, number, ClientPayload::Read(read));
+    let result = Ok(Some(Outcome::Node { data: vec![0; bytes].into(), stat: Stat::default() }));
+    backlog.push(ServerMessage { number, what: ServerPayload::Reply { zxid: Zxid::ZERO, result } });
+}
+
+fn renewal(number: u64) -> ServerMessage {
+    ServerMessage { number, what: ServerPayload::Renewed }
 }
 
 /// Returns a transaction that deletes `count` values of `bytes` each.
@@ -30,7 +59,10 @@ fn deletion(zxid: u64, count: usize, bytes: usize) -> ServerMessage {
         acl: None,
         acl_above: None,
     };
-    ServerMessage { number: 1, what: ServerPayload::Events { zxid, events: vec![event; count] } }
+    ServerMessage {
+        number: 1,
+        what: ServerPayload::Events { zxid, events: vec![event; count].into() },
+    }
 }
 
 #[test]
@@ -64,5 +96,82 @@ fn only_a_renewal_overtakes_the_rest_of_a_transaction() {
     let rest = Vec::from_iter(std::iter::from_fn(|| backlog.next_message()).map(|sent| sent.what));
     use ServerPayload::{Events, FirstEvents, Progress, Renewed};
     assert!(matches!(rest[..], [Renewed, FirstEvents { .. }, Events { .. }, Progress(_)]));
-    assert!(backlog.is_empty());
+    assert!(!backlog.has_sendable());
+}
+
+#[test]
+fn data_waits_for_the_window_and_confirmations_do_not() {
+    let mut backlog = backlog();
+    receive(&mut backlog, 0, ClientPayload::WindowEnd(1_500));
+    (1..=3).for_each(|zxid| backlog.push(deletion(zxid, 1, 1_000)));
+    assert_eq!(sent(&mut backlog), [1, 1]);
+    assert!(!backlog.has_sendable());
+    backlog.push(renewal(9));
+    assert_eq!(sent(&mut backlog), [9]);
+    receive(&mut backlog, 0, ClientPayload::WindowEnd(3_000));
+    assert_eq!(sent(&mut backlog), [1]);
+}
+
+#[test]
+fn keep_alives_are_read_behind_any_number_of_events() {
+    let mut backlog = backlog();
+    (1..5_000).for_each(|zxid| backlog.push(deletion(zxid, 1, 1)));
+    assert!(backlog.takes_more());
+}
+
+#[test]
+fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
+    let mut backlog = backlog();
+    receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
+    (2..2_000).for_each(|number| answer(&mut backlog, number, 0, 1));
+    assert!(!backlog.takes_more());
+    sent(&mut backlog);
+    assert!(backlog.takes_more());
+}
+
+#[test]
+fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
+    let mut backlog = backlog();
+    let watch = Watch::of(Filter::Node(Path::root()), 1);
+    receive(
+        &mut backlog,
+        2,
+        ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: true },
+    );
+    backlog.push(deletion(1, 1, 1));
+    backlog.push(ServerMessage { number: 2, ..deletion(2, 1, 1) });
+    backlog.push(renewal(9));
+    assert_eq!(sent(&mut backlog), [2, 9, 1]);
+}
+
+#[test]
+fn a_client_that_cannot_name_its_claims_gets_everything_in_order() {
+    let mut backlog = Backlog::default();
+    answer(&mut backlog, 2, 0, MIB);
+    backlog.push(deletion(1, 1, 1));
+    backlog.push(renewal(9));
+    assert_eq!(sent(&mut backlog), [2, 1, 9]);
+}
+
+#[test]
+fn other_flows_pass_large_values_but_no_value_passes_an_event() {
+    let mut backlog = backlog();
+    (1..=2).for_each(|zxid| backlog.push(deletion(zxid, 1, 1)));
+    answer(&mut backlog, 2, 7, MIB);
+    answer(&mut backlog, 3, 7, MIB);
+    answer(&mut backlog, 4, 7, 1);
+    answer(&mut backlog, 5, 8, 1);
+    assert_eq!(sent(&mut backlog), [1, 1, 2, 5, 3, 4]);
+}
+
+#[test]
+fn the_end_of_a_session_follows_its_responses() {
+    let mut backlog = backlog();
+    (2..=4).for_each(|number| answer(&mut backlog, number, 7, MIB));
+    let (session, cause) = (SessionId::new(7).unwrap(), crate::request::Detach::Expired);
+    backlog.push(ServerMessage {
+        number: 0,
+        what: ServerPayload::Detached { session, epoch: 1, cause },
+    });
+    assert_eq!(sent(&mut backlog), [2, 3, 4, 0]);
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{Link, watches::LinkWatch};
+use super::{Link, liveness::BATCH_WAIT_MAX};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 use crate::{
@@ -30,6 +30,8 @@ pub(super) struct KeptLease {
     waiting_since: Option<Duration>,
     /// The send time of the newest renewal that a member has confirmed.
     confirmed_at: Duration,
+    /// The confirmed deadline, while it is kept from the handles.
+    withheld: Option<Duration>,
 }
 
 /// A keep-alive in flight.
@@ -49,6 +51,7 @@ impl KeptLease {
             sent_at: now,
             waiting_since: None,
             confirmed_at: now,
+            withheld: None,
         }
     }
 
@@ -68,9 +71,17 @@ impl KeptLease {
     }
 
     /// Returns whether a confirmation is so late that the time to fail over is running out.
-    fn is_overdue(&self, now: Duration, slack: Duration) -> bool {
+    fn is_overdue(&self, now: Duration, slack: Duration, move_time: Option<Duration>) -> bool {
+        let Some(since) = self.waiting_since else { return false };
         let patience = (self.ttl / 6).max(RENEWAL_MAX.min(self.ttl / 12 * 5));
-        self.waiting_since.is_some_and(|since| now.saturating_sub(since) >= patience + slack)
+        let waited = now.saturating_sub(since);
+        // The slack must not use up the lease, if another member can still renew it. Members that
+        // are all slow cannot, and a healthy one also takes a batch and a commit.
+        let is_unusual = |time: Duration| waited >= BATCH_WAIT_MAX + 2 * time;
+        let can_move = move_time.is_some_and(|time| time <= self.ttl / 6 && is_unusual(time))
+            && since.saturating_sub(self.confirmed_at) < self.ttl;
+        let is_running_out = now.saturating_sub(self.confirmed_at) >= self.ttl / 3 * 2;
+        waited >= patience && (waited >= patience + slack || can_move && is_running_out)
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -166,17 +177,47 @@ impl Link {
         };
         self.liveness.renewed_in(self.now.saturating_sub(sent_at));
         let Some(its) = self.sessions.get_mut(&session) else { return };
-        let epoch = its.reported_epoch();
         let Some(kept) = its.leases.get_mut(&lease) else { return };
         kept.waiting_since = (kept.sent_at > sent_at).then_some(kept.sent_at);
         kept.confirmed_at = kept.confirmed_at.max(sent_at);
         let ttl = kept.ttl;
         let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
-        let until = self.earliest_end(from, ttl);
-        self.emit(match lease {
-            Some(lease) => Output::LeaseRenewed { session, epoch, lease, until },
-            None => Output::Renewed { session, epoch, until },
-        });
+        self.excuse_probe();
+        self.report_renewal(session, lease, self.earliest_end(from, ttl));
+    }
+
+    /// Tells the handles of a renewal, once the watches on the session's claims have caught up.
+    /// Otherwise a holder that keeps reconnecting would never learn that its claim was deleted.
+    pub(super) fn report_renewal(
+        &mut self,
+        session: SessionId,
+        lease: Option<LeaseId>,
+        until: Duration,
+    ) {
+        let must_wait = self.has_lagging_claim(session);
+        let Some(its) = self.sessions.get_mut(&session) else { return };
+        let epoch = its.reported_epoch();
+        let Some(kept) = its.leases.get_mut(&lease) else { return };
+        kept.withheld = must_wait.then_some(until);
+        match lease {
+            _ if must_wait => {}
+            Some(lease) => self.emit(Output::LeaseRenewed { session, epoch, lease, until }),
+            None => self.emit(Output::Renewed { session, epoch, until }),
+        }
+    }
+
+    /// Reports the renewals that have waited, if no claim of `session` lags any more.
+    pub(super) fn report_withheld_renewals(&mut self, session: SessionId) {
+        let its = self.sessions.get(&session).filter(|_| !self.has_lagging_claim(session));
+        let leases = its.into_iter().flat_map(|its| &its.leases);
+        let withheld = leases.filter_map(|(lease, kept)| Some((*lease, kept.withheld?)));
+        for (lease, until) in withheld.collect::<Vec<_>>() {
+            self.report_renewal(session, lease, until);
+        }
+    }
+
+    fn has_lagging_claim(&self, session: SessionId) -> bool {
+        self.lagging_claims.range((session, 0)..=(session, u64::MAX)).next().is_some()
     }
 
     /// Handles the refusal of a keep-alive. That is the only notice of a lease that has ended while
@@ -210,7 +251,8 @@ impl Link {
     /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`.
     pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
         let sessions = self.sessions.values().filter(|its| its.is_renewed());
-        sessions.flat_map(|its| its.leases.values()).any(|kept| kept.is_overdue(self.now, slack))
+        let mut leases = sessions.flat_map(|its| its.leases.values());
+        leases.any(|kept| kept.is_overdue(self.now, slack, self.liveness.move_time()))
     }
 
     /// Abandons a member that does not renew sessions or leases, before they expire (rule 3).
@@ -219,13 +261,7 @@ impl Link {
         let leases = self.sessions.values().flat_map(|its| its.leases.values());
         let ttls = leases.filter(|kept| kept.is_kept(now)).map(|kept| kept.ttl);
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
-        let slack = self.liveness.renewal_slack();
-        // A confirmation cannot overtake the parts of a transaction that are in the network.
-        let is_delayed = || {
-            self.watches.values().any(LinkWatch::has_first_events)
-                && !self.has_overdue_keep_alive(slack.max(self.ttl_min / 3))
-        };
-        if self.has_overdue_keep_alive(slack) && !is_delayed() {
+        if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
             self.leave("a keep-alive timed out");
         }
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {

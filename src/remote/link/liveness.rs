@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{ConnectionState, Link, SILENCE_MAX};
 use crate::{
+    flow::WINDOW_BYTES_MIN,
     remote::{ClientMessage, ClientPayload},
     request::{Caller, Consistency, Read, ReadOp},
 };
@@ -26,6 +27,8 @@ pub(super) struct Liveness {
     dial_time: Duration,
     /// The time that a request which needs a quorum takes, as last measured.
     pub(super) commit_time: Duration,
+    /// The least time that such a request has taken on this connection.
+    commit_time_min: Option<Duration>,
 }
 
 impl Liveness {
@@ -59,6 +62,30 @@ impl Liveness {
     /// the leader's next batch.
     pub(super) fn renewed_in(&mut self, time: Duration) {
         self.commit_time = self.commit_time.clamp(time.saturating_sub(BATCH_WAIT_MAX), time);
+        self.note_commit(time);
+    }
+
+    /// Records the time that it took to open or attach a session.
+    pub(super) fn attached_in(&mut self, time: Duration) {
+        self.commit_time = time;
+        self.note_commit(time);
+    }
+
+    fn note_commit(&mut self, time: Duration) {
+        self.commit_time_min = Some(self.commit_time_min.map_or(time, |least| least.min(time)));
+    }
+
+    /// Returns the least time to attach a session to another member, if it is known.
+    pub(super) fn move_time(&self) -> Option<Duration> {
+        Some(self.dial_time + self.commit_time_min.filter(|_| !self.has_no_choice)?)
+    }
+
+    pub(super) fn dial_time(&self) -> Duration {
+        self.dial_time
+    }
+
+    pub(super) fn disconnected(&mut self) {
+        self.commit_time_min = None;
     }
 
     pub(super) fn timed_out(&mut self, now: Duration) {
@@ -130,9 +157,8 @@ impl Link {
             || !self.attempts.is_empty()
             // The slack is for slow commits, and does not excuse silence.
             || self.has_overdue_keep_alive(Duration::ZERO);
-        // The ping would queue behind the requests.
-        let has_backlog =
-            self.pending.len() > BACKLOG_MAX || self.pending_bytes > BACKLOG_BYTES_MAX;
+        // The ping passes the requests that wait, but not those in the network.
+        let has_backlog = self.window.bytes() > 2 * WINDOW_BYTES_MIN;
         is_waiting && !has_backlog && !self.liveness.has_no_choice && !self.has_unrepeatable()
     }
 
@@ -153,13 +179,10 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// election, and says little about the distance.
 const LATENCY_MAX: Duration = Duration::from_millis(600);
 /// The default renewal interval and two ticks.
-const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
+pub(super) const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
 const SLACK_MAX: Duration = Duration::from_secs(6);
 const DOUBLINGS_MAX: u32 = 3;
 /// The time without a timeout after which the doubling is undone.
 const TIMEOUTS_KEPT: Duration = Duration::from_secs(30);
-/// Below the number of unanswered requests at which a member stops reading.
-const BACKLOG_MAX: usize = 1_000;
-const BACKLOG_BYTES_MAX: usize = 256 << 10;
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_millis(300);

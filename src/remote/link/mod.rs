@@ -22,6 +22,7 @@ mod sessions;
 mod tests;
 mod throttle;
 mod watches;
+mod windows;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -39,13 +40,14 @@ use self::{
     requests::Pending,
     rollback::RollbackCheck,
     sessions::{Attempt, LinkSession},
-    watches::LinkWatch,
+    watches::{LinkWatch, Purpose},
+    windows::{ReceiveWindow, SendWindow},
 };
 use crate::{
     id::{ClusterId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
     namespace::View,
-    op::Identities,
+    op::{EventList, Identities},
     release::Release,
     remote::{
         ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, ServerMessage,
@@ -104,6 +106,8 @@ pub(crate) struct Link {
     session_watches: BTreeSet<(SessionId, u64)>,
     /// Watches that must deliver their missed events before any request is sent.
     lagging: BTreeSet<u64>,
+    /// Those of them that guard claims, each with its session.
+    lagging_claims: BTreeSet<(SessionId, u64)>,
     /// New watches that are not established yet, each with the time of its last progress.
     arming: BTreeMap<u64, Duration>,
     /// Watches whose content is requested again as soon as no request is in flight.
@@ -123,8 +127,10 @@ pub(crate) struct Link {
     affinity: Affinity,
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
-    /// The messages to send to the member.
+    /// The messages to send to the member, before they meet the window.
     out: VecDeque<ClientMessage>,
+    window: SendWindow,
+    incoming: ReceiveWindow,
     link_events: VecDeque<LinkEvent>,
     /// The addresses that the member has reported, until the dialer takes them.
     addresses: Option<ReportedAddresses>,
@@ -216,6 +222,7 @@ impl Link {
             watches: BTreeMap::new(),
             session_watches: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            lagging_claims: BTreeSet::new(),
             arming: BTreeMap::new(),
             reloads: Vec::new(),
             member_version: PROTOCOL_VERSION,
@@ -228,6 +235,8 @@ impl Link {
             affinity: Affinity::Any,
             rejection: None,
             out: VecDeque::new(),
+            window: SendWindow::default(),
+            incoming: ReceiveWindow::default(),
             link_events: VecDeque::new(),
             addresses: None,
             tried_members: None,
@@ -265,16 +274,20 @@ impl Link {
         self.rejection = None;
         self.rollback_check = None;
         self.out.clear();
+        self.window = SendWindow::default();
+        self.incoming = ReceiveWindow::default();
+        self.liveness.disconnected();
         self.pages = pages::PageWindow::default();
         self.throttles.clear();
         self.attempts.clear();
         self.renewals.clear();
         self.early.clear();
         self.lagging.clear();
+        self.lagging_claims.clear();
         self.reloads.clear();
         self.member_version = PROTOCOL_VERSION;
         self.sessions.values_mut().for_each(LinkSession::disconnected);
-        self.watches.values_mut().for_each(LinkWatch::disconnected);
+        self.watches.values_mut().for_each(LinkWatch::connection_lost);
         self.admin_requests.values_mut().for_each(PendingAdminRequest::disconnected);
         self.mark_in_doubt();
     }
@@ -312,6 +325,7 @@ impl Link {
     /// Processes a frame from the member.
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
         self.heard();
+        self.note_received(frame.len());
         for tell in ServerMessage::all(frame) {
             self.handle_message(tell?);
         }
@@ -324,7 +338,7 @@ impl Link {
         self.send_pages();
         let mut frame = BytesMut::new();
         while frame.len() < bytes_max {
-            let Some(ask) = self.out.pop_front() else {
+            let Some(ask) = self.next_message() else {
                 break;
             };
             // The request may have been accepted before the member's version was known.
@@ -333,10 +347,7 @@ impl Link {
                 continue;
             }
             ask.put(&mut frame);
-            if let Some(pending) = self.pending.get_mut(&ask.number) {
-                debug_assert!(!pending.sent || pending.is_repeatable(), "{pending:?} is resent");
-                pending.sent = true;
-            }
+            self.note_sent(&ask);
         }
         (!frame.is_empty()).then(|| frame.freeze())
     }
@@ -407,6 +418,7 @@ impl Link {
 
     fn handle_message(&mut self, message: ServerMessage) {
         let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
+        self.window.answered(number, self.now);
         if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
             && !self.is_needed_while_leaving(number, &what)
         {
@@ -443,8 +455,10 @@ impl Link {
             ServerPayload::Detached { session, epoch, cause } => {
                 self.detached(session, epoch, cause)
             }
-            ServerPayload::Events { zxid, events } => self.events(number, zxid, events),
-            ServerPayload::FirstEvents { events, .. } => self.first_events(number, events),
+            ServerPayload::Events { zxid, events } => self.events(number, zxid, events.into_vec()),
+            ServerPayload::FirstEvents { events, .. } => {
+                self.first_events(number, events.into_vec())
+            }
             ServerPayload::Progress(zxid) => self.progressed(number, zxid),
             ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
             ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
@@ -548,6 +562,7 @@ impl Link {
     /// Resends all unanswered requests, once a member that has applied `zxid` is usable.
     fn resume(&mut self, zxid: Zxid) {
         self.send_login();
+        self.open_receive_window();
         self.check_for_rollback(zxid);
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.attach_again(session);
@@ -575,6 +590,14 @@ impl Link {
         let ConnectionState::Up { led, probe } = &mut self.connection else { return false };
         let requested_at = probe.take_if(|(probe, _)| *probe == number);
         requested_at.map(|(_, requested_at)| *led = requested_at).is_some()
+    }
+
+    /// Restarts the timeout of the probe, because its response is behind what has just arrived,
+    /// and only a member with a quorum produces that for long.
+    fn excuse_probe(&mut self) {
+        if let ConnectionState::Up { probe: Some((_, waits_since)), .. } = &mut self.connection {
+            *waits_since = self.now;
+        }
     }
 
     fn leave(&mut self, why: &'static str) {
@@ -642,11 +665,21 @@ impl Endpoint for Link {
     }
 
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
-        self.begin_watch(watch, false)
+        self.begin_watch(watch, Purpose::Events)
+    }
+
+    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
+        self.begin_watch(watch, Purpose::Claim)
+    }
+
+    fn take_shared_events(&mut self) -> EventList {
+        // Only a faulty member sends a message without events.
+        Vec::new().into()
     }
 
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
-        Ok((self.begin_watch(watch, content)?, None))
+        let purpose = if content { Purpose::Content } else { Purpose::Events };
+        Ok((self.begin_watch(watch, purpose)?, None))
     }
 
     fn reload(&mut self, watch: WatchId) -> bool {

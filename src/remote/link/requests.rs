@@ -263,7 +263,6 @@ impl Link {
                 let again = pending.sent && !Mutant::SecretKept.active();
                 let drawn = if again { self.generate_secret() } else { Some(secret) };
                 let Some(secret) = drawn else { return };
-                self.begin_opening(number, secret);
                 ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
             }
             Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
@@ -358,7 +357,9 @@ impl Link {
 
     /// Returns whether a request is in flight that a failover would leave with an unknown outcome.
     pub(super) fn has_unrepeatable(&self) -> bool {
-        self.pending.values().any(|it| it.in_flight && !it.is_repeatable())
+        self.pending
+            .values()
+            .any(|pending| pending.in_flight && pending.sent && !pending.is_repeatable())
     }
 
     /// Fails the requests that have timed out.
@@ -386,7 +387,7 @@ impl Link {
                 let error = SubmitError::Unreachable { tried };
                 self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
             } else {
-                let awaits_page = pending.in_flight && pending.what.page().is_some();
+                let awaits_page = self.window.has_sent(number) && pending.what.page().is_some();
                 self.fail(number, error);
                 if awaits_page {
                     self.pages.abandon(number);

@@ -120,7 +120,7 @@ impl Link {
             // The caller no longer waits, so the session is left to expire.
             return;
         };
-        self.liveness.commit_time = self.now.saturating_sub(requested_at);
+        self.liveness.attached_in(self.now.saturating_sub(requested_at));
         let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
         if let Some(its) = self.sessions.get_mut(&session) {
@@ -131,8 +131,7 @@ impl Link {
             its.epoch = epoch;
             its.attached = true;
             its.leases.entry(None).and_modify(|own| own.attached(requested_at));
-            let epoch = its.reported_epoch();
-            self.emit(Output::Renewed { session, epoch, until });
+            self.report_renewal(session, None, until);
         } else if self.remove(number).is_some() {
             let its = LinkSession {
                 secret,

@@ -1,6 +1,7 @@
 //! Tests of the link's choice of cluster and member, and of its state across a failover.
 
 mod parts;
+mod windows;
 
 use std::time::Duration;
 
@@ -306,7 +307,7 @@ fn a_watch_that_a_stopping_member_has_armed_misses_no_events() {
     tell(&mut link, 0, ServerPayload::State(stopping()));
     let (zxid, lineage) = (Zxid::new(9), Lineage::from_bytes([1; 16]));
     tell(&mut link, number, ServerPayload::Armed { zxid, lineage });
-    tell(&mut link, number, ServerPayload::Events { zxid, events: Vec::new() });
+    tell(&mut link, number, ServerPayload::Events { zxid, events: Vec::new().into() });
     assert_eq!(link.next_event(), None, "the application does not have the watch yet");
     let resumed_from = fail_over(&mut link).into_iter().find_map(|message| match message.what {
         ClientPayload::Watch { watch, .. } => watch.from,
@@ -323,10 +324,12 @@ fn a_one_shot_watch_that_has_fired_is_not_resumed() {
     let watch = link.watch(once).expect("there is room");
     let (zxid, lineage) = (Zxid::new(9), Lineage::from_bytes([1; 16]));
     tell(&mut link, watch.0, ServerPayload::Armed { zxid, lineage });
-    tell(&mut link, watch.0, ServerPayload::Events { zxid, events: Vec::new() });
+    tell(&mut link, watch.0, ServerPayload::Events { zxid, events: Vec::new().into() });
     link.connected();
     tell(&mut link, 0, ServerPayload::State(MemberState { zxid, ..member("orders", 1, &[]) }));
-    assert_eq!(link.send(1 << 20), None);
+    let sent = ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten();
+    let sent: Vec<ClientPayload> = sent.map(|message| message.what).collect();
+    assert!(matches!(sent[..], [ClientPayload::WindowEnd(_)]), "{sent:?}");
     let ended = LinkEvent::Output(Output::WatchEnded { watch, cause: WatchEnd::Fired });
     assert_eq!(std::iter::from_fn(|| link.next_event()).last(), Some(ended));
 }
@@ -379,6 +382,7 @@ fn open_session(link: &mut Link, ttl: Duration, delay: Duration) -> SessionId {
     fail_over(link);
     let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
     let Ticket(number) = link.submit(open).expect("there is room");
+    link.send(1 << 20);
     link.begin_turn(link.now + delay);
     let (until, lineage) = (Duration::ZERO, Lineage::NONE);
     let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use super::{ConnectionState, Link, LinkEvent, check_caller};
+use super::{Link, LinkEvent, check_caller};
 use crate::{
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
@@ -16,6 +16,8 @@ use crate::{
 pub(super) struct LinkWatch {
     /// The original request, with the remaining credit.
     watch: Watch,
+    /// The session whose claim it guards, if it does.
+    claimant: Option<SessionId>,
     /// The part of that credit that the member has been granted.
     granted: u32,
     /// The state of the content, if the watch belongs to a follower.
@@ -34,10 +36,23 @@ pub(super) struct LinkWatch {
     cursor: Option<(Zxid, Lineage)>,
     /// Whether the member may be sending events from its history.
     is_replaying: bool,
+    /// The number of consecutive connections that have ended during a replay. A member closes one
+    /// whose events are too large for it.
+    failed_replays: u32,
     /// The number of events for which requests still wait, if the watch is catching up.
     replay_credit: u32,
     /// The zxid up to which the application has requested a progress notification.
     wanted_progress: Option<Zxid>,
+}
+
+/// The reason for a watch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    Events,
+    /// A follower needs the znodes first.
+    Content,
+    /// The holder of a claim must learn that its znode is gone.
+    Claim,
 }
 
 /// The progress of loading a follower's znodes.
@@ -62,16 +77,24 @@ impl LinkWatch {
             // A follower consumes its events at once.
             return u32::MAX;
         }
-        if self.is_replaying { self.watch.credit.min(REPLAY_WINDOW) } else { self.watch.credit }
-    }
-
-    /// Returns whether a transaction has arrived in part.
-    pub(super) fn has_first_events(&self) -> bool {
-        !self.first_events.is_empty()
+        let replay_window = REPLAY_WINDOW >> (3 * self.failed_replays);
+        if self.is_replaying { self.watch.credit.min(replay_window) } else { self.watch.credit }
     }
 
     pub(super) fn is_requested(&self) -> bool {
         self.is_requested
+    }
+
+    /// Handles the end of the connection. After a failed replay, the next one has less credit. A
+    /// follower's cannot be limited, so it is loaded again instead.
+    pub(super) fn connection_lost(&mut self) {
+        if self.is_requested && self.is_replaying {
+            self.failed_replays = FAILED_REPLAYS_MAX.min(self.failed_replays + 1);
+        }
+        if self.failed_replays == FAILED_REPLAYS_MAX && self.content.is_some() {
+            self.content = Some(Load::Pending);
+        }
+        self.disconnected();
     }
 
     pub(super) fn disconnected(&mut self) {
@@ -85,8 +108,9 @@ impl Link {
     pub(super) fn begin_watch(
         &mut self,
         watch: Watch,
-        content: bool,
+        purpose: Purpose,
     ) -> Result<WatchId, SubmitError> {
+        let content = purpose == Purpose::Content;
         check_caller(&watch.caller)?;
         if self.watches.len() >= WATCHES_MAX {
             return Err(SubmitError::Overloaded { what: "watches", max: WATCHES_MAX as u64 });
@@ -98,6 +122,7 @@ impl Link {
         self.session_watches.extend(watch.caller.session().map(|session| (session, number)));
         self.arming.insert(number, self.now);
         let watch = LinkWatch {
+            claimant: watch.caller.session().filter(|_| purpose == Purpose::Claim),
             watch,
             granted: 0,
             content: content.then_some(Load::Pending),
@@ -108,6 +133,7 @@ impl Link {
             known: false,
             cursor: None,
             is_replaying: false,
+            failed_replays: 0,
             replay_credit: u32::MAX,
             wanted_progress: content.then_some(Zxid::ZERO),
         };
@@ -133,6 +159,7 @@ impl Link {
         let lags = its.known && its.window() > 0;
         if lags {
             self.lagging.insert(number);
+            self.lagging_claims.extend(its.claimant.map(|session| (session, number)));
         }
         if let Some(session) = its.watch.caller.session() {
             if !self.sessions.get(&session).is_some_and(|session| session.is_attached()) {
@@ -156,7 +183,9 @@ impl Link {
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
         }
-        let what = ClientPayload::Watch { watch, content: its.needs_content(), in_parts: true };
+        let is_claim = its.claimant.is_some();
+        let what =
+            ClientPayload::Watch { watch, content: its.needs_content(), in_parts: true, is_claim };
         self.out.push_back(ClientMessage { number, what });
         if its.is_replaying || its.wanted_progress.is_some() {
             self.out.push_back(ClientMessage { number, what: ClientPayload::Progress });
@@ -204,8 +233,17 @@ impl Link {
 
     /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
+        self.release_renewals(number);
         if self.lagging.remove(&number) && !self.catches_up() {
             self.send_all();
+        }
+    }
+
+    /// Stops keeping renewals from the handles because of this watch.
+    fn release_renewals(&mut self, number: u64) {
+        let claimant = self.watches.get(&number).and_then(|watch| watch.claimant);
+        if let Some(session) = claimant.filter(|own| self.lagging_claims.remove(&(*own, number))) {
+            self.report_withheld_renewals(session);
         }
     }
 
@@ -256,10 +294,7 @@ impl Link {
         if let Some(its) = self.watches.get_mut(&number) {
             its.first_events.extend(events);
         }
-        // The response to a probe is behind the rest, and the next member would start over.
-        if let ConnectionState::Up { probe: Some((_, waits_since)), .. } = &mut self.connection {
-            *waits_since = self.now;
-        }
+        self.excuse_probe();
     }
 
     pub(super) fn events(&mut self, number: u64, zxid: Zxid, mut events: Vec<Event>) {
@@ -278,6 +313,7 @@ impl Link {
         let is_full = its.watch.credit == 0 || its.replay_credit == 0;
         let has_fired = its.watch.once;
         self.saw(zxid);
+        self.excuse_probe();
         self.grant(number, u32::MAX);
         self.emit(Output::Events { watch: WatchId(number), zxid, events });
         if has_fired {
@@ -303,6 +339,7 @@ impl Link {
         // This may be the response to an earlier request, in which case another one follows.
         its.wanted_progress.take_if(|wanted| *wanted <= zxid);
         its.is_replaying = false;
+        its.failed_replays = 0;
         its.granted = its.granted.saturating_sub(1);
         if is_wanted {
             its.watch.credit = its.watch.credit.saturating_sub(1);
@@ -363,7 +400,11 @@ impl Link {
         match error {
             SubmitError::Behind { .. } => self.early.push(number),
             // Another member would limit the rate just as this one does.
-            SubmitError::RateLimited { .. } if its.known => self.early.push(number),
+            SubmitError::RateLimited { .. } if its.known => {
+                self.early.push(number);
+                // Many claims would otherwise wait for longer than their lease.
+                self.release_renewals(number);
+            }
             SubmitError::Compacted { resume_at, .. } if its.known => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });
             }
@@ -433,6 +474,7 @@ impl Link {
     }
 
     fn remove_watch(&mut self, number: u64) -> Option<LinkWatch> {
+        self.release_renewals(number);
         let removed = self.watches.remove(&number)?;
         if let Some(session) = removed.watch.caller.session() {
             self.session_watches.remove(&(session, number));
@@ -446,6 +488,7 @@ impl Link {
 /// The maximum number of events in flight for a watch that replays history. A member could produce
 /// those faster than the connection carries them.
 const REPLAY_WINDOW: u32 = 1_024;
+const FAILED_REPLAYS_MAX: u32 = 2;
 const WATCHES_MAX: usize = 65_536;
 /// The ticks after which an idle watch sends a progress notification.
 const PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(100);

@@ -39,7 +39,12 @@ pub(crate) enum ClientPayload {
         content: bool,
         /// Whether the client takes the events of a transaction in several messages.
         in_parts: bool,
+        /// Whether the watch guards a claim, so that its messages overtake data.
+        is_claim: bool,
     },
+    /// Allows data to be sent until the frames of the connection have this many bytes in all. Has
+    /// no response.
+    WindowEnd(u64),
     /// Releases the snapshot of a scan. Has no response.
     EndScan(Zxid),
     /// Allows the watch to deliver this many more events.
@@ -84,11 +89,13 @@ impl ClientPayload {
         match self {
             Self::Request(request) => request_to_record(request),
             Self::Read(read) => Record::Read(read_to_record(read)),
-            Self::Watch { watch, content, in_parts } => Record::Watch(proto::WatchAsk {
+            Self::Watch { watch, content, in_parts, is_claim } => Record::Watch(proto::WatchAsk {
                 content: *content,
                 in_parts: *in_parts,
+                is_claim: *is_claim,
                 ..watch_to_record(watch)
             }),
+            Self::WindowEnd(bytes) => Record::WindowEnd(*bytes),
             Self::EndScan(zxid) => Record::EndScan(zxid.as_u64()),
             Self::Credit(events) => Record::Credit((*events).into()),
             Self::Progress => Record::Progress(true),
@@ -108,9 +115,10 @@ impl ClientPayload {
         Some(match record {
             Record::Read(record) => Self::Read(read_from_record(record)?),
             Record::Watch(record) => {
-                let proto::WatchAsk { content, in_parts, .. } = record;
-                Self::Watch { watch: watch_from_record(record)?, content, in_parts }
+                let proto::WatchAsk { content, in_parts, is_claim, .. } = record;
+                Self::Watch { watch: watch_from_record(record)?, content, in_parts, is_claim }
             }
+            Record::WindowEnd(bytes) => Self::WindowEnd(bytes),
             Record::EndScan(zxid) => Self::EndScan(Zxid::new(zxid)),
             Record::Credit(events) => Self::Credit(u32::try_from(events).ok()?),
             Record::Progress(_) => Self::Progress,

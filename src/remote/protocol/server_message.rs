@@ -16,6 +16,7 @@ use crate::{
     command::access::{quota_from_record, quota_to_record},
     id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
     namespace::{ScanPage, reply_from_record, reply_to_record, stat_from_record, stat_to_record},
+    op::EventList,
     op::{Content, Event, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
     proto::{self, found_record, tell_record},
@@ -61,12 +62,12 @@ pub(crate) enum ServerPayload {
     },
     Events {
         zxid: Zxid,
-        events: Vec<Event>,
+        events: EventList,
     },
     /// Events of a transaction that the next message of the watch continues.
     FirstEvents {
         zxid: Zxid,
-        events: Vec<Event>,
+        events: EventList,
     },
     Progress(Zxid),
     /// A chunk of an administrative response.
@@ -284,7 +285,7 @@ impl ServerPayload {
         Some(match record {
             Record::Events(it) => {
                 let zxid = Zxid::new(it.zxid);
-                let events = all(it.events, |event| event_from_record(event, zxid))?;
+                let events = all(it.events, |event| event_from_record(event, zxid))?.into();
                 if it.more {
                     Self::FirstEvents { zxid, events }
                 } else {

@@ -111,16 +111,19 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
             watch: watch(Filter::Node(path("/a"))),
             content: true,
             in_parts: false,
+            is_claim: false,
         },
         ClientPayload::Watch {
             watch: watch(Filter::Children(path("/"))),
             content: false,
             in_parts: false,
+            is_claim: false,
         },
         ClientPayload::Watch {
             watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX),
             content: true,
             in_parts: false,
+            is_claim: false,
         },
         ClientPayload::Credit(u32::MAX),
         ClientPayload::Progress,
@@ -238,10 +241,11 @@ fn tells() -> Vec<ServerPayload> {
         }),
         ServerPayload::Renewed,
         ServerPayload::LeaseEnded { session: session(), lease: lease() },
-        ServerPayload::Events { zxid, events: vec![event(EventKind::Created, false)] },
+        ServerPayload::Events { zxid, events: vec![event(EventKind::Created, false)].into() },
         ServerPayload::Events {
             zxid,
-            events: vec![event(EventKind::Deleted, true), event(EventKind::DataChanged, false)],
+            events: vec![event(EventKind::Deleted, true), event(EventKind::DataChanged, false)]
+                .into(),
         },
         ServerPayload::Progress(zxid),
         ServerPayload::Chunk { data: "piece".into(), last: true },
@@ -337,10 +341,11 @@ fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
     let watch = Watch::of(Filter::Node(path("/a")), 1);
     let asks = vec![
         ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
-        ClientPayload::Watch { watch, content: false, in_parts: true },
+        ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: true },
         ClientPayload::EndScan(Zxid::new(7)),
+        ClientPayload::WindowEnd(9),
     ];
-    let tells = vec![ServerPayload::FirstEvents { zxid: Zxid::new(6), events: Vec::new() }];
+    let tells = vec![ServerPayload::FirstEvents { zxid: Zxid::new(6), events: Vec::new().into() }];
     assert_encoding(asks, tells, include_str!("version_4.txt"));
 }
 

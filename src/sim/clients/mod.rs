@@ -96,15 +96,16 @@ impl Cluster {
     /// Returns the client for the process that is starting on machine `at`, unless it is local.
     pub(super) fn open_client(&self, at: usize, rng: &mut Rng) -> Option<Outside> {
         let machine = &self.machines[at];
-        match self.clients {
-            ClientKind::Local if machine.runs_member() => None,
+        let has_no_member = self.clients == ClientKind::Local && !machine.runs_member();
+        match if has_no_member { self.client_machines } else { self.clients } {
+            ClientKind::Local => None,
             ClientKind::Remote => {
                 let rng = Rng::new(rng.next());
                 let remote =
                     RemoteClient::new(machine.clock.handle(), rng, self.now, machine.lives);
                 Some(Outside::Remote(Box::new(remote)))
             }
-            ClientKind::Worker | ClientKind::Local => {
+            ClientKind::Worker => {
                 let worker = Worker::new(machine, self.servers(), Rng::new(rng.next()), self.now);
                 Some(Outside::Worker(Box::new(worker)))
             }

@@ -14,7 +14,7 @@ use crate::{
         Client,
         state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
-    cost::{self, Unit},
+    cost::Spent,
     driver::{HostContext, RemoteHost},
     id::NodeId,
     op::Identities,
@@ -24,7 +24,6 @@ use crate::{
     sim::{
         Cluster, Rng,
         machine::{Machine, State},
-        prices::Spent,
         process::Process,
     },
     task::Clock,
@@ -278,7 +277,9 @@ impl RemoteClient {
         let number = self.last_number;
         // The id of the queue is unique across machines.
         let queue_id = (world.position as u64) << 48 | number;
-        let pipe = || Pipe::new(world.cluster.network.links.bandwidth, world.latency(to));
+        let pipe = || {
+            Pipe::new(world.cluster.network.links.bandwidth_of((world.own, to)), world.latency(to))
+        };
         let connection = Connection {
             number,
             to,
@@ -387,14 +388,13 @@ impl RemoteClient {
 
     /// Puts as many responses in flight as the socket takes. That is work for the member.
     fn write_responses(&mut self, connection: &mut Connection, world: &mut Environment<'_>) {
-        while !connection.backlog.is_empty()
+        while connection.backlog.has_sendable()
             && connection.responses.has_room()
             && connection.is_accepted(world)
         {
             let before = Spent::now();
             let mut frame = Vec::new();
             connection.backlog.fill(&mut frame, WRITE_BYTES);
-            cost::count(Unit::Byte, frame.len());
             let cost = world.cluster.has_costs.then(|| Spent::now().since(before));
             let now = world.now;
             let member = world.process_mut(connection.to).expect("it has the connection");
@@ -457,7 +457,7 @@ impl Connection {
             let Read::Frame(frame) = read else { continue };
             if self.is_accepted(world) {
                 let messages = ClientMessage::all(frame).flatten();
-                let messages = messages.inspect(|message| self.backlog.received(&message.what));
+                let messages = messages.inspect(|message| self.backlog.received(message));
                 let events = messages.map(request).collect();
                 world.tell_member(self, events);
             }

@@ -21,10 +21,10 @@ use bytes::Bytes;
 use super::pipe::{Pipe, Read};
 use crate::{
     client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
-    cost::{self, Unit},
+    cost::{self, Spent, Unit},
     id::{NodeId, Secret},
-    sim::{Cluster, Rng, machine::Machine, network::Network, prices::Spent},
-    zookeeper::{Connection, ConnectionOptions, Watches},
+    sim::{Cluster, Rng, machine::Machine, network::Network},
+    zookeeper::{Connection, ConnectionOptions, Watches, listings::Listings},
 };
 
 /// A handle with which applications dial.
@@ -87,6 +87,7 @@ pub(in crate::sim) struct Port {
     has_events: Arc<AtomicBool>,
     connections: BTreeMap<u64, Connection>,
     watches: Watches,
+    listings: Listings,
     asks: Vec<(u64, GatewayRequest)>,
     /// The time of the next tick, on the machine's clock.
     next_tick: Duration,
@@ -218,7 +219,8 @@ impl Cluster {
         let servers = self.servers();
         let server = servers[(buffers.choice % servers.len() as u64) as usize];
         let latency = self.network.latency((buffers.client, server));
-        let pipe = || Pipe::new(self.network.links.bandwidth, latency);
+        let bandwidth = self.network.links.bandwidth_of((buffers.client, server));
+        let pipe = || Pipe::new(bandwidth, latency);
         let stream = Stream {
             buffers,
             server,
@@ -311,6 +313,7 @@ impl Port {
             has_events: Arc::default(),
             connections: BTreeMap::new(),
             watches: Watches::default(),
+            listings: Listings::default(),
             asks: Vec::new(),
             next_tick: Duration::ZERO,
         }
@@ -325,6 +328,7 @@ impl Port {
                 let options = Arc::new(ConnectionOptions::default());
                 let secret = Secret::from_bytes(turn.streams.rng.bytes());
                 Connection::new(options, (number, Ipv4Addr::LOCALHOST.into()), secret, turn.shown)
+                    .with_listings_in_turn()
             });
             self.discard_if_abandoned(number, turn);
         }
@@ -334,6 +338,11 @@ impl Port {
         }
         for number in numbers {
             self.read(number, turn);
+            self.write(number, turn);
+        }
+        while let Some(number) = self.listings.next(|number| self.connections.get(&number)) {
+            let connection = self.connections.get_mut(&number).expect("it was just found");
+            connection.start_listing(&mut self.watches, turn.shown);
             self.write(number, turn);
         }
         let asks = mem::take(&mut self.asks);
@@ -370,6 +379,7 @@ impl Port {
                 GatewayEvent::Changes(changes) => {
                     for event in &changes.events {
                         self.watches.fire(event, |number, kind, path| {
+                            cost::count(Unit::Event, 1);
                             let connection = self.connections.get_mut(&number);
                             connection.into_iter().for_each(|open| open.event((kind, path), event));
                         });
@@ -422,6 +432,7 @@ impl Port {
             connection.abort();
         }
         connection.take_asks(|ask| self.asks.push((number, ask)));
+        self.listings.notice(number, connection);
         if is_over {
             stream.close(turn.now, stream.delay(turn.network, &mut turn.streams.rng));
             self.connections.remove(&number);

@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
+    cost::Spent,
     driver::Transport,
     id::NodeId,
     node::{Message, Peer},
-    sim::{disk::Disk, prices::Spent},
+    sim::disk::Disk,
 };
 
 /// The transport of all hosts of one process. It records how far the turn had got with each

@@ -23,13 +23,13 @@ use crate::{
         call::Call,
         state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
+    cost::Spent,
     driver::{Host, Inbox},
     node::{Ended, Message, Node},
     sim::{
         Application, Instance, Rng,
         clients::{Outside, Port},
         machine::{Machine, State},
-        prices::Spent,
     },
 };
 

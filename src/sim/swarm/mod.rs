@@ -7,6 +7,7 @@ mod abandoned_sessions;
 mod acl;
 mod contender;
 mod expiry;
+mod isolation;
 mod limits;
 mod moving_client;
 mod progress;
@@ -39,6 +40,7 @@ use crate::{
 };
 
 pub use super::builder::MachineKind;
+pub use isolation::run_offender;
 use progress::{Bounds, Progress};
 use records::Records;
 use recovery::Recovery;

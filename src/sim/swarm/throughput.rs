@@ -28,7 +28,7 @@ pub(super) fn check(
     clients: ClientKind,
 ) -> Result<(), Violation> {
     let round_trip = Rng::stream(plan.seed(), STREAM).between(Duration::ZERO, ROUND_TRIP_MAX);
-    let limits = Limits { session_pending_bytes_max: BURST * BURST_BYTES / 2, ..Limits::default() };
+    let limits = Limits { session_pending_bytes_max: PENDING_BYTES_MAX, ..Limits::default() };
     let builder = Cluster::builder()
         .plan(plan)
         .machines(machines)
@@ -115,8 +115,10 @@ fn take_results(writes: &mut VecDeque<Completion<Written>>) -> Result<(), Error>
 const INTERVAL: Duration = Duration::from_millis(10);
 const WRITES_PER_ROUND: usize = 25;
 const WARM_UP_ROUNDS: u32 = 30;
-const BURST: usize = 256;
-const BURST_BYTES: usize = 2_000;
+const BURST: usize = 512;
+const BURST_BYTES: usize = 200;
+/// Less than the burst and a link's least window, but more than the pace after a refusal needs.
+const PENDING_BYTES_MAX: usize = 32 << 10;
 /// The writes of 100 ms.
 const BACKLOG_USUAL: usize = 10 * WRITES_PER_ROUND;
 const RECOVERY_MAX: Duration = Duration::from_secs(10);

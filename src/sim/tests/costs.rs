@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use testkit::length;
 
 use crate::{
     client::Completion,
@@ -17,13 +16,9 @@ fn wait<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
     cluster.run_until(Duration::from_secs(30), |_| call.try_take()).unwrap().unwrap()
 }
 
-/// Deletes a subtree under many watches of the leader. Returns the number of elections.
-fn elections_after_a_watched_deletion(has_costs: bool) -> u64 {
-    // The short length has a tenth of the work, and a tenth of the election timeout.
-    let scale = length::pick(10, 1);
-    let tick = Duration::from_millis(50 / scale);
-    let builder = Cluster::builder().costs(has_costs);
-    let mut cluster = builder.config(move |config| config.tick_interval(tick)).build().unwrap();
+/// Deletes a subtree under `watches` of the leader. Returns the time until the response.
+fn watched_deletion(has_costs: bool, watches: u32) -> Duration {
+    let mut cluster = Cluster::builder().costs(has_costs).build().unwrap();
     let leader = cluster.run_until(Duration::from_secs(30), |cluster| cluster.leader()).unwrap();
     let client = cluster.client(leader).unwrap();
     let parent = Path::new("/tasks").unwrap();
@@ -36,18 +31,26 @@ fn elections_after_a_watched_deletion(has_costs: bool) -> u64 {
         wait(&mut cluster, client.txn(Txn::all(batch.iter().map(put))));
     }
     let watch = |_| wait(&mut cluster, client.watch(Filter::Subtree(parent.clone()), None));
-    let _unread: Vec<_> = (0..500 / scale).map(watch).collect();
+    let _unread: Vec<_> = (0..watches).map(watch).collect();
 
-    let term = |cluster: &Cluster| cluster.status(cluster.leader().unwrap()).unwrap().term;
-    let before = term(&cluster);
-    let _deletion = client.txn(Txn::all([Op::DeleteTree { path: parent.clone() }]));
-    cluster.run_script_for(Duration::from_secs(5)).unwrap();
-    assert!(cluster.view(leader).unwrap().stat(&parent).unwrap().is_none());
-    term(&cluster) - before
+    let began = cluster.now();
+    wait(&mut cluster, client.txn(Txn::all([Op::DeleteTree { path: parent.clone() }])));
+    wait(&mut cluster, client.txn(Txn::all([Op::Exists { path: parent }])));
+    cluster.now() - began
 }
 
 #[test]
-fn one_deletion_under_many_watches_causes_an_election_if_work_takes_time() {
-    assert_eq!(elections_after_a_watched_deletion(false), 0);
-    assert!(elections_after_a_watched_deletion(true) > 0);
+fn a_deletion_takes_time_for_its_znodes_but_hardly_any_for_its_watches() {
+    let free = watched_deletion(false, 1);
+    let one = watched_deletion(true, 1);
+    assert!(one > free + Duration::from_millis(10), "{one:?} and {free:?}");
+    let many = watched_deletion(true, 500);
+    assert!(many < 2 * one, "{many:?} and {one:?}");
+}
+
+#[test]
+fn no_offender_hurts_another_client() {
+    // The short length has the offenses that take the least time to simulate.
+    let seeds = testkit::length::pick(vec![1], (0..18).collect());
+    seeds.into_iter().for_each(|seed| crate::sim::swarm::run_offender(seed).unwrap());
 }

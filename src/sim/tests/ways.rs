@@ -97,7 +97,7 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
 
 #[test]
 fn a_violated_invariant_is_reported_on_every_kind_of_machine() {
-    for machines in MachineKind::ALL {
+    for &machines in MachineKind::ALL {
         let mut cluster = crate::sim::Cluster::builder().machines(machines).build().unwrap();
         cluster.run_for(Duration::from_secs(6)).unwrap();
         cluster.machines[0].destroyed = true;

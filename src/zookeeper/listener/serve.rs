@@ -7,15 +7,16 @@ use std::{
     time::Duration,
 };
 
-use super::{Server, VIEW_READS_MAX};
+use super::{STAGE_TIME_MAX, Server};
 
 impl Server {
     /// Serves all connections that have pending work.
     pub(super) fn serve(&mut self, now: Duration) {
         let mut touched = mem::take(&mut self.touched);
         let mut read = 0;
+        let began = self.client.now();
         // The time budget keeps a burst of handshakes from delaying Raft heartbeats.
-        while read < touched.len() && self.client.now().saturating_sub(now) <= VIEW_READS_MAX {
+        while read < touched.len() && self.client.now().saturating_sub(began) <= STAGE_TIME_MAX {
             self.read(touched[read], now);
             read += 1;
         }
@@ -26,7 +27,20 @@ impl Server {
         for id in touched {
             self.write(id, now);
         }
+        self.start_listings(now);
         self.gateway.send(mem::take(&mut self.asks));
+    }
+
+    fn start_listings(&mut self, now: Duration) {
+        while let Some(id) =
+            self.listings.next(|id| self.client_sockets.get(&id).map(|socket| &socket.connection))
+        {
+            let client_socket = self.client_sockets.get_mut(&id).expect("it was just found");
+            client_socket.connection.start_listing(&mut self.watches, now);
+            client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
+            self.listings.notice(id, &client_socket.connection);
+            client_socket.touch(id, &mut self.touched);
+        }
     }
 
     pub(super) fn read(&mut self, id: u64, now: Duration) {
@@ -89,6 +103,7 @@ impl Server {
             if let Some(asked) = client_socket.connection.take_reconfig() {
                 self.reconfigs.begin(id, asked);
             }
+            self.listings.notice(id, &client_socket.connection);
             let news = client_socket.connection.take_traffic();
             client_socket.traffic.absorb(&news);
             self.traffic.absorb(&news);

@@ -18,14 +18,15 @@ use foldhash::fast::FixedState;
 
 use self::state::{AddressList, Announcer};
 use crate::{
-    client::{
-        Changes,
-        state::remote_queue::{ConnectionEvent, RemoteQueue},
+    client::state::{
+        remote_queue::{ConnectionEvent, RemoteQueue},
+        stream::Delivery,
     },
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, Watching},
     },
+    flow::Source,
     id::{LeaseId, SessionId, Zxid},
     namespace::{Contents, SNAPSHOTS_MAX},
     node::Node,
@@ -115,7 +116,9 @@ impl RemoteServer {
                 }
                 ConnectionEvent::Message(message) => {
                     let ClientMessage { number, what } = *message;
+                    node.set_source(id.source());
                     self.handle_request(id, number, what, node, routes);
+                    node.set_source(Source::Local);
                 }
                 ConnectionEvent::Disconnected => self.gone(id, node, routes),
             }
@@ -157,7 +160,7 @@ impl RemoteServer {
                 self.send(id, 0, ServerPayload::LeaseEnded { session, lease });
             }
             Routed::Detached { session, cause } => self.detached(id, session, cause),
-            Routed::Changes(number, Changes { zxid, events }) => {
+            Routed::Changes(number, Delivery { zxid, events }) => {
                 self.send(id, number, ServerPayload::Events { zxid, events });
             }
             Routed::Progress(number, zxid) => self.send(id, number, ServerPayload::Progress(zxid)),
@@ -289,8 +292,8 @@ impl RemoteServer {
                 // After a failover, the snapshot with that zxid belongs to other scans.
                 return client.scanned.get(&zxid).into_iter().for_each(|zxid| node.end_scan(*zxid));
             }
-            // The transport handles logins.
-            ClientPayload::Login { .. } => return,
+            // The transport handles these.
+            ClientPayload::Login { .. } | ClientPayload::WindowEnd(_) => return,
         };
         match taken {
             Ok(Some(ticket)) => {

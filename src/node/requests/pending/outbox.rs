@@ -11,11 +11,17 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    PendingCommands,
+    PendingCommands, PlainCommand,
     session_queue::SessionQueue,
-    window::{self, Position},
+    window::{self, Load, Position},
 };
-use crate::{command::KeepAlive, id::SessionId, mutant::Mutant};
+use crate::{
+    command::KeepAlive,
+    flow::{Admission, FairQueue, Flow},
+    id::SessionId,
+    mutant::Mutant,
+    node::requests::reads::Reads,
+};
 
 /// The commands and keep-alives to send to the leader.
 #[derive(Debug, Default)]
@@ -83,9 +89,7 @@ impl PendingCommands {
         let mut unsent = Vec::with_capacity(self.count);
         let mut undecided_bytes = 0;
         for (&ticket, plain) in &self.plain {
-            if plain.session.is_some() {
-                self.openings.insert(ticket);
-            } else if plain.sent.is_none() || Mutant::PlainSentAgain.active() {
+            if plain.session.is_some() || plain.sent.is_none() || Mutant::PlainSentAgain.active() {
                 unsent.push((plain.tick, CommandKey::Plain { ticket }));
             } else {
                 undecided_bytes += plain.command.len();
@@ -103,7 +107,28 @@ impl PendingCommands {
         }
         // The sort is stable, so the commands of a session keep their order.
         unsent.sort_by_key(|(tick, _)| *tick);
-        self.outbox = unsent.into_iter().map(|(_, key)| key).collect();
+        self.outbox = FairQueue::default();
+        for (_, key) in unsent {
+            match key {
+                CommandKey::Session { session, seq } => self.queue_again(session, seq),
+                CommandKey::Plain { ticket } => self.queue_plain(ticket),
+            }
+        }
+    }
+
+    /// Queues a command that has no sequence number.
+    pub(super) fn queue_plain(&mut self, ticket: u64) {
+        let plain = &self.plain[&ticket];
+        if matches!(plain.flow, Flow::Session(_)) {
+            self.attaches.insert(ticket);
+        } else {
+            self.outbox.push(plain.flow, plain.load().cost(), CommandKey::Plain { ticket });
+        }
+    }
+
+    fn queue_again(&mut self, session: SessionId, seq: u64) {
+        let cost = self.sessions[&session].load_of(seq).map_or(0, Load::cost);
+        self.outbox.push(Flow::Session(session), cost, CommandKey::Session { session, seq });
     }
 
     /// Handles the first applied entry of `term`. No entry of an earlier term can follow, so
@@ -117,7 +142,7 @@ impl PendingCommands {
             if plain.session.is_none() && plain.sent.is_some_and(|sent| sent.term < term) {
                 plain.sent = None;
                 self.window.withdraw(plain.command.len());
-                self.outbox.push_front(CommandKey::Plain { ticket });
+                self.outbox.push_front(plain.flow, CommandKey::Plain { ticket });
             }
         }
         if let Some(change) = &mut self.change {
@@ -134,7 +159,7 @@ impl PendingCommands {
         };
         // The copies pass the window, which would otherwise admit new commands behind the gap.
         for seq in queue.rewind(&mut self.window).rev() {
-            self.outbox.push_front(CommandKey::Session { session, seq });
+            self.outbox.push_front(Flow::Session(session), CommandKey::Session { session, seq });
         }
     }
 
@@ -143,70 +168,78 @@ impl PendingCommands {
         let Some(queue) = self.sessions.get_mut(&session) else { return };
         if let Some(position) = queue.position_of(seq) {
             self.window.release(position);
-            queue.restart();
-            queue.is_paused = true;
+            if queue.pause() {
+                self.resume(session);
+            }
         }
     }
 
-    /// Queues the commands of a paused session again, after an acknowledgement has committed.
+    /// Queues the commands of a paused session again, because its client has acknowledged replies.
     pub(crate) fn resume(&mut self, session: SessionId) {
         let Some(queue) = self.sessions.get_mut(&session).filter(|queue| queue.is_paused) else {
             return;
         };
         queue.is_paused = false;
-        self.outbox
-            .extend(queue.submissions().map(|(_, seq)| CommandKey::Session { session, seq }));
+        queue.unanswered().into_iter().for_each(|seq| self.queue_again(session, seq));
     }
 
     /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. Commands
     /// stay queued while the window is full, or the leader has no `room`.
-    pub(crate) fn take_outbox(&mut self, term: u64, room: bool) -> Outbox {
+    pub(crate) fn take_outbox(&mut self, term: u64, room: bool, reads: &mut Reads) -> Outbox {
         let keep_alives = mem::take(&mut self.keep_alives.outbox).into_values().collect();
         let mut outbox = Outbox { keep_alives, ..Outbox::default() };
         if !room {
             return outbox;
         }
         self.take_repeats(&mut outbox.commands);
-        for ticket in mem::take(&mut self.openings) {
+        for ticket in mem::take(&mut self.attaches) {
             self.send_plain(ticket, term, &mut outbox);
         }
-        while let Some(&key) = self.outbox.front() {
-            let bytes = self.sendable(key);
-            if bytes.is_some_and(|bytes| !self.window.admits(bytes)) {
-                break;
-            }
-            self.outbox.pop_front();
+        let mut queue = mem::take(&mut self.outbox);
+        if self.window.take_has_less_work() | reads.take_has_fewer_pages() {
+            queue.unpark();
+        }
+        while let Some(key) = queue.pop(|_, key| self.admission(*key, reads)) {
             match key {
-                _ if bytes.is_none() => {}
-                CommandKey::Session { session, .. } => {
-                    let queue = self.sessions.get_mut(&session);
-                    outbox
-                        .commands
-                        .extend(queue.map(|queue| queue.send(&mut self.window, self.tick)));
+                CommandKey::Session { session, seq } => {
+                    let reading = reading_time(reads, session, seq);
+                    let queue = self.sessions.get_mut(&session).expect("it was admitted");
+                    outbox.commands.push(queue.send(&mut self.window, reading, self.tick));
                 }
                 CommandKey::Plain { ticket } => self.send_plain(ticket, term, &mut outbox),
             }
         }
+        self.outbox = queue;
         outbox
     }
 
-    /// Returns the size of a command, unless it has ended or is not to be sent.
-    fn sendable(&self, key: CommandKey) -> Option<usize> {
-        match key {
-            CommandKey::Session { session, seq } => self.sessions.get(&session)?.sendable(seq),
+    /// Decides whether a command is sent now.
+    fn admission(&self, key: CommandKey, reads: &Reads) -> Admission {
+        let (load, reading) = match key {
+            CommandKey::Session { session, seq } => {
+                let load = self.sessions.get(&session).and_then(|queue| queue.sendable(seq));
+                (load, reading_time(reads, session, seq))
+            }
             CommandKey::Plain { ticket } => {
-                let plain = self.plain.get(&ticket)?;
                 // Under a lasting overload, each command would be sent just before its timeout, and
                 // none would succeed.
-                let age = self.tick - plain.tick;
-                self.hopeless_ticks.is_none_or(|ticks| age < ticks).then_some(plain.command.len())
+                let has_time = |plain: &&PlainCommand| {
+                    self.hopeless_ticks.is_none_or(|ticks| self.tick - plain.tick < ticks)
+                };
+                (self.plain.get(&ticket).filter(has_time).map(PlainCommand::load), Duration::ZERO)
             }
+        };
+        match load {
+            None => Admission::Discard,
+            Some(load) if !self.window.admits_work(load.work, reading) => Admission::Park,
+            Some(load) if !self.window.admits(load.bytes) => Admission::Stop,
+            Some(_) => Admission::Take,
         }
     }
 
     fn send_plain(&mut self, ticket: u64, term: u64, outbox: &mut Outbox) {
         let Some(plain) = self.plain.get_mut(&ticket) else { return };
-        let position = self.window.send(plain.command.len());
+        let position = self.window.send(plain.load());
         let tick = self.tick;
         plain.sent = Some(Sent { term, frame: 0, first_tick: tick, position, tick, repeats: 0 });
         outbox.plain.push((outbox.commands.len(), ticket));
@@ -229,9 +262,9 @@ impl PendingCommands {
     /// Drops the keys of commands that have ended unsent, which pile up while nothing is sent.
     pub(super) fn prune_outbox(&mut self) {
         if self.outbox.len() > 2 * self.count {
-            self.outbox.retain(|key| match key {
-                CommandKey::Session { session, .. } => self.waiting.contains(session),
-                CommandKey::Plain { ticket } => self.plain.contains_key(ticket),
+            self.outbox.extract(|key| match key {
+                CommandKey::Session { session, .. } => !self.waiting.contains(session),
+                CommandKey::Plain { ticket } => !self.plain.contains_key(ticket),
             });
         }
     }
@@ -280,7 +313,7 @@ impl PendingCommands {
     pub(crate) fn has_outbox(&self) -> bool {
         let has_repeats =
             !(self.resend.is_empty() && self.probes.is_empty() && self.retransmits.is_empty());
-        let has_unsent = !(self.outbox.is_empty() && self.openings.is_empty());
+        let has_unsent = !(self.outbox.is_empty() && self.attaches.is_empty());
         has_repeats || has_unsent || !self.keep_alives.outbox.is_empty()
     }
 
@@ -325,6 +358,13 @@ impl PendingCommands {
     }
 }
 
+/// Returns the most time for the pages that this member must read when it applies the write `seq`,
+/// because they must not see it.
+fn reading_time(reads: &Reads, session: SessionId, seq: u64) -> Duration {
+    PAGE_TIME_MAX
+        .saturating_mul(u32::try_from(reads.pages_before(session, seq)).unwrap_or(u32::MAX))
+}
+
 impl Resend {
     fn timeout_ticks(self, repeats: u32) -> u64 {
         let timeout = self.first_ticks << repeats.min(DOUBLINGS_MAX);
@@ -343,6 +383,8 @@ impl Resend {
     }
 }
 
+/// About the time to read the largest page.
+const PAGE_TIME_MAX: Duration = Duration::from_millis(4);
 /// The first timeouts that are added for a backlog, which the window lets queue for seconds.
 const BACKLOG_TIMEOUTS: u64 = 5;
 /// The maximum number of times that the retry interval doubles.
@@ -354,8 +396,10 @@ const COPYING_MAX: Duration = Duration::from_secs(30);
 mod tests {
     use super::*;
     use crate::{
-        id::Zxid,
-        node::run_loop::clock::Clock,
+        config::Config,
+        flow::Source,
+        id::{ClusterId, NodeId, Zxid},
+        node::{requests::rounds::ReadRounds, run_loop::clock::Clock},
         op::Outcome,
         request::{Output, RequestError, Seq, Ticket},
         time::Now,
@@ -368,6 +412,22 @@ mod tests {
         tick_interval: Duration::from_millis(50),
     };
 
+    impl PendingCommands {
+        fn take(&mut self, term: u64, room: bool) -> Outbox {
+            self.take_outbox(term, room, &mut Reads::new(ReadRounds::new(&config(), 1)))
+        }
+
+        fn push_sessionless(&mut self, ticket: Ticket, command: Bytes) {
+            let flow = Flow::Sessionless(Source::Local);
+            self.push_plain(ticket, flow, Duration::ZERO, command, Duration::ZERO);
+        }
+    }
+
+    fn config() -> Config {
+        let id = NodeId::new(1).expect("valid");
+        Config::founding(ClusterId::named("test"), id, [id]).build().expect("valid")
+    }
+
     fn attached() -> (PendingCommands, SessionId) {
         let session = SessionId::new(1).expect("valid");
         let mut pending = PendingCommands::default();
@@ -378,7 +438,7 @@ mod tests {
     fn push(pending: &mut PendingCommands, session: SessionId, seq: u64) {
         let command = Bytes::copy_from_slice(&seq.to_le_bytes());
         let place = Seq { session, epoch: 1, seq, acked: 0 };
-        pending.push_seq(Ticket(seq), &place, command);
+        pending.push_seq(Ticket(seq), &place, command, Duration::ZERO);
     }
 
     fn answer(pending: &mut PendingCommands, session: SessionId, seq: u64) {
@@ -396,7 +456,7 @@ mod tests {
 
     /// What leaves now, as numbers.
     fn sent(pending: &mut PendingCommands) -> Vec<u64> {
-        let commands = pending.take_outbox(1, true).commands;
+        let commands = pending.take(1, true).commands;
         let number = |it: &Bytes| u64::from_le_bytes(it[..].try_into().expect("8 bytes"));
         commands.iter().map(number).collect()
     }
@@ -444,9 +504,9 @@ mod tests {
     fn rule_9_a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
         let (mut pending, _) = attached();
         for ticket in 1..=3 {
-            pending.push_plain(Ticket(ticket), None, Bytes::copy_from_slice(&[ticket as u8]));
+            pending.push_sessionless(Ticket(ticket), Bytes::copy_from_slice(&[ticket as u8]));
         }
-        let outbox = pending.take_outbox(1, true);
+        let outbox = pending.take(1, true);
         assert_eq!(outbox.plain, [(0, 1), (1, 2), (2, 3)]);
         pending.sent_in(7, &outbox.plain[..2]);
         pending.sent_in(8, &outbox.plain[2..]);
@@ -467,15 +527,15 @@ mod tests {
         pending.resend_all();
         assert!(pending.take_retransmits(2).is_empty());
         pending.earlier_terms_ended(2);
-        assert_eq!(pending.take_outbox(2, true).plain, [(0, 2), (1, 3)]);
+        assert_eq!(pending.take(2, true).plain, [(0, 2), (1, 3)]);
     }
 
     #[test]
     fn a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
         let (mut pending, _) = attached();
         for ticket in 1..=30 {
-            pending.push_plain(Ticket(ticket), None, Bytes::new());
-            let outbox = pending.take_outbox(1, true);
+            pending.push_sessionless(Ticket(ticket), Bytes::new());
+            let outbox = pending.take(1, true);
             pending.sent_in(ticket, &outbox.plain);
         }
         for ticket in (1..=30).filter(|&ticket| ticket != 28) {
@@ -489,13 +549,13 @@ mod tests {
     #[test]
     fn what_waits_for_room_stays_here_and_is_given_up_unsent() {
         let (mut pending, _) = attached();
-        pending.push_plain(Ticket(1), None, Bytes::from_static(b"12345678"));
-        assert!(pending.take_outbox(1, false).commands.is_empty());
+        pending.push_sessionless(Ticket(1), Bytes::from_static(b"12345678"));
+        assert!(pending.take(1, false).commands.is_empty());
         let mut out = Vec::new();
         pending.tick(&clock(200), None, 200, Zxid::ZERO, &mut out);
         let unsent = Err(RequestError::NoLeader);
         let reply = Output::Reply { ticket: Ticket(1), zxid: Zxid::ZERO, result: unsent };
         assert_eq!(out, [reply]);
-        assert!(pending.take_outbox(1, true).commands.is_empty(), "it was said to do nothing");
+        assert!(pending.take(1, true).commands.is_empty(), "it was said to do nothing");
     }
 }

@@ -1,17 +1,18 @@
 //! The pending commands of one session: sequence numbers, limits and retry timing.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{collections::VecDeque, ops::Range, time::Duration};
 
 use bytes::Bytes;
 
 use super::{
     outbox::Attempt,
     refuse_if,
-    window::{Position, Window},
+    window::{Load, Position, Window},
 };
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{check_consecutive, check_total, ensure};
 use crate::{
+    command::{Batch, Command},
     config::{Config, Limits},
     id::SessionId,
     node::requests::{rate::Bucket, reads::SessionPosition},
@@ -51,10 +52,34 @@ pub(super) struct SessionCommand {
     pub(super) ticket: Option<Ticket>,
     seq: u64,
     pub(super) command: Bytes,
+    work: Duration,
+    /// The acknowledgement that `command` carries.
+    acked: u64,
+    /// Whether it was refused, or was behind a command that was refused, for lack of room for
+    /// replies.
+    was_paused: bool,
     tick: u64,
     /// The tick at which the window last admitted it, and its position there.
     pub(super) sent: Option<(u64, Position)>,
     times_out: bool,
+}
+
+impl SessionCommand {
+    fn load(&self) -> Load {
+        Load { bytes: self.command.len() as u64, work: self.work }
+    }
+
+    /// Returns a copy of the command that acknowledges the replies up to `newest`.
+    fn acknowledging(&mut self, newest: u64) -> Bytes {
+        let Some(Ok(mut command)) = Batch(self.command.clone()).next_command() else {
+            unreachable!("a validated command is decodable");
+        };
+        self.acked = newest;
+        if let Command::SessionTxn { acked, .. } = &mut command {
+            *acked = newest.max(*acked);
+        }
+        command.encode()
+    }
 }
 
 impl SessionQueue {
@@ -121,7 +146,14 @@ impl SessionQueue {
     }
 
     /// Appends a validated command.
-    pub(super) fn push(&mut self, ticket: Ticket, place: &Seq, command: Bytes, tick: u64) {
+    pub(super) fn push(
+        &mut self,
+        ticket: Ticket,
+        place: &Seq,
+        command: Bytes,
+        work: Duration,
+        tick: u64,
+    ) {
         let &Seq { seq, acked, .. } = place;
         debug_assert_eq!(seq, self.next_seq, "sequence numbers must be consecutive");
         self.next_seq = seq + 1;
@@ -131,33 +163,58 @@ impl SessionQueue {
             ticket: Some(ticket),
             seq,
             command,
+            work,
+            acked,
+            was_paused: false,
             tick,
             sent: None,
             times_out: true,
         });
     }
 
-    /// Returns the size of the command with sequence number `seq`, if it is the next one to send.
-    pub(super) fn sendable(&self, seq: u64) -> Option<usize> {
+    /// Returns the load of the command with sequence number `seq`, if it is the next one to send.
+    pub(super) fn sendable(&self, seq: u64) -> Option<Load> {
         let next = self.pending.get(self.in_flight).filter(|next| next.seq == seq)?;
-        (!self.is_paused).then_some(next.command.len())
+        (!self.is_paused).then(|| next.load())
     }
 
-    /// Returns the next command for sending. There must be one.
-    pub(super) fn send(&mut self, window: &mut Window, tick: u64) -> Bytes {
+    /// Returns the next command for sending. There must be one. Applying it takes `reading` longer
+    /// on this member.
+    pub(super) fn send(&mut self, window: &mut Window, reading: Duration, tick: u64) -> Bytes {
         let next = &mut self.pending[self.in_flight];
-        next.sent = Some((tick, window.send(next.command.len())));
+        let load = next.load();
+        next.sent = Some((tick, window.send(Load { work: load.work + reading, ..load })));
         if self.in_flight == 0 {
             self.sent_tick = tick;
         }
         self.in_flight += 1;
-        next.command.clone()
+        if next.was_paused { next.acknowledging(self.acked) } else { next.command.clone() }
+    }
+
+    /// Marks all commands as unsent, because the first has found the window of replies full. Returns
+    /// whether the client has acknowledged more replies since.
+    pub(super) fn pause(&mut self) -> bool {
+        let in_flight = self.in_flight;
+        self.restart();
+        self.is_paused = true;
+        self.pending.range_mut(..in_flight).for_each(|pending| pending.was_paused = true);
+        let Some(first) = self.pending.front() else { return false };
+        // The commands behind it are about to report a gap.
+        self.repeated_from = first.seq;
+        self.acked > first.acked
+    }
+
+    pub(super) fn load_of(&self, seq: u64) -> Option<Load> {
+        self.get(seq).map(SessionCommand::load)
+    }
+
+    fn get(&self, seq: u64) -> Option<&SessionCommand> {
+        self.pending.get(usize::try_from(seq.checked_sub(self.pending.front()?.seq)?).ok()?)
     }
 
     /// Returns the position in the window of the pending command with sequence number `seq`.
     pub(super) fn position_of(&self, seq: u64) -> Option<Position> {
-        let at = usize::try_from(seq.checked_sub(self.pending.front()?.seq)?).ok()?;
-        self.pending.get(at)?.sent.map(|(_, position)| position)
+        self.get(seq)?.sent.map(|(_, position)| position)
     }
 
     /// Exempts the newest command from the request timeout, if it has this ticket.
@@ -278,7 +335,6 @@ impl SessionQueue {
     }
 
     /// Returns the number and the total size of the pending commands.
-    #[cfg(any(test, feature = "sim"))]
     pub(super) fn totals(&self) -> (usize, usize) {
         (self.pending.len(), self.pending_bytes)
     }
@@ -308,7 +364,13 @@ mod tests {
             let session = SessionId::new(7).expect("not 0");
             let mut queue = SessionQueue::new(1, 4);
             for seq in [5, 6] {
-                queue.push(Ticket(seq), &Seq { session, epoch: 1, seq, acked: 0 }, "abc".into(), 0);
+                queue.push(
+                    Ticket(seq),
+                    &Seq { session, epoch: 1, seq, acked: 0 },
+                    "abc".into(),
+                    Duration::ZERO,
+                    0,
+                );
             }
             queue
         };

@@ -1,18 +1,18 @@
-//! The bound on the bytes that a member has sent to the leader and not yet seen in the log
-//! (docs/design/requests.md, "Flow control").
+//! The bound on the bytes and the work that a member has sent to the leader and not yet seen in the
+//! log (docs/design/flow-control.md, "Windows").
 //!
 //! Invariant: the window never stays shut. A command that is seen releases all that were sent
 //! before it, whatever became of them, and a silence admits a further one. Checked by
 //! `check_invariants`.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{mem, time::Duration};
 
+use crate::flow::{Throughput, WINDOW_BYTES_MIN};
 #[cfg(any(test, feature = "sim"))]
-use crate::invariant::{SCAN_MAX, ensure};
+use crate::invariant::ensure;
 
-/// Admits as many bytes as were answered in about the last second, plus a minimum. Commands
-/// therefore queue for about that long on links, disks and the leader, whatever their speed. The
-/// rest of a burst waits on its own member, where keep-alives pass it.
+/// Keeps short the queues on links, disks and the leader, and that of the entries to apply. The rest
+/// of a burst waits on its own member, where keep-alives and other flows pass it.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     /// The bytes that have been sent.
@@ -20,21 +20,37 @@ pub(super) struct Window {
     /// The bytes up to the newest command that has been seen. Invariant: at most `sent`. Checked by
     /// `check_invariants`.
     released: u64,
-    /// The bytes that were answered in each recent tick, oldest first.
-    answered: VecDeque<(Duration, u64)>,
-    /// Invariant: the sum of `answered`. Checked by `check_invariants`.
-    answered_bytes: u64,
-    /// The least time that an answer of the current leader has taken.
-    latency_min: Option<Duration>,
+    /// Like `sent` and `released`, for the work of the commands.
+    sent_work: Duration,
+    released_work: Duration,
+    /// Whether work was released since the outbox has last asked.
+    has_less_work: bool,
+    answered: Throughput,
     /// The last time at which a command was sent or seen.
     active_at: Duration,
     now: Duration,
+}
+
+/// The demands of a command.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Load {
+    pub(super) bytes: u64,
+    /// The estimated time to apply it, beyond that for its bytes.
+    pub(super) work: Duration,
+}
+
+impl Load {
+    /// Returns its share of its flow's turns. Work counts like the bytes that 100 Mbit/s carry.
+    pub(super) fn cost(self) -> u64 {
+        self.bytes + (self.work.as_nanos() / 80) as u64
+    }
 }
 
 /// The place of a command among all that were sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Position {
     end: u64,
+    work_end: Duration,
     bytes: u64,
     sent_at: Duration,
 }
@@ -42,64 +58,69 @@ pub(super) struct Position {
 impl Window {
     pub(super) fn tick(&mut self, now: Duration) {
         self.now = now;
-        // Two answers must fit, or the window would not double on a long link.
-        let horizon = (2 * self.latency_min.unwrap_or_default()).clamp(HORIZON_MIN, HORIZON_MAX);
-        let is_old = |(at, _): &&(Duration, u64)| now.saturating_sub(*at) > horizon;
-        while let Some(&(_, bytes)) = self.answered.front().filter(is_old) {
-            self.answered_bytes -= bytes;
-            self.answered.pop_front();
-        }
+        self.answered.expire(now);
     }
 
     /// Returns whether a command of `bytes` may be sent. An open window takes any size.
-    pub(super) fn admits(&self, bytes: usize) -> bool {
-        if self.in_flight() < BYTES_MIN + self.answered_bytes {
+    pub(super) fn admits(&self, bytes: u64) -> bool {
+        // What is in flight may be lost. If it is not, a silence adds to it at a low rate.
+        self.in_flight() < self.answered.window()
+            || self.silence() >= SILENCE + narrow_link_time(bytes)
+    }
+
+    /// Returns whether a command with `work` may be sent, if applying it takes `reading` longer on
+    /// this member. An open window takes any `work`, but `reading` shrinks while the command waits.
+    pub(super) fn admits_work(&self, work: Duration, reading: Duration) -> bool {
+        if work.is_zero() && reading.is_zero() {
             return true;
         }
-        // What is in flight may be lost. If it is not, this adds to it at a low rate.
-        let pause = SILENCE + narrow_link_time(bytes as u64);
-        self.now.saturating_sub(self.active_at) >= pause
+        let in_flight = self.sent_work - self.released_work;
+        reading < WORK_MAX && (in_flight + reading < WORK_MAX || self.silence() >= SILENCE + work)
+    }
+
+    /// Returns whether [`admits_work`](Self::admits_work) may have changed since the last call,
+    /// other than by a tick.
+    pub(super) fn take_has_less_work(&mut self) -> bool {
+        mem::take(&mut self.has_less_work)
     }
 
     /// Returns whether so much is in flight that an answer may be queued for seconds.
     pub(super) fn has_backlog(&self) -> bool {
-        self.in_flight() > BYTES_MIN
+        self.in_flight() > WINDOW_BYTES_MIN
     }
 
-    pub(super) fn send(&mut self, bytes: usize) -> Position {
-        self.sent += bytes as u64;
+    pub(super) fn send(&mut self, load: Load) -> Position {
+        self.sent += load.bytes;
+        self.sent_work += load.work;
         self.active_at = self.now;
-        Position { end: self.sent, bytes: bytes as u64, sent_at: self.now }
+        Position { end: self.sent, work_end: self.sent_work, bytes: load.bytes, sent_at: self.now }
     }
 
     /// Records that a command was seen in the log without having an effect.
     pub(super) fn release(&mut self, position: Position) {
         self.released = self.released.max(position.end);
+        self.has_less_work |= position.work_end > self.released_work;
+        self.released_work = self.released_work.max(position.work_end);
         self.active_at = self.now;
     }
 
     /// Records that the commands up to `position` will have no effect, and halves the window.
     pub(super) fn lose(&mut self, position: Position) {
         self.release(position);
-        self.answered.iter_mut().for_each(|(_, bytes)| *bytes /= 2);
-        self.answered_bytes = self.answered.iter().map(|(_, bytes)| bytes).sum();
+        self.answered.halve();
     }
 
     pub(super) fn answer(&mut self, position: Position) {
+        self.answered.observe(self.now.saturating_sub(position.sent_at), self.in_flight());
+        self.answered.record(self.now, position.bytes);
         self.release(position);
-        let latency = self.now.saturating_sub(position.sent_at);
-        self.latency_min = Some(latency.min(self.latency_min.unwrap_or(Duration::MAX)));
-        self.answered_bytes += position.bytes;
-        match self.answered.back_mut() {
-            Some((at, sum)) if *at == self.now => *sum += position.bytes,
-            _ => self.answered.push_back((self.now, position.bytes)),
-        }
     }
 
     /// Starts over with only `bytes` in flight, because the others went to an earlier leader.
     pub(super) fn restart(&mut self, bytes: usize) {
         self.released = self.sent.saturating_sub(bytes as u64);
-        self.latency_min = None;
+        self.released_work = self.sent_work;
+        self.answered.forget_latency();
         self.active_at = self.now;
     }
 
@@ -108,18 +129,18 @@ impl Window {
         self.released = self.sent.min(self.released + bytes as u64);
     }
 
+    fn silence(&self) -> Duration {
+        self.now.saturating_sub(self.active_at)
+    }
+
     fn in_flight(&self) -> u64 {
         self.sent - self.released
     }
 
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn check_invariants(&self) -> Result<(), String> {
-        let &Self { sent, released, answered_bytes, active_at, now, .. } = self;
+        let &Self { sent, released, active_at, now, .. } = self;
         ensure!(released <= sent, "the window has released {released} of {sent} bytes");
-        if self.answered.len() <= SCAN_MAX {
-            let sum: u64 = self.answered.iter().map(|(_, bytes)| bytes).sum();
-            ensure!(sum == answered_bytes, "{sum} bytes were answered, not {answered_bytes}");
-        }
         ensure!(active_at <= now, "the window's silence begins at {active_at:?}, after {now:?}");
         let must_admit = released == sent || now - active_at >= SILENCE;
         ensure!(!must_admit || self.admits(0), "the window is shut although it is idle or silent");
@@ -130,18 +151,16 @@ impl Window {
 /// Returns the time that a narrow link takes for the part of `bytes` that exceeds the window of an
 /// idle member.
 pub(super) fn excess_time(bytes: usize) -> Duration {
-    narrow_link_time((bytes as u64).saturating_sub(BYTES_MIN))
+    narrow_link_time((bytes as u64).saturating_sub(WINDOW_BYTES_MIN))
 }
 
 fn narrow_link_time(bytes: u64) -> Duration {
     Duration::from_secs_f64(bytes as f64 / NARROW_BYTES_PER_SECOND)
 }
 
-/// The window of an idle member. It takes 0.1 s at 10 Mbit/s.
-const BYTES_MIN: u64 = 128 << 10;
-const HORIZON_MIN: Duration = Duration::from_secs(1);
-/// Twice the time of a follower's write with the longest supported round trip and commit.
-const HORIZON_MAX: Duration = Duration::from_millis(2_400);
+/// The work in flight from which further work waits. The commands of all members are applied in one
+/// line, and three such windows still take less than a second.
+const WORK_MAX: Duration = Duration::from_millis(200);
 /// The time without an answer after which a shut window admits a small command.
 const SILENCE: Duration = Duration::from_millis(250);
 /// The rate that is assumed for a link while nothing is answered: 1 Mbit/s.
@@ -156,7 +175,7 @@ mod tests {
     fn broken_invariants_are_detected() {
         let valid = || {
             let mut window = Window::default();
-            let position = window.send(10);
+            let position = window.send(Load { bytes: 10, work: Duration::ZERO });
             window.answer(position);
             window
         };
@@ -165,7 +184,6 @@ mod tests {
             Window::check_invariants,
             &[
                 ("released 11 of 10", |window| window.released += 1),
-                ("10 bytes were answered, not 9", |window| window.answered_bytes -= 1),
                 ("silence begins", |window| window.active_at = Duration::MAX),
             ],
         );

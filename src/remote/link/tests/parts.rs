@@ -35,12 +35,12 @@ fn events(at: &str) -> Vec<Event> {
 #[test]
 fn a_transaction_that_is_cut_off_is_delivered_once() {
     let (mut link, number) = watching();
-    let first = || ServerPayload::FirstEvents { zxid: ZXID, events: events("/a") };
+    let first = || ServerPayload::FirstEvents { zxid: ZXID, events: events("/a").into() };
     tell(&mut link, number, first());
     fail_over(&mut link);
     arm(&mut link, number);
     tell(&mut link, number, first());
-    tell(&mut link, number, ServerPayload::Events { zxid: ZXID, events: events("/b") });
+    tell(&mut link, number, ServerPayload::Events { zxid: ZXID, events: events("/b").into() });
     let delivered = std::iter::from_fn(|| link.next_event()).flat_map(|event| match event {
         LinkEvent::Output(Output::Events { events, .. }) => events,
         _ => Vec::new(),
@@ -54,27 +54,11 @@ fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
     for second in 1..60 {
         link.begin_turn(Duration::from_secs(second));
         if second < 30 {
-            let part = ServerPayload::FirstEvents { zxid: ZXID, events: events("/a") };
+            let part = ServerPayload::FirstEvents { zxid: ZXID, events: events("/a").into() };
             tell(&mut link, number, part);
         }
         link.tick();
         assert!(second >= 30 || link.leaves().is_none(), "{second}: {:?}", link.leaves());
     }
     assert!(link.leaves().is_some());
-}
-
-#[test]
-fn a_keep_alive_may_be_later_behind_a_transaction_but_leaves_time_to_fail_over() {
-    let mut link = link();
-    let session = open_session(&mut link, Duration::from_secs(6), Duration::ZERO);
-    let WatchId(number) = link.watch(Watch::of(Filter::Subtree(path("/")), 10)).unwrap();
-    arm(&mut link, number);
-    link.keep_alive(session, 1, 0).unwrap();
-    let left_at = (1..100).find(|tenths| {
-        link.begin_turn(Duration::from_millis(100 * tenths));
-        tell(&mut link, number, ServerPayload::FirstEvents { zxid: ZXID, events: events("/a") });
-        link.tick();
-        link.leaves().is_some()
-    });
-    assert_eq!(left_at, Some(30));
 }

@@ -4,6 +4,7 @@
 //! and often reconnects while it has writes in flight.
 
 mod appends;
+pub(super) mod crowd;
 mod link;
 mod lock;
 mod registers;

@@ -1,0 +1,117 @@
+//! The size of a window that keeps the queue on one hop short, whatever the speed of that hop.
+
+use std::{collections::VecDeque, time::Duration};
+
+/// The bytes that a hop has recently carried.
+///
+/// A sender that has no more than that in flight causes a queue of about that recent time. The
+/// window doubles with each round trip until there is such a queue.
+#[derive(Debug, Default)]
+pub(crate) struct Throughput {
+    /// The bytes that arrived from each time on, oldest first.
+    recent: VecDeque<(Duration, u64)>,
+    /// The sum of `recent`.
+    bytes: u64,
+    /// The time of a round trip without a queue.
+    latency: Option<Duration>,
+}
+
+impl Throughput {
+    /// Returns the bytes that may be in flight, as of the last [`expire`](Self::expire).
+    pub(crate) fn window(&self) -> u64 {
+        WINDOW_BYTES_MIN + self.bytes
+    }
+
+    /// Returns the time that counts as recent. Two round trips must fit, or the window would not
+    /// double on a long link.
+    pub(crate) fn horizon(&self) -> Duration {
+        self.latency.unwrap_or_default().saturating_mul(2).clamp(HORIZON_MIN, HORIZON_MAX)
+    }
+
+    /// Records that `bytes` have arrived.
+    pub(crate) fn record(&mut self, now: Duration, bytes: u64) {
+        self.bytes += bytes;
+        match self.recent.back_mut() {
+            Some((since, sum)) if now.saturating_sub(*since) < RESOLUTION => *sum += bytes,
+            _ => self.recent.push_back((now, bytes)),
+        }
+    }
+
+    /// Records a round trip that took `time` while `in_flight` bytes were on their way.
+    ///
+    /// The part of that time which the sender's own queue cannot explain is latency. Otherwise a
+    /// disk that has become slow would leave the window at its minimum. The queue may cross two
+    /// links, as a follower's command does.
+    pub(crate) fn observe(&mut self, time: Duration, in_flight: u64) {
+        let least = time.saturating_sub(2 * slowest_link_time(in_flight.max(self.bytes)));
+        self.latency = Some(self.latency.map_or(time, |latency| latency.clamp(least, time)));
+    }
+
+    /// Forgets the bytes that are no longer recent.
+    pub(crate) fn expire(&mut self, now: Duration) {
+        let horizon = self.horizon();
+        let is_old = |(since, _): &&(Duration, u64)| now.saturating_sub(*since) > horizon;
+        while let Some(&(_, bytes)) = self.recent.front().filter(is_old) {
+            self.bytes -= bytes;
+            self.recent.pop_front();
+        }
+    }
+
+    /// Halves the window, because something was lost.
+    pub(crate) fn halve(&mut self) {
+        self.recent.iter_mut().for_each(|(_, bytes)| *bytes /= 2);
+        self.bytes = self.recent.iter().map(|(_, bytes)| bytes).sum();
+    }
+
+    /// Forgets the latency, because the receiver has changed.
+    pub(crate) fn forget_latency(&mut self) {
+        self.latency = None;
+    }
+}
+
+/// Returns the time that `bytes` take on the slowest link for which clients are isolated from each
+/// other, which has 10 Mbit/s.
+pub(crate) fn slowest_link_time(bytes: u64) -> Duration {
+    Duration::from_nanos(bytes.saturating_mul(800))
+}
+
+/// The window of an idle hop. It takes 0.1 s on the slowest link.
+pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
+/// A write can meet two full windows, and must still take less than a second longer.
+const HORIZON_MIN: Duration = Duration::from_millis(300);
+/// Twice the time of a follower's write with the longest supported round trip and commit.
+const HORIZON_MAX: Duration = Duration::from_millis(2_400);
+/// The time within which arrivals share a record.
+const RESOLUTION: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn the_window_has_the_bytes_of_the_horizon() {
+        let mut throughput = Throughput::default();
+        throughput.record(100 * MS, 1_000);
+        throughput.record(200 * MS, 500);
+        throughput.expire(400 * MS);
+        assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 1_500);
+        throughput.expire(401 * MS);
+        assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 500);
+        throughput.halve();
+        assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 250);
+    }
+
+    #[test]
+    fn only_a_delay_that_the_own_queue_cannot_explain_lengthens_the_horizon() {
+        let mut throughput = Throughput::default();
+        throughput.observe(2 * MS, 100);
+        throughput.observe(800 * MS, 500_000);
+        assert_eq!(throughput.horizon(), HORIZON_MIN);
+        throughput.observe(800 * MS, 125_000);
+        assert_eq!(throughput.horizon(), 1_200 * MS);
+        throughput.observe(2 * MS, 100);
+        assert_eq!(throughput.horizon(), HORIZON_MIN);
+    }
+}

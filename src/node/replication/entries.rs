@@ -1,0 +1,239 @@
+//! Applying committed entries within the budget of a turn (docs/design/flow-control.md, "The
+//! budget of a turn").
+//!
+//! Applying can pause between two commands of an entry. The state then belongs to no index, so
+//! nothing may copy it or take its digest; see [`Node::is_within_entry`].
+
+use std::{collections::VecDeque, iter, mem};
+
+use bytes::Bytes;
+
+use crate::{
+    command::{Batch, Command, CommandError, Entry},
+    cost::{self, Spent, Unit},
+    flow::Stage,
+    mutant::Mutant,
+    namespace::Namespace,
+    node::{Ended, Image, Node, verification::digests::EntryDigest},
+    time::as_micros,
+    wire::{EntryKind, LogEntry},
+};
+
+/// The committed entries that have not been applied completely.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Unapplied {
+    entries: VecDeque<LogEntry>,
+    /// The rest of the first entry, if applying has paused in it.
+    paused: Option<Rest>,
+    /// The next commands of the first entry, which are decoded ahead.
+    commands: VecDeque<Result<Command, CommandError>>,
+    /// The last entry that was committed when the node was opened. Applying does not pause before
+    /// it, so the first drain restores the state that the store has.
+    pub(in crate::node) restored_through: u64,
+}
+
+#[derive(Debug)]
+struct Rest {
+    batch: Batch,
+    /// Whether the entry has done more than request a state comparison.
+    has_changed: bool,
+}
+
+impl Unapplied {
+    pub(in crate::node) fn extend(&mut self, entries: Vec<LogEntry>) {
+        self.entries.extend(entries);
+    }
+
+    pub(in crate::node) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Starts the first entry anew, because the state was replaced.
+    pub(in crate::node) fn rewind(&mut self) {
+        self.paused = None;
+        self.commands.clear();
+    }
+
+    /// Drops all entries, because a snapshot covers them.
+    pub(in crate::node) fn clear(&mut self) {
+        self.rewind();
+        self.entries.clear();
+    }
+}
+
+impl Node {
+    /// Applies the committed entries, as far as the budget allows.
+    pub(in crate::node) fn apply_committed(&mut self) {
+        // Raft already has the membership of a snapshot that it installs.
+        if self.unapplied.is_empty() || self.violation.is_some() || self.consensus.installs() {
+            return;
+        }
+        // Most pending commands are about to be answered, so avoid repeated reallocation.
+        self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
+        let began = Spent::now();
+        let mut last = None;
+        let mut count = 0;
+        while let Some(entry) = self.unapplied.entries.front().cloned() {
+            let was_paused = self.is_within_entry();
+            if !self.may_apply(entry.index, began) || !self.apply_entry(&entry, began) {
+                break;
+            }
+            self.unapplied.entries.pop_front();
+            last = Some(entry.index);
+            count += 1;
+            if was_paused {
+                // Under a lasting load, there would otherwise never be a state for a snapshot.
+                self.drain.budget.close(Stage::Apply);
+            }
+        }
+        self.drain.budget.charge(Stage::Apply, began.elapsed());
+        if let Some(last) = last.filter(|_| self.ended.is_none()) {
+            self.consensus.applied(last);
+            self.compact_tail(count);
+            self.compare_digests();
+        }
+    }
+
+    /// Returns whether the state has some commands of the entry after the applied index.
+    pub(in crate::node) fn is_within_entry(&self) -> bool {
+        self.unapplied.paused.is_some()
+    }
+
+    /// Returns the index of the last entry of which the state has any part.
+    pub(in crate::node) fn begun_index(&self) -> u64 {
+        self.log.applied + u64::from(self.is_within_entry())
+    }
+
+    /// Returns the digest of the state at the applied index.
+    pub(in crate::node) fn applied_digest(&self) -> u64 {
+        let last = self.integrity.digests.last().filter(|_| self.is_within_entry());
+        last.map_or_else(|| self.namespace.digest().value, |last| last.digest)
+    }
+
+    /// Returns an image that has whole entries. A paused entry is completed on a copy of the state.
+    pub(in crate::node) fn whole_image(&self) -> Image {
+        let mut source = self.source();
+        if let Some(rest) = &self.unapplied.paused {
+            let mut namespace = Namespace::thaw(source.frozen);
+            let mut batch = Batch(rest.batch.0.clone());
+            let decoded = self.unapplied.commands.iter().cloned();
+            for command in decoded.chain(iter::from_fn(|| batch.next_command())).flatten() {
+                if let Command::PinStore { node, store } = command {
+                    source.membership.pin(node, store);
+                }
+                namespace.apply_telling(&command, |_, _| {});
+            }
+            source.frozen = namespace.freeze();
+        }
+        Image::new(self.begun_index(), source)
+    }
+
+    fn may_apply(&self, index: u64, began: Spent) -> bool {
+        // The owner of a bare node takes its own copy of each event, and applying waits for that.
+        let is_backed_up = !self.mistakes.is_hosted && self.watches.sharing.has_queued();
+        self.drain.budget.allows(Stage::Apply, began.elapsed()) && !is_backed_up
+            || index <= self.unapplied.restored_through
+    }
+
+    /// Applies `entry`, or its rest. Returns `false` if applying has paused or the node has ended.
+    fn apply_entry(&mut self, entry: &LogEntry, began: Spent) -> bool {
+        let index = entry.index;
+        let is_covered = self.integrity.covers(index);
+        let Some(mut rest) = self.unapplied.paused.take().or_else(|| self.begin_entry(entry))
+        else {
+            return false;
+        };
+        if !self.apply_commands(entry, &mut rest, began) {
+            self.unapplied.paused = Some(rest).filter(|_| self.ended.is_none());
+            return false;
+        }
+        let is_first = index == self.log.snapshot_index + 1 && entry.kind == EntryKind::Normal;
+        if is_first && Mutant::EntryAppliedTwice.active() {
+            if let Some(mut again) = self.begin_entry(entry) {
+                self.apply_commands(entry, &mut again, began);
+            }
+        }
+        if !is_covered {
+            self.log.applied = index;
+            let digest = EntryDigest::new(index, &self.namespace);
+            self.integrity.digests.push_entry(digest, rest.has_changed, self.clock.tick);
+        }
+        self.log.tail.push(index, entry.data.len());
+        true
+    }
+
+    /// Does all that precedes the commands of `entry`. Returns them, unless the node has ended.
+    fn begin_entry(&mut self, entry: &LogEntry) -> Option<Rest> {
+        if let Err(violation) = self.check_next_entry(entry.index) {
+            self.end_with_violation(violation);
+            return None;
+        }
+        cost::count(Unit::Byte, entry.data.len());
+        let is_covered = self.integrity.covers(entry.index);
+        if entry.term > self.log.term && !is_covered {
+            self.log.term = entry.term;
+            self.pending.earlier_terms_ended(entry.term);
+        }
+        if entry.kind == EntryKind::Membership {
+            self.apply_change(entry);
+        }
+        // An empty one is a new leader's, or has replaced a membership change.
+        if entry.kind == EntryKind::Membership || entry.data.is_empty() {
+            let rest = Rest { batch: Batch(Bytes::new()), has_changed: false };
+            return self.ended.is_none().then_some(rest);
+        }
+        let decoded = Entry::decode(entry.data.clone());
+        let Entry { commands, mut advance_us, mut wall_ms, .. } =
+            decoded.map_err(|error| self.cannot_apply(entry, error)).ok()?;
+        if Mutant::OwnClock.active() {
+            advance_us = as_micros(self.clock.now.mono).saturating_sub(self.namespace.clock_us());
+        } else if Mutant::OwnWallClock.active() {
+            wall_ms = self.clock.now.wall_ms;
+        }
+        if !is_covered {
+            self.namespace.begin_entry(advance_us, wall_ms);
+        }
+        Some(Rest { has_changed: commands.0.is_empty(), batch: commands })
+    }
+
+    /// Applies the `rest` of `entry`. Returns `false` if it has paused or the node has ended.
+    fn apply_commands(&mut self, entry: &LogEntry, rest: &mut Rest, began: Spent) -> bool {
+        let is_covered = self.integrity.covers(entry.index);
+        let mut commands = mem::take(&mut self.unapplied.commands);
+        let is_complete = loop {
+            if commands.is_empty() {
+                commands.extend(iter::from_fn(|| rest.batch.next_command()).take(COMMANDS_AHEAD));
+                self.namespace.look_ahead(commands.iter().flatten());
+            }
+            match commands.front() {
+                None => break self.ended.is_none(),
+                // The commands of a covered entry take no time.
+                Some(_) if !is_covered && !self.may_apply(entry.index, began) => break false,
+                Some(Ok(command)) => rest.has_changed |= self.take_command(command, is_covered),
+                // The kind is known but a field is invalid, so every member skips the command.
+                Some(Err(error @ CommandError::Field(_))) => slog::warn!(
+                    self.config.logger,
+                    "skipping an invalid command on all members; please report this as a bug";
+                    "index" => entry.index, "why" => %error
+                ),
+                Some(Err(error)) => {
+                    self.cannot_apply(entry, error.clone());
+                    break false;
+                }
+            }
+            commands.pop_front();
+        };
+        self.unapplied.commands = commands;
+        is_complete
+    }
+
+    fn cannot_apply(&mut self, entry: &LogEntry, error: CommandError) {
+        let needs = Entry::needs(entry.data.clone());
+        self.end(Ended::Command { index: entry.index, error, needs });
+    }
+}
+
+/// The number of commands decoded ahead of being applied.
+const COMMANDS_AHEAD: usize = 16;
+/// The maximum number of outputs to reserve capacity for.
+const ANSWERS_MAX: usize = 256;

@@ -1,0 +1,211 @@
+//! Tests of the budget of a turn, of flows and of windows (docs/design/flow-control.md).
+
+use super::*;
+use crate::{
+    Path,
+    op::{Acl, Children, Filter, Grant, Identity, List, OpError, Principal, Rights},
+};
+
+const TTL: Duration = Duration::from_secs(10);
+
+fn path(text: &str) -> Path {
+    text.parse().expect("valid")
+}
+
+fn put(to: &str, bytes: usize) -> Op {
+    Op::Put { path: path(to), data: vec![0; bytes].into() }
+}
+
+/// Returns a cluster whose leader has `count` znodes below `/a`.
+fn filled(founders: u64, count: usize) -> (Cluster, NodeId) {
+    let mut cluster = Cluster::new(founders);
+    let leader = cluster.elect();
+    cluster.write(leader, Txn::all((0..count).map(|n| put(&format!("/a/{n}"), 0)))).unwrap();
+    finish(&mut cluster);
+    (cluster, leader)
+}
+
+fn finish(cluster: &mut Cluster) {
+    while cluster.nodes.values().any(Node::has_more) {
+        cluster.settle();
+    }
+    cluster.settle();
+}
+
+/// Deletes `/a`, and fails.
+fn refused_deletion() -> Txn {
+    Txn::all([Op::DeleteTree { path: path("/a") }, Op::Delete { path: path("/b"), version: None }])
+}
+
+/// Leaves the only member within an entry that has writes before and after that point.
+fn pause_within_entry(cluster: &mut Cluster, at: NodeId) -> Ticket {
+    cluster.submit(at, plain(create("/first")));
+    (0..7).for_each(|_| _ = cluster.submit(at, plain(refused_deletion())));
+    let last = cluster.submit(at, plain(create("/last")));
+    cluster.drain(at);
+    assert!(cluster.node(at).is_within_entry() && cluster.node(at).has_more());
+    assert!(cluster.exists(at, "/first") && !cluster.exists(at, "/last"));
+    last
+}
+
+#[test]
+fn applying_pauses_between_commands_and_images_and_digests_have_whole_entries() {
+    let (mut cluster, at) = filled(1, 3_000);
+    let before = cluster.node(at).status();
+    let last = pause_within_entry(&mut cluster, at);
+    let paused = cluster.node(at).status();
+    assert_eq!((paused.applied, paused.digest), (before.applied, before.digest));
+    let image: Vec<Bytes> = cluster.node(at).image().chunks().collect();
+    finish(&mut cluster);
+    assert!(cluster.reply(at, last).is_ok());
+    assert_eq!(cluster.node(at).status().applied, before.applied + 1);
+    assert!(cluster.node(at).image().chunks().eq(image));
+}
+
+#[test]
+fn no_snapshot_begins_within_an_entry_and_a_restart_applies_all_at_once() {
+    let (mut cluster, at) = filled(1, 3_000);
+    pause_within_entry(&mut cluster, at);
+    cluster.node(at).log.demand_snapshot();
+    let now = Now { mono: cluster.now + TICK, wall_ms: 0 };
+    cluster.node(at).tick(now).unwrap();
+    assert!(cluster.node(at).transfers.local.is_none());
+    finish(&mut cluster);
+    cluster.run(20);
+    assert!(cluster.node(at).log.snapshot_index > 1);
+    cluster.restart(at);
+    cluster.drain(at);
+    assert!(cluster.exists(at, "/last"));
+}
+
+#[test]
+fn a_small_write_passes_heavy_commands() {
+    let (mut cluster, at) = filled(1, 1_000);
+    let session = cluster.open_session(at, 1, TTL).session;
+    let heavy = Vec::from_iter((0..40).map(|_| cluster.submit(at, plain(refused_deletion()))));
+    let small = cluster.submit_seq(at, session, 1, create("/small")).unwrap();
+    while cluster.answer(at, small).is_none() {
+        cluster.drain(at);
+    }
+    let answered = heavy.iter().filter(|ticket| cluster.answer(at, **ticket).is_some()).count();
+    assert!(answered < 20, "{answered}");
+    finish(&mut cluster);
+    assert!(heavy.iter().all(|ticket| cluster.answer(at, *ticket).is_some()));
+}
+
+#[test]
+fn a_session_finds_room_and_passes_a_flood_that_fills_the_member() {
+    let limits = Limits { pending_count_max: 4_096, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(3, limits);
+    let at = cluster.elect();
+    let session = cluster.open_session(at, 1, TTL).session;
+    let flood = || cluster.node(at).submit(plain(put("/a", 200).into())).ok();
+    assert_eq!(std::iter::from_fn(flood).count(), 4_096);
+    let small = cluster.submit_seq(at, session, 1, create("/small")).unwrap();
+    cluster.settle();
+    let Some(Output::Reply { zxid, .. }) = cluster.answer(at, small) else { panic!("no reply") };
+    assert!(zxid.as_u64() < 1_000, "{zxid:?}");
+}
+
+#[test]
+fn a_write_waits_for_the_pages_that_must_not_see_it_instead_of_reading_them_in_one_turn() {
+    let (mut cluster, at) = filled(1, 2_000);
+    let session = cluster.open_session(at, 1, TTL).session;
+    let op = ReadOp::List(List::of(path("/a")).only(Children::Ephemeral));
+    let read = Read { caller: Caller::Session(session), op, consistency: Consistency::Local };
+    let reads = Vec::from_iter((0..200).map(|_| cluster.node(at).read(read.clone()).unwrap()));
+    let write = cluster.submit_seq(at, session, 1, create("/b")).unwrap();
+    cluster.drain(at);
+    assert!(cluster.answer(at, reads[100]).is_none());
+    finish(&mut cluster);
+    let zxid = |ticket| match cluster.answer(at, ticket) {
+        Some(Output::Read { zxid, .. } | Output::Reply { zxid, .. }) => *zxid,
+        other => panic!("{other:?}"),
+    };
+    assert!(zxid(reads[199]) < zxid(write));
+}
+
+#[test]
+fn a_session_whose_replies_fill_the_window_goes_on_as_soon_as_it_acknowledges_them() {
+    let (mut cluster, at) = filled(3, 1);
+    cluster.write(at, put("/file", 500_000).into()).unwrap();
+    let session = cluster.open_session(at, 1, TTL).session;
+    let get = || Txn::new(Op::Get { path: path("/file") });
+    let tickets = Vec::from_iter((1..=30).map(|seq| cluster.submit_seq(at, session, seq, get())));
+    let mut acked = 0;
+    while acked < 30 {
+        cluster.settle();
+        let is_answered =
+            |ticket: &&Result<_, _>| cluster.answer(at, *ticket.as_ref().unwrap()).is_some();
+        let answered = tickets.iter().filter(is_answered).count() as u64;
+        assert!(answered > acked && answered < acked + 10, "{answered} after {acked}");
+        acked = answered;
+        cluster.submit(at, Request::KeepAlive { session, epoch: 1, acked });
+    }
+}
+
+#[test]
+fn watches_share_events_only_if_they_may_see_the_same() {
+    let (mut cluster, at) = filled(1, 20);
+    let addr = |last| std::net::IpAddr::from([10, 0, 0, last]);
+    for last in [1, 2] {
+        let principal = Principal::Ip { addr: addr(last), bits: 32 };
+        let acl = Acl::new([Grant { principal, rights: Rights::ALL }]).unwrap();
+        let set = Op::SetAcl { path: path(&format!("/a/{last}")), acl, version: None };
+        cluster.write(at, set.into()).unwrap();
+    }
+    let from = cluster.node(at).zxid();
+    let watch = |cluster: &mut Cluster, last, from| {
+        let caller = Caller::Plain(Identities::new([Identity::Ip(addr(last))]).unwrap());
+        let watch = Watch { caller, from, ..Watch::of(Filter::Subtree(path("/a")), 100) };
+        (cluster.node(at).watch(watch).unwrap().id, last)
+    };
+    let mut watches = Vec::from([1, 2, 3, 4].map(|last| watch(&mut cluster, last, None)));
+    let txn = Txn::new(Op::DeleteTree { path: path("/a") });
+    cluster.submit(at, Request::Txn { identities: Identities::superuser(), txn });
+    cluster.settle();
+    watches.extend([1, 2, 3].map(|last| watch(&mut cluster, last, Some(from))));
+    cluster.settle();
+    for (id, last) in watches {
+        let events = cluster.outputs[&at].iter().find_map(|output| match output {
+            Output::Events { watch, events, .. } if *watch == id => Some(events),
+            _ => None,
+        });
+        let has = |own: u8| {
+            events.unwrap().iter().any(|event| event.path.as_str() == format!("/a/{own}"))
+        };
+        assert_eq!([has(1), has(2), has(3)], [last == 1, last == 2, true], "{last}");
+    }
+}
+
+#[test]
+fn a_bare_node_hands_out_the_events_of_many_watches_over_several_drains_before_the_reply() {
+    let (mut cluster, at) = filled(1, 2_000);
+    let watch = Watch::of(Filter::Subtree(path("/a")), 1);
+    (0..100).for_each(|_| drop(cluster.node(at).watch(watch.clone()).unwrap()));
+    let ticket = cluster.submit(at, plain(Op::DeleteTree { path: path("/a") }.into()));
+    let delivered = |cluster: &Cluster| {
+        let is_whole = |output: &&Output| matches!(output, Output::Events { events, .. } if events.len() == 2_001);
+        cluster.outputs[&at].iter().filter(is_whole).count()
+    };
+    cluster.drain(at);
+    assert!((1..100).contains(&delivered(&cluster)) && cluster.answer(at, ticket).is_none());
+    finish(&mut cluster);
+    assert!(delivered(&cluster) == 100 && cluster.reply(at, ticket).is_ok());
+}
+
+#[test]
+fn the_znodes_that_the_lists_of_a_transaction_skip_are_limited() {
+    let limits = Limits { subtree_nodes_max: 10, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let at = cluster.elect();
+    cluster.write(at, Txn::all((0..32).map(|n| put(&format!("/a/{n}"), 0)))).unwrap();
+    let lists =
+        |count| Txn::all(vec![Op::List(List::of(path("/a")).only(Children::Ephemeral)); count]);
+    assert!(cluster.write(at, lists(5)).is_ok());
+    let Err(RequestError::Op(OpError::InTxn { index: 5, cause })) = cluster.write(at, lists(6))
+    else {
+        panic!("the sixth list exceeds the limit");
+    };
+    assert!(matches!(*cause, OpError::Limit { max: 10, .. }), "{cause:?}");
+}

@@ -1,0 +1,79 @@
+//! The events of one transaction for one watch, on their way to its owner.
+
+use std::{ops::Deref, sync::Arc};
+
+use crate::op::Event;
+
+/// A list of events. A long one is shared by all watches that select the same events, and each
+/// owner copies it only when it reads it.
+#[derive(Clone, Debug)]
+pub(crate) enum EventList {
+    Own(Vec<Event>),
+    Shared(Arc<SharedEvents>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SharedEvents {
+    events: Vec<Event>,
+    #[cfg(feature = "driver")]
+    data_bytes: usize,
+}
+
+impl EventList {
+    pub(crate) fn into_vec(self) -> Vec<Event> {
+        match self {
+            Self::Own(events) => events,
+            Self::Shared(shared) => Arc::unwrap_or_clone(shared).events,
+        }
+    }
+
+    /// Returns the size of the data in the events.
+    #[cfg(feature = "driver")]
+    pub(crate) fn data_bytes(&self) -> usize {
+        match self {
+            Self::Own(events) => events.iter().map(Event::data_bytes).sum(),
+            Self::Shared(shared) => shared.data_bytes,
+        }
+    }
+}
+
+impl SharedEvents {
+    pub(crate) fn new(events: Vec<Event>) -> Self {
+        Self {
+            #[cfg(feature = "driver")]
+            data_bytes: events.iter().map(Event::data_bytes).sum(),
+            events,
+        }
+    }
+}
+
+#[cfg(feature = "driver")]
+impl Event {
+    /// Returns the size of the data before and after the change.
+    pub(crate) fn data_bytes(&self) -> usize {
+        [&self.before, &self.after].into_iter().flatten().map(|content| content.data.len()).sum()
+    }
+}
+
+impl Deref for EventList {
+    type Target = [Event];
+
+    fn deref(&self) -> &[Event] {
+        match self {
+            Self::Own(events) => events,
+            Self::Shared(shared) => &shared.events,
+        }
+    }
+}
+
+impl PartialEq for EventList {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl From<Vec<Event>> for EventList {
+    fn from(events: Vec<Event>) -> Self {
+        Self::Own(events)
+    }
+}

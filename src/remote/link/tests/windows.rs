@@ -1,0 +1,149 @@
+//! The windows of a connection, and the patience of a link whose member is busy.
+
+use bytes::Bytes;
+
+use super::*;
+use crate::op::Txn;
+
+const TTL: Duration = Duration::from_secs(6);
+const MS: Duration = Duration::from_millis(1);
+
+fn all_sent(link: &mut Link) -> Vec<ClientMessage> {
+    ClientMessage::all(link.send(usize::MAX).unwrap_or_default()).flatten().collect()
+}
+
+fn numbers(link: &mut Link) -> Vec<u64> {
+    all_sent(link).into_iter().map(|message| message.number).collect()
+}
+
+fn put(bytes: usize) -> Txn {
+    Op::Put { path: path("/a"), data: Bytes::from(vec![0; bytes]) }.into()
+}
+
+fn write(link: &mut Link, bytes: usize) -> u64 {
+    link.submit(Request::Txn { identities: Identities::none(), txn: put(bytes) }).unwrap().0
+}
+
+fn answer(link: &mut Link, number: u64) {
+    tell(link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result: Ok(None) });
+}
+
+fn is_renewed(link: &mut Link) -> bool {
+    let events = Vec::from_iter(std::iter::from_fn(|| link.next_event()));
+    events.iter().any(|event| matches!(event, LinkEvent::Output(Output::Renewed { .. })))
+}
+
+#[test]
+fn keep_alives_and_small_writes_of_other_flows_pass_a_backlog() {
+    let mut link = link();
+    let session = open_session(&mut link, TTL, Duration::ZERO);
+    let large = Vec::from_iter((0..5).map(|_| write(&mut link, 200_000)));
+    assert_eq!(numbers(&mut link), large[..1]);
+    let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+    let small = link.submit(Request::SessionTxn { seq, txn: put(10) }).unwrap().0;
+    let keep_alive = link.keep_alive(session, 1, 0).unwrap().0;
+    assert_eq!(numbers(&mut link), [keep_alive, small]);
+    answer(&mut link, large[0]);
+    assert_eq!(numbers(&mut link), large[1..3], "the window has grown");
+}
+
+#[test]
+fn a_write_that_times_out_in_the_link_is_never_sent() {
+    let mut link = link();
+    fail_over(&mut link);
+    let (first, second) = (write(&mut link, 200_000), write(&mut link, 200_000));
+    assert_eq!(numbers(&mut link), [first]);
+    link.begin_turn(Duration::from_secs(10));
+    link.give_up();
+    let last = std::iter::from_fn(|| link.next_event()).last();
+    let result = Err(crate::request::RequestError::NoLeader);
+    let unsent = Output::Reply { ticket: Ticket(second), zxid: Zxid::ZERO, result };
+    assert_eq!(last, Some(LinkEvent::Output(unsent)));
+    answer(&mut link, first);
+    assert!(numbers(&mut link).is_empty());
+}
+
+#[test]
+fn fewer_requests_are_in_flight_than_stop_a_member_from_reading() {
+    let mut link = link();
+    fail_over(&mut link);
+    (0..5_000).for_each(|_| _ = write(&mut link, 1));
+    assert!((512..1_000).contains(&numbers(&mut link).len()));
+}
+
+#[test]
+fn only_a_member_that_knows_windows_is_sent_their_ends() {
+    for (version, count) in [(3, 0), (4, 2)] {
+        let mut link = link();
+        link.connected();
+        tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
+        tell(&mut link, 9, ServerPayload::Chunk { data: vec![0; 100_000].into(), last: true });
+        let is_end = |message: &ClientMessage| matches!(message.what, ClientPayload::WindowEnd(_));
+        assert_eq!(all_sent(&mut link).into_iter().filter(is_end).count(), count);
+    }
+}
+
+#[test]
+fn a_new_attachment_extends_a_claim_only_after_its_watch_has_caught_up() {
+    let mut link = link();
+    let session = open_session(&mut link, TTL, Duration::ZERO);
+    let watch =
+        Watch { caller: Caller::Session(session), ..Watch::of(Filter::Node(path("/a")), 9) };
+    let WatchId(claim) = link.watch_claim(watch).unwrap();
+    let (zxid, lineage) = (Zxid::ZERO, Lineage::from_bytes([1; 16]));
+    tell(&mut link, claim, ServerPayload::Armed { zxid, lineage });
+    let attach = fail_over(&mut link).pop().unwrap().number;
+    let attachment = Attachment { session, epoch: 2, ttl: TTL, until: MS, last_seq: 0, lineage };
+    tell(&mut link, attach, ServerPayload::Attached(attachment));
+    let keep_alive = link.keep_alive(session, 2, 0).unwrap().0;
+    tell(&mut link, keep_alive, ServerPayload::Renewed);
+    assert!(!is_renewed(&mut link));
+    tell(&mut link, claim, ServerPayload::Progress(zxid));
+    assert!(is_renewed(&mut link));
+}
+
+#[test]
+fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
+    let mut link = link();
+    let session = open_session(&mut link, TTL, 10 * MS);
+    let sent_at = link.now;
+    let keep_alive = link.keep_alive(session, 1, 0).unwrap().0;
+    link.begin_turn(sent_at + 2_000 * MS);
+    tell(&mut link, keep_alive, ServerPayload::Renewed);
+    link.keep_alive(session, 1, 0).unwrap();
+    let left_at = (21..200).find(|tenths| {
+        link.begin_turn(sent_at + 100 * tenths * MS);
+        link.heard();
+        link.maintain_leases();
+        link.leaves().is_some()
+    });
+    assert_eq!(left_at, Some(40));
+}
+
+#[test]
+fn a_short_lease_does_not_make_a_client_leave_a_distant_member_that_is_healthy() {
+    let mut link = link();
+    let session = open_session(&mut link, 3_000 * MS, 450 * MS);
+    link.begin_turn(link.now + 600 * MS);
+    link.keep_alive(session, 1, 0).unwrap();
+    link.begin_turn(link.now + 1_050 * MS);
+    link.heard();
+    link.maintain_leases();
+    assert_eq!(link.leaves(), None, "it may wait for a batch and then for a commit");
+}
+
+#[test]
+fn a_replay_that_keeps_failing_gets_less_credit() {
+    let mut link = link();
+    fail_over(&mut link);
+    let WatchId(number) = link.watch(Watch::of(Filter::Node(path("/a")), 5_000)).unwrap();
+    let (zxid, lineage) = (Zxid::ZERO, Lineage::from_bytes([1; 16]));
+    tell(&mut link, number, ServerPayload::Armed { zxid, lineage });
+    let credit = |_| {
+        fail_over(&mut link).into_iter().find_map(|message| match message.what {
+            ClientPayload::Watch { watch, .. } => Some(watch.credit),
+            _ => None,
+        })
+    };
+    assert_eq!(Vec::from_iter((0..4).filter_map(credit)), [1_024, 128, 16, 16]);
+}

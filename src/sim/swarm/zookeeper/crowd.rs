@@ -1,0 +1,106 @@
+//! ZooKeeper clients of one server that all make the same requests, without waiting in between.
+
+use std::{future::poll_fn, task::Poll, time::Duration};
+
+use super::{Purpose, link::Link};
+use crate::{
+    client::Client,
+    id::NodeId,
+    sim::clients::Sockets,
+    zookeeper::proto::{Request, SetDataRequest, WatchRequest, WatchedRequest},
+};
+
+/// Each call fails if a client loses its connection, or hears nothing for two thirds of its timeout.
+pub(in crate::sim::swarm) struct Crowd {
+    /// Provides the time.
+    client: Client,
+    sockets: Sockets,
+    machine: NodeId,
+    choice: u64,
+    links: Vec<Link>,
+}
+
+impl Crowd {
+    pub(in crate::sim::swarm) fn new(
+        client: Client,
+        sockets: Sockets,
+        machine: NodeId,
+        choice: u64,
+    ) -> Self {
+        Self { client, sockets, machine, choice, links: Vec::new() }
+    }
+
+    pub(in crate::sim::swarm) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Opens `count` sessions.
+    pub(in crate::sim::swarm) async fn connect(&mut self, count: usize) -> Result<(), String> {
+        let gives_up_at = self.client.now() + TIMEOUT;
+        for _ in 0..count {
+            let socket = self.sockets.dial(self.machine, self.choice);
+            self.links.push(Link::new(socket, None, 0, TIMEOUT, gives_up_at));
+        }
+        self.finish().await
+    }
+
+    pub(in crate::sim::swarm) async fn set_data(
+        &mut self,
+        path: &str,
+        data: &[u8],
+        times: usize,
+    ) -> Result<(), String> {
+        let request = SetDataRequest { path, data: Some(data), version: -1 };
+        self.call(&Request::SetData(request), times).await
+    }
+
+    pub(in crate::sim::swarm) async fn get_data(
+        &mut self,
+        path: &str,
+        times: usize,
+    ) -> Result<(), String> {
+        self.call(&Request::GetData(WatchedRequest { path, watch: false }), times).await
+    }
+
+    pub(in crate::sim::swarm) async fn get_children(
+        &mut self,
+        path: &str,
+        times: usize,
+    ) -> Result<(), String> {
+        self.call(&Request::GetChildren(WatchedRequest { path, watch: false }), times).await
+    }
+
+    pub(in crate::sim::swarm) async fn watch_subtree(&mut self, path: &str) -> Result<(), String> {
+        self.call(&Request::AddWatch(WatchRequest { path, kind: RECURSIVE }), 1).await
+    }
+
+    async fn call(&mut self, request: &Request<'_>, times: usize) -> Result<(), String> {
+        let now = self.client.now();
+        for link in &mut self.links {
+            (0..times).for_each(|_| link.send(request, Purpose::Other, now));
+        }
+        self.finish().await
+    }
+
+    /// Waits until all handshakes and requests are answered.
+    async fn finish(&mut self) -> Result<(), String> {
+        poll_fn(|_| {
+            let now = self.client.now();
+            for link in &mut self.links {
+                while let Some(packet) = link.receive(now) {
+                    link.decode(&packet)?;
+                }
+                if link.is_over(now) {
+                    return Poll::Ready(Err("a connection is closed or silent".to_owned()));
+                }
+                link.ping_if_due(now);
+            }
+            let is_done = self.links.iter().all(|link| link.is_open() && link.pending() == 0);
+            if is_done { Poll::Ready(Ok(())) } else { Poll::Pending }
+        })
+        .await
+    }
+}
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RECURSIVE: i32 = 1;

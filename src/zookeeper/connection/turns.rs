@@ -1,0 +1,51 @@
+//! The connection's side of [`Listings`](crate::zookeeper::listings::Listings).
+
+use std::time::Duration;
+
+use super::{Connection, Phase};
+use crate::{
+    mutant::Mutant,
+    zookeeper::{code::OpCode, watches::Watches},
+};
+
+/// The listings that a connection may start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Permit {
+    Any,
+    One,
+    None,
+}
+
+impl Connection {
+    /// Makes each listing wait for [`start_listing`](Self::start_listing).
+    pub(crate) fn with_listings_in_turn(self) -> Self {
+        let listings = if Mutant::TurnsUnbounded.active() { Permit::Any } else { Permit::None };
+        Self { listings, ..self }
+    }
+
+    /// Returns whether the next request is a listing that only waits for its turn.
+    pub(crate) fn awaits_listing(&self) -> bool {
+        self.listings == Permit::None
+            && self.whole > 0
+            && self.phase == Phase::Serving
+            && self.takes_requests()
+            && self.next_op().is_some_and(OpCode::is_listing)
+    }
+
+    /// Submits the listing that waits for its turn, and the requests up to the next one.
+    pub(crate) fn start_listing(&mut self, watches: &mut Watches, now: Duration) {
+        self.now = now;
+        self.listings = Permit::One;
+        self.advance(watches, now);
+        self.listings = Permit::None;
+    }
+
+    pub(crate) fn views_in_flight(&self) -> usize {
+        self.slots.views
+    }
+
+    /// Returns whether a new read would wait for a request that needs a quorum.
+    pub(crate) fn awaits_quorum(&self) -> bool {
+        self.slots.writes + self.slots.syncs > 0
+    }
+}
