@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Client, Error, Member, Service, service::Term};
+use quorate::{
+    Client, Error, Member, Service,
+    service::{FailurePolicy, Term},
+};
 
 type BoxError = Box<dyn StdError>;
 
@@ -29,15 +32,18 @@ async fn instance(listen: &str, data: &str, founders: &str) -> Result<(), BoxErr
         .founders(founders.split(','))
         .session_ttl(Duration::from_secs(3))
         .start()?;
+    let jobs = &member.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
     // Every instance makes this call, and one of them at a time runs the job.
-    while let Err(error) = member.lead("/leader", |term| take_orders(&member, term)).await? {
-        eprintln!("the job failed, and is started again: {error}");
-    }
-    Ok(())
+    let job = |term: Term| async move {
+        if let Err(error) = take_orders(jobs, &term).await {
+            term.fail(error);
+        }
+    };
+    Ok(jobs.lead("/leader", job).await?)
 }
 
 /// Saves an order five times a second, and prints the path of each.
-async fn take_orders(service: &Service, term: Term) -> Result<(), Error> {
+async fn take_orders(service: &Service, term: &Term) -> Result<(), Error> {
     let numbers = service.counter("/order-number");
     loop {
         let path = format!("/orders/{}", numbers.add(1).await?);

@@ -18,6 +18,9 @@ pub mod concepts {}
 #[doc = include_str!("../docs/service.md")]
 pub mod service {}
 
+#[doc = include_str!("../docs/jobs.md")]
+pub mod jobs {}
+
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
 

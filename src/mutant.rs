@@ -91,6 +91,7 @@ mutants! {
     AnyDigestBelieved, "any-digest-believed", "divergence", "a digest wins without a majority";
     DigestNotCompared, "digest-not-compared", "divergence", "states are never compared";
     RepliesNotRestored, "replies-not-restored", "storage", "a snapshot loses cached replies";
+    ShortensDeadline, "shortens-deadline", "sessions", "a shorter TTL takes back an earlier promise";
     DeadlinesNotRestored, "deadlines-not-restored", "storage", "a snapshot loses the deadlines";
     VersionIgnored, "version-ignored", "tree", "compare-and-set ignores the version";
     GuardIgnored, "guard-ignored", "tree", "a transaction's guards always pass";
@@ -175,6 +176,8 @@ mutants! {
     UpdateUnguarded, "update-unguarded", "recipes", "an update ignores a concurrent write";
     BlocksOverlap, "blocks-overlap", "recipes", "a block of ids includes the first id of the next";
     RecordsAfterRun, "records-after-run", "recipes", "an at-most-once run is recorded afterwards";
+    RepeatsAfterRestore, "repeats-after-restore", "recipes", "a schedule trusts a restored record";
+    TimeoutBreaksLease, "timeout-breaks-lease", "recipes", "the run after a timeout starts at once";
     RecordsBeforeRun, "records-before-run", "recipes", "an at-least-once run is recorded first";
     RunsShareTerm, "runs-share-term", "recipes", "all scheduled runs of a leader share one term";
     TrustsRestarts, "trusts-restarts", "recipes", "a crashed instance gets its share again at once";
@@ -184,6 +187,7 @@ mutants! {
     DeletionUnfenced, "deletion-unfenced", "service", "the deletions of a term have no fence";
     WritesOvertake, "writes-overtake", "service", "writes that are queued together are reversed";
     FollowsEmptyTree, "follows-empty-tree", "service", "a followed value starts from a stale tree";
+    CutsJobsOff, "cuts-jobs-off", "service", "a shutdown gives the job of a lock no time";
     ClosesUnderJob, "closes-under-job", "service", "a service closes its session while jobs run";
 }
 

@@ -22,7 +22,10 @@ pub struct EntryRecord {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommandRecord {
-    #[prost(oneof = "command_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "command_record::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub kind: ::core::option::Option<command_record::Kind>,
 }
 /// Nested message and enum types in `CommandRecord`.
@@ -56,6 +59,9 @@ pub mod command_record {
         /// Since release 0.3.
         #[prost(message, tag = "13")]
         AwaitVoters(super::AwaitVoters),
+        /// Since release 0.5. From here on, a keep-alive can shorten the TTL of its session.
+        #[prost(bool, tag = "14")]
+        AllowShortSessions(bool),
     }
 }
 /// A session's transaction, applied exactly once and in sequence order.
@@ -508,6 +514,9 @@ pub struct KeepAlive {
     /// 0 for the session's own lease.
     #[prost(uint64, tag = "5")]
     pub lease: u64,
+    /// Since release 0.5. A TTL below the cluster's minimum that the session asks for, or 0.
+    #[prost(uint64, tag = "6")]
+    pub short_ttl_us: u64,
 }
 /// Expires a session or lease, but only if its deadline has passed when this is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -838,6 +847,9 @@ pub struct SnapshotHead {
     /// Since release 0.3. Present until a restored cluster is in service; 0 if no count is set.
     #[prost(uint32, optional, tag = "15")]
     pub awaited_voters: ::core::option::Option<u32>,
+    /// Since release 0.5. Whether a session may have a TTL below the minimum.
+    #[prost(bool, tag = "16")]
+    pub allows_short_sessions: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ParametersRecord {
@@ -1507,7 +1519,7 @@ pub struct AskRecord {
     pub number: u64,
     #[prost(
         oneof = "ask_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub kind: ::core::option::Option<ask_record::Kind>,
 }
@@ -1560,6 +1572,9 @@ pub mod ask_record {
         /// many bytes in all. Has no response.
         #[prost(uint64, tag = "19")]
         WindowEnd(u64),
+        /// Since version 4: the later keep-alives of `session` ask for `short_ttl_us`. Has no response.
+        #[prost(message, tag = "20")]
+        Shorten(super::KeepAlive),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1703,7 +1718,7 @@ pub struct TellRecord {
     pub number: u64,
     #[prost(
         oneof = "tell_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub kind: ::core::option::Option<tell_record::Kind>,
 }
@@ -1748,6 +1763,9 @@ pub mod tell_record {
         State(super::MemberState),
         #[prost(message, tag = "17")]
         Piece(super::PieceRecord),
+        /// Since version 4: like `renewed`, for a session whose TTL was lowered to this many microseconds.
+        #[prost(uint64, tag = "18")]
+        RenewedForUs(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -90,7 +90,7 @@ impl Servers {
         Self::start_with(software, dir, None)
     }
 
-    /// Like [`start`](Self::start). The links between the first server and the others may have only
+    /// Like [`start`](Self::start). The links from the others to the first server may have only
     /// `megabits` per second.
     pub(crate) fn start_with(
         software: &Software,
@@ -108,17 +108,25 @@ impl Servers {
             members: ports.iter().map(|[_, peer, _]| format!("127.0.0.1:{peer}")).collect(),
             processes: Vec::new(),
         };
+        // quorate's servers send on connections that they dial, and each has one address for all.
+        let is_ours = matches!(software, Software::Ours(_));
+        let first_proxy = megabits.filter(|_| is_ours).map(|rate| narrow::proxy(ports[0][1], rate));
+        let first_proxy = first_proxy.transpose()?;
         for id in 1..=ports.len() {
             let dir = dir.join(id.to_string());
             fs::create_dir_all(&dir)?;
+            let own = ports[id - 1][1];
             let mut ports = ports;
             for (other, [_, peer, _]) in (1..).zip(&mut ports) {
-                if let Some(megabits) = megabits.filter(|_| (id == 1) != (other == 1)) {
+                let is_narrow = first_proxy.is_none() && (id == 1) != (other == 1);
+                if let Some(port) = first_proxy.filter(|_| other == 1) {
+                    *peer = port;
+                } else if let Some(megabits) = megabits.filter(|_| is_narrow) {
                     *peer = narrow::proxy(*peer, megabits)?;
                 }
             }
             let mut command = match software {
-                Software::Ours(program) => our_command(program, &dir, id, &ports),
+                Software::Ours(program) => our_command(program, &dir, (id, own), &ports),
                 Software::Apache(jars) => apache_command(jars, &dir, id, &ports)?,
             };
             let log = File::create(dir.join("log"))?;
@@ -191,8 +199,13 @@ impl Drop for Servers {
     }
 }
 
-fn our_command(program: &Path, dir: &Path, id: usize, ports: &[[u16; 3]]) -> Command {
-    let [client, peer, _] = ports[id - 1];
+fn our_command(
+    program: &Path,
+    dir: &Path,
+    (id, peer): (usize, u16),
+    ports: &[[u16; 3]],
+) -> Command {
+    let [client, ..] = ports[id - 1];
     let peers = ports.iter().enumerate().map(|(n, it)| format!("{}=127.0.0.1:{}", n + 1, it[1]));
     let mut command = Command::new(program);
     command

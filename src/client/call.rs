@@ -84,6 +84,11 @@ pub(crate) enum Call {
     },
     /// Stops the keep-alives without closing the session.
     Leave(Arc<SessionCell>),
+    /// Asks for a TTL below the cluster's minimum.
+    Shorten {
+        session: Arc<SessionCell>,
+        ttl: Duration,
+    },
     Contend {
         /// Keeps the session open until the contender leaves the queue.
         session: Session,
@@ -172,6 +177,7 @@ impl Call {
                 | Self::EndScan(_)
                 | Self::Close { .. }
                 | Self::Leave(_)
+ | Self::Shorten { .. }
                 | Self::Release { .. }
                 // Nothing else would delete the znode.
                 | Self::Contend { start: Start::Adopt(_), .. }
@@ -217,6 +223,7 @@ impl Call {
             | Self::Unwatch(_)
             | Self::EndScan(_)
             | Self::Leave(_)
+            | Self::Shorten { .. }
             | Self::Unobserve(_)
             | Self::GatewayGone(_) => {}
         }

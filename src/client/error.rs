@@ -55,7 +55,7 @@ pub enum Error {
     /// usually means that its session has ended. Request the lock again.
     #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
-    /// The lock was lost, or a shutdown began, before the work under it completed. The effects of
+    /// The lock was lost, or a shutdown interrupted the work under it. The effects of
     /// the work so far remain. Check what it has done, and request the lock again.
     #[error("the lock was lost, or the service shut down, before the work completed")]
     LockLost,
@@ -82,6 +82,16 @@ pub enum Error {
          automatically: {0}"
     )]
     NotReleased(OpError),
+    /// A job has called [`Term::fail`](crate::service::Term::fail), and no
+    /// [failure policy](crate::service::Service::with_failure_policy) restarts it.
+    #[error("the job at {path} has failed: {}", message.escape_debug())]
+    #[non_exhaustive]
+    JobFailed {
+        /// The path of the lock, election, group or schedule.
+        path: Path,
+        /// The text of the job's error.
+        message: String,
+    },
     /// The [`Service`](crate::service::Service) was closed. This is how long-running calls end at a
     /// shutdown, so it is usually no failure.
     #[error("the service was closed")]
@@ -234,6 +244,7 @@ impl Error {
             Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
             Self::ServiceClosed | Self::Conflict { .. } | Self::InvalidArgument { .. } => false,
             Self::Decode { .. } | Self::Encode { .. } | Self::NoThread { .. } => false,
+            Self::JobFailed { .. } => false,
         }
     }
 
@@ -279,7 +290,7 @@ impl Error {
         match self {
             Self::Request(error) => error.outcome_unknown(),
             Self::Closed { submitted, .. } => *submitted,
-            Self::LockLost | Self::NotReleased(_) => true,
+            Self::LockLost | Self::NotReleased(_) | Self::JobFailed { .. } => true,
             Self::TermLost { outcome_unknown, .. } => *outcome_unknown,
             _ => false,
         }

@@ -182,7 +182,12 @@ impl Session {
     /// Returns the granted TTL, which is the requested one clamped to the cluster's limits.
     #[doc(alias("getSessionTimeout", "session_timeout"))]
     pub fn ttl(&self) -> Duration {
-        self.handle.cell.ttl
+        self.handle.cell.ttl()
+    }
+
+    /// Asks for a TTL below the cluster's minimum, which is granted once the cluster allows that.
+    pub(crate) fn shorten(&self, ttl: Duration) {
+        self.client().call(Call::Shorten { session: Arc::clone(&self.handle.cell), ttl });
     }
 
     /// Returns the session's id.

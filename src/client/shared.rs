@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use slog::Logger;
 
 use crate::{
     client::{
@@ -23,6 +24,7 @@ use crate::{
             writes::WriteQueues,
         },
     },
+    config::{Config, default_logger},
     id::{Lineage, Zxid},
     namespace::View,
     task::{Clock, Executor, HostSignal, Timers},
@@ -44,6 +46,9 @@ pub(crate) struct Shared {
     pub(crate) read_position: Mutex<Option<(Lineage, Zxid)>>,
     /// The time after which a request fails. Set by the host.
     pub(crate) request_timeout: Mutex<Duration>,
+    /// The short TTL of new services, if the member is configured with one.
+    pub(crate) fast_takeover: Mutex<Option<Duration>>,
+    logger: Mutex<Logger>,
     pub(crate) write_latency: WriteLatency,
     pub(super) next_id: AtomicU64,
     /// The number of handles of a remote client, or `None` for a member.
@@ -63,6 +68,8 @@ impl Shared {
             published: Published::default(),
             services: Services::default(),
             request_timeout: Mutex::new(Duration::from_secs(10)),
+            fast_takeover: Mutex::default(),
+            logger: Mutex::new(default_logger()),
             write_latency: WriteLatency::default(),
             followed: Mutex::default(),
             read_position: Mutex::default(),
@@ -74,6 +81,21 @@ impl Shared {
     /// Creates the state of a remote client, which stops when its last handle is dropped.
     pub(crate) fn remote(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
         Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
+    }
+
+    /// Takes the settings that the handles need from the configuration of their member.
+    pub(crate) fn configure(&self, config: &Config) {
+        *self.fast_takeover.lock() = config.fast_takeover;
+        self.set_logger(config.logger.clone());
+    }
+
+    pub(crate) fn logger(&self) -> Logger {
+        self.logger.lock().clone()
+    }
+
+    pub(crate) fn set_logger(&self, logger: Logger) {
+        // Dropping a logger may flush it, which must not happen under the lock.
+        let _previous = mem::replace(&mut *self.logger.lock(), logger);
     }
 
     /// Returns whether the handles are those of a remote client.
@@ -104,6 +126,8 @@ impl Shared {
         // Lets the tasks that were just woken report the reason.
         self.tasks.run();
         self.tasks.stop();
+        // A handle may live for much longer, and must not keep the logger from being flushed.
+        self.set_logger(default_logger());
     }
 }
 

@@ -8,6 +8,8 @@ pub(crate) mod access;
 mod fast;
 mod txn;
 
+use std::num::NonZeroU64;
+
 use bytes::{Buf, Bytes, BytesMut};
 use prost::{
     Message as _,
@@ -112,6 +114,8 @@ pub(crate) enum Command {
     AwaitVoters {
         count: u32,
     },
+    /// Lets keep-alives shorten their sessions (docs/design/sessions.md, "Short sessions").
+    AllowShortSessions,
     /// Makes the members compare their state digests at an earlier entry
     /// (docs/design/divergence.md, "Comparing").
     CompareStates {
@@ -133,6 +137,8 @@ pub(crate) struct KeepAlive {
     pub(crate) number: u64,
     /// Every reply up to this sequence number has reached the client.
     pub(crate) acked: u64,
+    /// A TTL below the cluster's minimum that the session asks for.
+    pub(crate) short_ttl_us: Option<NonZeroU64>,
 }
 
 /// The reason that a log entry or a command cannot be decoded.
@@ -293,6 +299,7 @@ impl Command {
                 Kind::CompareStates(proto::CompareStates { index, version, digest })
             }
             Self::AwaitVoters { count } => Kind::AwaitVoters(proto::AwaitVoters { count: *count }),
+            Self::AllowShortSessions => Kind::AllowShortSessions(true),
             Self::SetLimits { origin, limits } => Kind::SetLimits(proto::SetLimits {
                 origin: Some(origin_to_record(origin)),
                 limits: Some(limits.to_record()),
@@ -353,6 +360,7 @@ impl Command {
                 Self::CompareStates { index, version, digest }
             }
             Kind::AwaitVoters(record) => Self::AwaitVoters { count: record.count },
+            Kind::AllowShortSessions(_) => Self::AllowShortSessions,
             Kind::SetLimits(record) => Self::SetLimits {
                 origin: origin(record.origin)?,
                 limits: record
@@ -381,6 +389,7 @@ impl KeepAlive {
             number: self.number,
             acked: self.acked,
             lease: self.lease.map_or(0, LeaseId::as_u64),
+            short_ttl_us: self.short_ttl_us.map_or(0, NonZeroU64::get),
         }
     }
 }
@@ -405,7 +414,7 @@ fn origin(record: Option<proto::Origin>) -> Result<Origin, CommandError> {
 fn keep_alives(mut bytes: Bytes) -> Result<Vec<KeepAlive>, CommandError> {
     let mut items = Vec::new();
     while bytes.has_remaining() {
-        // A keep-alive takes as little as 3 bytes encoded but 40 in memory, so limit their number.
+        // A keep-alive takes as little as 3 bytes encoded but 48 in memory, so limit their number.
         if items.len() == KEEP_ALIVES_MAX {
             return Err(CommandError::Field("number of keep-alives"));
         }
@@ -420,6 +429,7 @@ fn keep_alives(mut bytes: Bytes) -> Result<Vec<KeepAlive>, CommandError> {
             epoch: record.epoch,
             number: record.number,
             acked: record.acked,
+            short_ttl_us: NonZeroU64::new(record.short_ttl_us),
         });
     }
     Ok(items)

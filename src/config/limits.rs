@@ -223,7 +223,8 @@ settings! {
         => 12 txn_ops_max;
     /// Total number of znodes that one transaction may remove as subtrees or ranges, count for a
     /// list or a new quota, or create as the missing parents of a put (*replicated*). If it has
-    /// several operations, 16 znodes that the filter of a list skips count as one. Default: 10,000.
+    /// several operations, 16 znodes that the filter of a list skips count as one, and those may
+    /// add up to at most 10,000 whatever the limit. Default: 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
     /// (*replicated*). Default: false, which rejects the write.

@@ -62,6 +62,8 @@ pub struct Config {
     pub(crate) heartbeat_ticks: u32,
     pub(crate) election_ticks: u32,
     pub(crate) renewal_interval: Duration,
+    /// The TTL of this member's services, if they ask for a short one.
+    pub(crate) fast_takeover: Option<Duration>,
     pub(crate) seed: u64,
     pub(crate) max_drift_ppm: u32,
     pub(crate) limits: Limits,
@@ -298,6 +300,7 @@ impl ConfigBuilder {
                 heartbeat_ticks: 2,
                 election_ticks: 10,
                 renewal_interval: Duration::from_millis(500),
+                fast_takeover: None,
                 seed: 0,
                 max_drift_ppm: 10_000,
                 limits: Limits::default(),
@@ -350,6 +353,25 @@ impl ConfigBuilder {
     /// advances at least this often.
     pub fn renewal_interval(mut self, interval: Duration) -> Self {
         self.config.renewal_interval = interval;
+        self
+    }
+
+    /// Makes the jobs of this member move to another instance `ttl` after a crash. It must be at
+    /// least ten ticks, which is 500 ms by default, and at most 1 h.
+    ///
+    /// It is the TTL of every `Service::new` on this member, even below the cluster's
+    /// [minimum](Limits::session_ttl_min). No other session is affected. While a session is that
+    /// short, the leader renews and expires all sessions ten times per TTL, and every member syncs
+    /// its disk up to as often. A short stall then interrupts a healthy job; docs/jobs.md has the
+    /// details.
+    ///
+    /// It also allows short sessions in the cluster for good, so that remote clients can use
+    /// `Service::with_fast_takeover`. That needs the rules of 0.5. Until the cluster's upgrade is
+    /// finished, a session has the minimum TTL, and a warning is logged. It is then shortened
+    /// without an interruption.
+    #[doc(alias = "short_ttl", alias = "failover_time")]
+    pub fn fast_takeover(mut self, ttl: Duration) -> Self {
+        self.config.fast_takeover = Some(ttl);
         self
     }
 
@@ -577,6 +599,10 @@ impl ConfigBuilder {
         let renewal_ms = as_millis(config.renewal_interval);
         let renewal_min = as_millis(config.tick_interval);
         in_range("renewal interval in ms", renewal_ms, renewal_min..=600_000)?;
+        if let Some(ttl) = config.fast_takeover {
+            let least_ms = SHORT_TTL_TICKS * as_millis(config.tick_interval);
+            in_range("TTL of the fast takeover in ms", as_millis(ttl), least_ms..=3_600_000)?;
+        }
         in_range("max drift in ppm", config.max_drift_ppm.into(), 0..=500_000)?;
         if let Some(SessionRate { per_second, burst }) = config.session_rate {
             in_range("session rate in operations per second", per_second.into(), 1..=10_000_000)?;
@@ -642,6 +668,10 @@ pub(crate) const MEMBERS_MAX: usize = 64;
 pub(crate) fn default_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }
+
+/// The least TTL of a short session in ticks, and the renewal intervals in it. With five, the
+/// election after a killed leader would interrupt healthy jobs.
+const SHORT_TTL_TICKS: u64 = 10;
 
 /// Converts a duration to milliseconds, saturating on overflow.
 fn as_millis(duration: Duration) -> u64 {

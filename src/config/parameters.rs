@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use super::{INTERVAL_US_MAX, Parameters, SIZE_BYTES_MAX, WINDOW_BYTES_MAX};
+use super::{INTERVAL_US_MAX, Parameters, SHORT_TTL_TICKS, SIZE_BYTES_MAX, WINDOW_BYTES_MAX};
 use crate::mutant::Mutant;
 
 impl Parameters {
@@ -23,6 +23,20 @@ impl Parameters {
     pub(crate) fn deadline_base(&self, clock_us: u64) -> u64 {
         let spare_us = if Mutant::NoSpareTick.active() { 0 } else { self.tick_us };
         clock_us.saturating_add(spare_us)
+    }
+
+    /// Returns the least TTL of a short session.
+    pub(crate) fn short_ttl_us_min(&self) -> u64 {
+        self.tick_us.saturating_mul(SHORT_TTL_TICKS)
+    }
+
+    /// Returns the time for which the leader collects keep-alives, given the least TTL of any
+    /// session (docs/design/sessions.md, "Short sessions").
+    pub(crate) fn renewal_us_for(&self, shortest_us: Option<u64>) -> u64 {
+        // The minimum may have been raised since a session of the usual length was opened.
+        let is_short = |ttl_us: &u64| *ttl_us < self.ttl_us_min.min(4 * self.renewal_us);
+        let fine_us = |ttl_us: u64| (ttl_us / SHORT_TTL_TICKS).max(self.tick_us);
+        shortest_us.filter(is_short).map_or(u64::MAX, fine_us).min(self.renewal_us)
     }
 
     /// Returns the more permissive value of each parameter. The result bounds a state that was

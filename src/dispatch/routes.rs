@@ -96,9 +96,26 @@ pub(crate) enum Watching {
 pub(crate) enum Routed {
     Answer(u64, Output),
     Refused(u64, SubmitError),
-    Renewed { session: SessionId, lease: Option<LeaseId>, until: Duration },
-    LeaseEnded { session: SessionId, lease: LeaseId },
-    Detached { session: SessionId, cause: Detach },
+    /// The keep-alives that the node had taken at `asked` have renewed the session for `ttl`.
+    Renewed {
+        session: SessionId,
+        until: Duration,
+        asked: Duration,
+        ttl: Duration,
+    },
+    LeaseRenewed {
+        session: SessionId,
+        lease: LeaseId,
+        until: Duration,
+    },
+    LeaseEnded {
+        session: SessionId,
+        lease: LeaseId,
+    },
+    Detached {
+        session: SessionId,
+        cause: Detach,
+    },
     Changes(u64, Delivery),
     Progress(u64, Zxid),
     WatchEnded(u64, WatchEnd),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use foldhash::fast::FixedState;
+use slog::Logger;
 
 use crate::{
     client::{
@@ -64,6 +65,14 @@ pub(super) struct HandleSession {
     /// Whether a write was refused and no result for the application reports that yet.
     has_unreported_gap: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
+    /// Set while the session has a longer TTL than it has asked for.
+    shortening: Option<Shortening>,
+}
+
+#[derive(Debug)]
+struct Shortening {
+    ttl: Duration,
+    warn_at: Duration,
 }
 
 /// A lease that is kept alive while it has handles.
@@ -87,9 +96,9 @@ impl Sessions {
         cell: Arc<SessionCell>,
         attachment: &Attachment,
     ) -> Option<Owner> {
-        let keep_alive_at = first_keep_alive(attachment.until, cell.ttl);
+        let keep_alive_at = first_keep_alive(attachment.until, cell.ttl());
         let leases = BTreeMap::new();
-        let handle = HandleSession { cell, has_unreported_gap: false, leases };
+        let handle = HandleSession { cell, has_unreported_gap: false, leases, shortening: None };
         let before = self.attach(attachment, Owner::Handle(handle));
         self.schedule_keep_alive(attachment.session, Some(keep_alive_at));
         before
@@ -241,6 +250,58 @@ impl Sessions {
             if late_replies > 0 { now.saturating_add(LATE_INTERVAL) } else { Duration::MAX };
         let regular = session.handle().map(|_| next_keep_alive(now, ttl).min(early));
         self.schedule_keep_alive(id, retry_at(&submitted, now, ttl).or(regular));
+    }
+
+    /// Makes a handle's session ask for a TTL below the cluster's minimum, with each keep-alive.
+    pub(super) fn shorten(
+        &mut self,
+        endpoint: &mut dyn Endpoint,
+        cell: &Arc<SessionCell>,
+        ttl: Duration,
+        now: Duration,
+    ) {
+        if !self.is_of_handle(cell) || ttl >= cell.ttl() {
+            return;
+        }
+        if let Some(handle) = self.attached.get_mut(&cell.id).and_then(AttachedSession::handle_mut)
+        {
+            let warn_at = now.saturating_add(SHORTENING_PATIENCE);
+            handle.shortening = Some(Shortening { ttl, warn_at });
+        }
+        endpoint.shorten_session(cell.id, ttl);
+        self.hasten_keep_alive(cell.id, now);
+    }
+
+    /// Follows the TTL of a handle's session that has been renewed.
+    pub(super) fn renewed(
+        &mut self,
+        endpoint: &dyn Endpoint,
+        id: SessionId,
+        now: Duration,
+        logger: impl FnOnce() -> Logger,
+    ) {
+        let Some(session) = self.attached.get_mut(&id) else { return };
+        let Owner::Handle(handle) = &mut session.owner else { return };
+        let Some(shortening) = &mut handle.shortening else { return };
+        if let Some(ttl) = endpoint.session_ttl(id).filter(|ttl| *ttl < session.ttl) {
+            session.ttl = ttl;
+            handle.cell.set_ttl(ttl);
+            handle.shortening = None;
+            self.hasten_keep_alive(id, now);
+        } else if now >= shortening.warn_at {
+            shortening.warn_at = now.saturating_add(SHORTENING_WARNING_INTERVAL);
+            slog::warn!(logger(), "jobs move more slowly than `fast_takeover` asks for: finish \
+                the upgrade of the cluster, and set that option on a member";
+                "ttl" => ?session.ttl, "wanted" => ?shortening.ttl);
+        }
+    }
+
+    /// Makes the next keep-alive of a session due now, unless it is being closed.
+    fn hasten_keep_alive(&mut self, id: SessionId, now: Duration) {
+        let due_at = self.attached.get(&id).and_then(|session| session.keep_alive_at);
+        if due_at.is_some_and(|at| self.keep_alives.contains(&(at, id, None))) {
+            self.schedule_keep_alive(id, Some(now));
+        }
     }
 
     fn schedule_keep_alive(&mut self, id: SessionId, at: Option<Duration>) {
@@ -412,5 +473,8 @@ pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
 
 /// Well below the part of `Limits::window_bytes_max` that a session can fill without a pause.
 const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
+/// The time in which a cluster that has just started allows and grants a short TTL.
+const SHORTENING_PATIENCE: Duration = Duration::from_secs(3);
+const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between keep-alives that acknowledge late replies.
 const LATE_INTERVAL: Duration = Duration::from_millis(500);

@@ -187,7 +187,14 @@ fn dense_entries(bytes: usize) -> Vec<Reading> {
     let looks = vec![Op::Exists { path }; TXN_OPS_MAX as usize];
     let many = Command::PlainTxn { origin, identities, txn: Txn::all(looks) };
     let session = SessionId::new(1).into_iter();
-    let beat = |session| KeepAlive { session, lease: None, epoch: 0, number: 0, acked: 0 };
+    let beat = |session| KeepAlive {
+        session,
+        lease: None,
+        epoch: 0,
+        number: 0,
+        acked: 0,
+        short_ttl_us: None,
+    };
     let beats = |count| session.clone().map(beat).cycle().take(count).collect();
     let many_beats = [KEEP_ALIVES_MAX, bytes / 3].map(|count| Command::KeepAlives(beats(count)));
     let [few, more] = many_beats;

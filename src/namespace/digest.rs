@@ -60,6 +60,7 @@ pub(super) struct Head<'a> {
     pub(super) release: Release,
     pub(super) lineage: Lineage,
     pub(super) ancestry: &'a Ancestry,
+    pub(super) allows_short_sessions: bool,
     pub(super) zxid: Zxid,
     pub(super) clock_us: u64,
     pub(super) wall_ms: u64,
@@ -82,6 +83,9 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     if head.ancestry.is_restored() {
         head.ancestry.predecessors.iter().for_each(|lineage| hash.bytes(lineage.as_bytes()));
         hash.word(head.ancestry.awaited_voters.map_or(u64::MAX, u64::from));
+    }
+    if head.allows_short_sessions {
+        hash.word(1);
     }
     let parts = parts.into_iter().map(Sum::value);
     let value = parts.fold(hash.end(), u64::wrapping_add);

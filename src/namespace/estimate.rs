@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use super::{Namespace, list::LOOKS_MAX, list::SKIPS_PER_NODE};
+use super::{
+    Namespace,
+    list::{LOOKS_MAX, SKIPPED_NODES_MAX, SKIPS_PER_NODE},
+};
 use crate::{
     cost::Unit,
     id::SessionId,
@@ -43,7 +46,7 @@ impl Namespace {
         }
         // A deletion may be undone, if a later operation fails.
         Unit::Change.time(2 * (nodes.min(max) + revoked))
-            + Unit::Visit.time(looks.min(max * SKIPS_PER_NODE))
+            + Unit::Visit.time(looks.min(max.min(SKIPPED_NODES_MAX) * SKIPS_PER_NODE))
     }
 
     /// Returns the work of closing `session`.

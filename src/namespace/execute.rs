@@ -10,7 +10,7 @@ use crate::{
         Frozen, Namespace,
         access::Actor,
         history::Change,
-        list::SKIPS_PER_NODE,
+        list::{SKIPPED_NODES_MAX, SKIPS_PER_NODE},
         numbering::Numbering,
         put::ParentBudget,
         quota,
@@ -107,6 +107,8 @@ struct Run<'a> {
     parent_path_bytes: usize,
     /// Whether the transaction has several operations. A single list is bounded by its page.
     is_one_of_many: bool,
+    /// The znodes that the lists so far count as, for those that they have skipped.
+    skipped_nodes: u64,
     /// Whether anything was written.
     wrote: bool,
 }
@@ -126,6 +128,7 @@ impl<'a> Run<'a> {
             nodes_left,
             parent_path_bytes: 0,
             is_one_of_many: false,
+            skipped_nodes: 0,
             wrote: false,
         }
     }
@@ -225,6 +228,12 @@ impl<'a> Run<'a> {
                 let skipped = if counts_skips { skipped / SKIPS_PER_NODE } else { 0 };
                 let left = self.nodes_left.checked_sub(page.count.unwrap_or(0) + skipped);
                 self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
+                self.skipped_nodes += skipped;
+                super::put::check_limit(
+                    LimitName::SubtreeNodes,
+                    self.skipped_nodes,
+                    SKIPPED_NODES_MAX,
+                )?;
                 Ok(Outcome::Listed(page))
             }
             Op::GetAcl { path } => {

@@ -26,6 +26,8 @@ pub(crate) struct Frozen {
     /// Set by the first entry that names a store, which is the first one with commands.
     pub(super) lineage: Lineage,
     pub(super) ancestry: Ancestry,
+    /// Whether a keep-alive can lower the TTL of its session below the minimum.
+    pub(super) allows_short_sessions: bool,
     pub(super) zxid: Zxid,
     pub(super) clock_us: u64,
     pub(super) wall_ms: u64,
@@ -43,6 +45,7 @@ impl Frozen {
             release: self.release,
             lineage: self.lineage,
             ancestry: &self.ancestry,
+            allows_short_sessions: self.allows_short_sessions,
             zxid: self.zxid,
             clock_us: self.clock_us,
             wall_ms: self.wall_ms,

@@ -311,3 +311,6 @@ pub(super) const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;
 /// The number of znodes that the lists of a transaction may skip for each one that it may delete.
 /// They take about as long.
 pub(super) const SKIPS_PER_NODE: u64 = 16;
+/// The most znodes that they count as. A cluster that allows larger deletions, as `quorate serve`
+/// does, must not thereby let one short transaction stall it for seconds.
+pub(super) const SKIPPED_NODES_MAX: u64 = 10_000;

@@ -48,7 +48,7 @@ mod znode;
 #[allow(clippy::unwrap_used, reason = "what does not hold fails the test")]
 pub(crate) mod tests;
 
-use std::{fmt, sync::Arc};
+use std::{fmt, num::NonZeroU64, sync::Arc};
 
 #[cfg(feature = "driver")]
 pub(crate) use self::contents::Contents;
@@ -76,7 +76,9 @@ pub use self::{
     view::View,
 };
 #[cfg(feature = "driver")]
-pub(crate) use self::{scans::SNAPSHOTS_MAX, session::outcome_bytes};
+pub(crate) use self::{
+    restore::may_have_been_restored, scans::SNAPSHOTS_MAX, session::outcome_bytes,
+};
 
 use crate::{
     command::{Command, KeepAlive},
@@ -123,6 +125,7 @@ impl Namespace {
             release: Release::FIRST,
             lineage: Lineage::NONE,
             ancestry: Ancestry::default(),
+            allows_short_sessions: false,
             zxid: Zxid::ZERO,
             clock_us: 0,
             wall_ms: 0,
@@ -241,6 +244,10 @@ impl Namespace {
                 self.state.ancestry.await_voters(count);
                 Applied::Nothing
             }
+            Command::AllowShortSessions => {
+                self.state.allows_short_sessions |= self.state.release >= Release::V0_5;
+                Applied::Nothing
+            }
             Command::CompareStates { .. } => Applied::Nothing,
         }
     }
@@ -344,6 +351,20 @@ impl Namespace {
         &self.state.parameters
     }
 
+    pub(crate) fn allows_short_sessions(&self) -> bool {
+        self.state.allows_short_sessions
+    }
+
+    /// Returns the time for which the leader collects keep-alives and expiries.
+    pub(crate) fn renewal_us(&self) -> u64 {
+        self.state.parameters.renewal_us_for(self.state.sessions.shortest_ttl_us())
+    }
+
+    /// Returns the TTL of a session.
+    pub(crate) fn session_ttl_us(&self, id: SessionId) -> Option<u64> {
+        self.state.sessions.get(id).map(|session| session.ttl_us)
+    }
+
     /// Returns the number of live sessions.
     pub(crate) fn sessions(&self) -> usize {
         self.state.sessions.len()
@@ -352,7 +373,11 @@ impl Namespace {
     /// Returns the longest TTL of any session or lease.
     #[cfg(feature = "tcp")]
     pub(crate) fn longest_ttl(&self) -> std::time::Duration {
-        let sessions = self.state.sessions.by_id.values().map(|it| it.ttl_us);
+        // A session that was shortened may still have the promise of its earlier TTL.
+        let base_us = self.deadline_base();
+        let sessions = self.state.sessions.by_id.values();
+        let sessions =
+            sessions.map(|session| session.ttl_us.max(session.deadline_us.saturating_sub(base_us)));
         let leases = self.state.sessions.leases.values().map(|it| it.ttl_us);
         std::time::Duration::from_micros(sessions.chain(leases).max().unwrap_or(0))
     }
@@ -474,8 +499,11 @@ impl Namespace {
 
     fn apply_keep_alives(&mut self, items: &[KeepAlive]) -> Applied {
         let base_us = self.deadline_base();
-        let (accepted, refused) =
-            items.iter().copied().partition(|item| self.state.sessions.keep_alive(item, base_us));
+        let Frozen { sessions, parameters, allows_short_sessions, .. } = &mut self.state;
+        let (accepted, refused) = items.iter().copied().partition(|item| {
+            let short_us = item.short_ttl_us.filter(|_| *allows_short_sessions);
+            sessions.keep_alive(item, base_us, short_us.map(NonZeroU64::get), parameters)
+        });
         Applied::KeepAlives { accepted, refused }
     }
 

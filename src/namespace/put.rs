@@ -63,6 +63,6 @@ impl Tree {
     }
 }
 
-fn check_limit(limit: LimitName, value: u64, max: u64) -> Result<(), OpError> {
+pub(super) fn check_limit(limit: LimitName, value: u64, max: u64) -> Result<(), OpError> {
     if value > max { Err(OpError::Limit { limit, value, max }) } else { Ok(()) }
 }

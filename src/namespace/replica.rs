@@ -78,7 +78,14 @@ impl Replica {
 
     /// Renews sessions in one entry. Returns the number of accepted keep-alives.
     pub fn keep_alives(&mut self, sessions: &[SessionId], number: u64) -> usize {
-        let item = |&session| KeepAlive { session, lease: None, epoch: 1, number, acked: 0 };
+        let item = |&session| KeepAlive {
+            session,
+            lease: None,
+            epoch: 1,
+            number,
+            acked: 0,
+            short_ttl_us: None,
+        };
         self.namespace.begin_entry(1, 0);
         match self.apply_command(&Command::KeepAlives(sessions.iter().map(item).collect())) {
             Applied::KeepAlives { accepted, .. } => accepted.len(),

@@ -3,7 +3,7 @@
 //! See docs/design/sessions.md for the rules.
 //!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
-//! session, and no other.
+//! session, and no other. `ttl_counts` counts the sessions.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -29,6 +29,8 @@ pub(super) struct Sessions {
     pub(super) leases: OrdMap<LeaseId, Arc<Lease>>,
     pub(super) by_deadline: OrdSet<(u64, LeaseId)>,
     by_secret: OrdMap<SecretHash, SessionId>,
+    /// The number of sessions with each TTL.
+    ttl_counts: OrdMap<u64, u64>,
     /// The id of the next session or lease.
     next: u64,
     pub(super) sum: Sum,
@@ -46,6 +48,7 @@ impl Sessions {
             leases: OrdMap::new(),
             by_deadline: OrdSet::new(),
             by_secret: OrdMap::new(),
+            ttl_counts: OrdMap::new(),
             next,
             sum: Sum::default(),
         }
@@ -159,7 +162,13 @@ impl Sessions {
 
     /// Renews a session or a lease if the keep-alive is the newest of the current attachment
     /// (docs/design/sessions.md, "Keep-alives").
-    pub(super) fn keep_alive(&mut self, item: &KeepAlive, base_us: u64) -> bool {
+    pub(super) fn keep_alive(
+        &mut self,
+        item: &KeepAlive,
+        base_us: u64,
+        short_ttl_us: Option<u64>,
+        parameters: &Parameters,
+    ) -> bool {
         if let Some(lease) = item.lease {
             return self.keep_lease_alive(lease, item, base_us);
         }
@@ -167,9 +176,36 @@ impl Sessions {
             .get(item.session)
             .is_some_and(|session| session.epoch == item.epoch && session.keep_alive < item.number);
         if newest {
+            if let Some(ttl_us) = short_ttl_us {
+                self.shorten(item.session, ttl_us, parameters);
+            }
             self.renew(item.session, base_us, |it| it.kept_alive(item.number, item.acked));
         }
         newest
+    }
+
+    /// Lowers the TTL of a session that has at most the minimum. Its deadline stays.
+    fn shorten(&mut self, id: SessionId, ttl_us: u64, parameters: &Parameters) {
+        let ttl_us = ttl_us.max(parameters.short_ttl_us_min());
+        let Some(before_us) = self.get(id).map(|session| session.ttl_us) else { return };
+        if ttl_us < before_us && before_us <= parameters.ttl_us_min {
+            self.change(id, |session| session.ttl_us = ttl_us);
+            self.uncount_ttl(before_us);
+            *self.ttl_counts.entry(ttl_us).or_default() += 1;
+        }
+    }
+
+    fn uncount_ttl(&mut self, ttl_us: u64) {
+        let count = self.ttl_counts.get_mut(&ttl_us).expect("every session is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.ttl_counts.remove(&ttl_us);
+        }
+    }
+
+    /// Returns the least TTL of any session.
+    pub(super) fn shortest_ttl_us(&self) -> Option<u64> {
+        self.ttl_counts.get_min().map(|(ttl_us, _)| *ttl_us)
     }
 
     /// Decides whether to execute a session's command; see [`Session::admit`].
@@ -224,6 +260,7 @@ impl Sessions {
         self.sum.remove(digest::of_session(id, &session));
         self.by_deadline.remove(&(session.deadline_us, id.lease()));
         self.by_secret.remove(&session.secret);
+        self.uncount_ttl(session.ttl_us);
         let own = session.ephemerals.clone();
         let leases = session.leases.iter().filter_map(|lease| self.take_lease(*lease));
         leases.fold(own, |all, (_, ephemerals)| all.union(ephemerals))
@@ -233,6 +270,7 @@ impl Sessions {
     pub(super) fn insert(&mut self, id: SessionId, session: Session) {
         self.by_deadline.insert((session.deadline_us, id.lease()));
         self.by_secret.insert(session.secret, id);
+        *self.ttl_counts.entry(session.ttl_us).or_default() += 1;
         self.sum.add(digest::of_session(id, &session));
         self.by_id.insert(id, triomphe::Arc::new(session));
     }
@@ -298,7 +336,8 @@ impl Sessions {
         self.sum.remove(digest::of_session(id, session));
         change(session);
         let deadline_us = base_us.saturating_add(session.ttl_us);
-        if deadline_us != session.deadline_us {
+        // After the TTL was shortened, the client may rely on a later deadline.
+        if deadline_us > session.deadline_us || Mutant::ShortensDeadline.active() {
             self.by_deadline.remove(&(session.deadline_us, id.lease()));
             self.by_deadline.insert((deadline_us, id.lease()));
             session.deadline_us = deadline_us;

@@ -92,6 +92,7 @@ pub use snapshot::transfer::Image;
 #[deprecated(since = "0.2.0", note = "renamed to `MemberEntry`")]
 pub type Member = MemberEntry;
 
+use self::requests::watches::Lane;
 use crate::{
     config::Config,
     consensus::Consensus,
@@ -233,6 +234,7 @@ impl Node {
         self.tick_floor();
         self.tick_waiting();
         self.tick_keep_alives();
+        self.tick_fast_takeover();
         self.tick_pace();
         self.tick_leaderless();
         self.tick_divergence();
@@ -369,6 +371,15 @@ impl Node {
     /// [`SubmitError::Overloaded`] if the limit on watches is reached, and
     /// [`SubmitError::RateLimited`] if the session exceeds its rate limit.
     pub fn watch(&mut self, watch: Watch) -> Result<Armed, SubmitError> {
+        self.watch_in(watch, None)
+    }
+
+    /// Registers a watch that catches up in `lane`, or else in turn with its flow.
+    pub(in crate::node) fn watch_in(
+        &mut self,
+        watch: Watch,
+        lane: Option<Lane>,
+    ) -> Result<Armed, SubmitError> {
         self.check_running()?;
         let who = self.who(&watch.caller)?;
         let max = self.config.limits.watches_max;
@@ -396,7 +407,9 @@ impl Node {
         let id = WatchId(self.pending.take_ticket().0);
         self.drain.is_due = true;
         let view = self.view().seen_by(who.clone());
-        self.watches.insert(id, watch, who, from, zxid);
+        let flow = watch.caller.session().map_or(Flow::Sessionless(self.source), Flow::Session);
+        let lane = lane.unwrap_or(Lane::Of(flow));
+        self.watches.insert(id, watch, who, from, lane, &self.namespace);
         Ok(Armed { id, view })
     }
 

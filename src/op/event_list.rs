@@ -17,6 +17,8 @@ pub(crate) struct SharedEvents {
     events: Vec<Event>,
     #[cfg(feature = "driver")]
     data_bytes: usize,
+    #[cfg(feature = "driver")]
+    other_bytes: usize,
 }
 
 impl EventList {
@@ -35,6 +37,15 @@ impl EventList {
             Self::Shared(shared) => shared.data_bytes,
         }
     }
+
+    /// Returns about the memory that the events take beyond their data.
+    #[cfg(feature = "driver")]
+    pub(crate) fn other_bytes(&self) -> usize {
+        match self {
+            Self::Own(events) => events.iter().map(Event::other_bytes).sum(),
+            Self::Shared(shared) => shared.other_bytes,
+        }
+    }
 }
 
 impl SharedEvents {
@@ -42,6 +53,8 @@ impl SharedEvents {
         Self {
             #[cfg(feature = "driver")]
             data_bytes: events.iter().map(Event::data_bytes).sum(),
+            #[cfg(feature = "driver")]
+            other_bytes: events.iter().map(Event::other_bytes).sum(),
             events,
         }
     }
@@ -49,6 +62,11 @@ impl SharedEvents {
 
 #[cfg(feature = "driver")]
 impl Event {
+    fn other_bytes(&self) -> usize {
+        let contents = [&self.before, &self.after].into_iter().flatten().count();
+        size_of::<Self>() + contents * size_of::<super::Content>() + self.path.as_str().len()
+    }
+
     /// Returns the size of the data before and after the change.
     pub(crate) fn data_bytes(&self) -> usize {
         [&self.before, &self.after].into_iter().flatten().map(|content| content.data.len()).sum()

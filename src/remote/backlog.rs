@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct Backlog {
     /// The messages on which leases depend. They go first, whatever the window.
     control: VecDeque<ServerMessage>,
-    /// The other messages in the member's order, each with the size of its event data.
+    /// The other messages in the member's order, each with the size of its events.
     ordered: VecDeque<(ServerMessage, usize)>,
     /// The rest of a message that is being sent in parts. It precedes `ordered`.
     rest: Option<Parts>,
@@ -38,8 +38,10 @@ pub(crate) struct Backlog {
     sessions: HashMap<u64, SessionId, FixedState>,
     /// The numbers of the watches that guard claims.
     claims: BTreeSet<u64>,
-    /// The size of the event data in `ordered`.
+    /// The size of the events in `ordered`.
     event_bytes: usize,
+    /// The transaction of the last list of events that several watches share.
+    last_shared: Option<Zxid>,
     /// The part of that sum that is in large messages, by transaction.
     large: BTreeMap<Zxid, usize>,
     /// Whether the client takes the events of a transaction in several messages.
@@ -96,9 +98,10 @@ impl Backlog {
 
     /// Queues a message to the client.
     pub(crate) fn push(&mut self, message: ServerMessage) {
-        let is_control =
-            matches!(message.what, ServerPayload::Renewed | ServerPayload::Attached(_))
-                || self.claims.contains(&message.number);
+        let is_control = matches!(
+            message.what,
+            ServerPayload::Renewed | ServerPayload::RenewedFor(_) | ServerPayload::Attached(_)
+        ) || self.claims.contains(&message.number);
         let session = match message.what {
             ServerPayload::Detached { session, .. } | ServerPayload::LeaseEnded { session, .. } => {
                 Some(session)
@@ -155,7 +158,7 @@ impl Backlog {
         self.unanswered < UNANSWERED_MAX && self.control.len() < UNANSWERED_MAX
     }
 
-    /// Returns whether so much event data is queued that the connection must be closed. The client
+    /// Returns whether so many events are queued that the connection must be closed. The client
     /// resumes its watches on a new one.
     pub(crate) fn has_too_many_events(&self) -> bool {
         // One transaction of any size must get through, or its watch could never pass it.
@@ -193,9 +196,15 @@ impl Backlog {
         self.ordered.extend(own.into_iter().map(|value| (value.message, 0)));
     }
 
-    /// Counts the data of `events` against the limit, and returns its size.
+    /// Counts `events` against the limit, and returns their size.
     fn charge(&mut self, zxid: Zxid, events: &EventList) -> usize {
-        let bytes = events.data_bytes();
+        // Further watches of a transaction add no copy of a shared list.
+        let is_shared = matches!(events, EventList::Shared(_));
+        let is_counted = is_shared && self.last_shared.replace(zxid) == Some(zxid);
+        // A client that takes no parts has no exemption, and must pass any transaction of paths.
+        let other_max = if self.takes_parts { usize::MAX } else { EVENT_BYTES_MAX / 8 };
+        let other_bytes = if is_counted { 0 } else { events.other_bytes().min(other_max) };
+        let bytes = events.data_bytes() + other_bytes;
         self.event_bytes += bytes;
         if bytes > LARGE_BYTES {
             *self.large.entry(zxid).or_default() += bytes;
@@ -308,7 +317,7 @@ pub(crate) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(20);
 pub(super) const UNANSWERED_MAX: usize = 1_024;
 /// The number of queued responses and events above which a client is disconnected.
 const OUTGOING_MAX: usize = 65_536;
-/// The limit of event data queued for one client. Events keep old values in memory.
+/// The limit of the events queued for one client. Events keep old values in memory.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 /// The event data above which a message can be exempt from that limit. Tracking every message
 /// would slow down the usual ones.

@@ -58,6 +58,12 @@ pub(crate) trait Endpoint {
     /// Releases the snapshot of a scan that ends before its last page.
     fn end_scan(&mut self, zxid: Zxid);
 
+    /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum.
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration);
+
+    /// Returns the TTL of a session, which can only fall. No renewal so far has had a shorter one.
+    fn session_ttl(&self, session: SessionId) -> Option<Duration>;
+
     /// Stops serving a session without closing it.
     fn leave_session(&mut self, session: SessionId);
 

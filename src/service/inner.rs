@@ -1,19 +1,17 @@
 //! The state that the clones of a service share, and its shutdown (docs/design/service.md,
 //! "Shutdown").
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 use super::{
     RETRY_DELAY,
+    drain::Drain,
     fitness::Fitness,
     recipes::{Groups, Monitor},
     registry::Registry,
-    session::SessionSlot,
+    session::{SessionSlot, Ttl},
     turns::LocalQueue,
     writes::Writes,
 };
@@ -36,11 +34,7 @@ pub(super) struct Inner {
     pub(super) updates: Registry<Mutex<LocalQueue>>,
     pub(super) fitness: Fitness,
     pub(super) groups: Groups,
-    /// Set when the shutdown begins. Partitions and scheduled runs then get notice, before
-    /// `closing` is set.
-    pub(super) draining: Latch<Error>,
-    /// The number of [`DrainGuard`]s.
-    drains: Mutex<usize>,
+    pub(super) drain: Drain,
     /// The error for new calls, set when the shutdown ends all jobs.
     pub(super) closing: Latch<Error>,
     /// The number of jobs that run under a lock or leadership.
@@ -52,7 +46,7 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    pub(super) fn new(client: Client, ttl: Duration) -> Arc<Self> {
+    pub(super) fn new(client: Client, ttl: Ttl) -> Arc<Self> {
         let inner = Arc::new(Self {
             id: client.next_id(),
             client,
@@ -62,8 +56,7 @@ impl Inner {
             updates: Registry::default(),
             fitness: Fitness::default(),
             groups: Groups::default(),
-            draining: Latch::new(),
-            drains: Mutex::new(0),
+            drain: Drain::new(),
             closing: Latch::new(),
             jobs: Mutex::new(0),
             job_ended: Notify::default(),
@@ -109,19 +102,6 @@ impl Inner {
         self.job_ended.notify_all();
     }
 
-    /// Makes a shutdown wait, for up to [`JOB_GRACE`], until the result is dropped. Fails if the
-    /// shutdown has begun.
-    pub(super) fn delay_closing(&self) -> Result<DrainGuard<'_>, Error> {
-        // Counted first, so that a shutdown either sees the guard or is seen here.
-        *self.drains.lock() += 1;
-        let guard = DrainGuard(self);
-        self.draining.get().map_or(Ok(guard), Err)
-    }
-
-    fn is_drained(&self) -> bool {
-        *self.drains.lock() == 0
-    }
-
     fn is_idle(&self) -> bool {
         *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
     }
@@ -144,19 +124,19 @@ impl Inner {
 
 impl Shutdown for Inner {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
-        if self.draining.set(reason.clone()) {
-            if self.is_drained() {
+        if self.drain.begun.set(reason.clone()) {
+            if self.drain.is_empty() {
+                self.drain.refusing.set(reason.clone());
                 self.closing.set(reason.clone());
             }
             let inner = Arc::clone(&self);
             self.client.spawn(async move {
-                let drained = inner.job_ended.wait_for(|| inner.is_drained().then_some(()));
-                let _ = unless(inner.client.sleep(JOB_GRACE), drained).await;
+                inner.drain.wait(&inner.client, reason.clone()).await;
                 inner.closing.set(reason);
                 inner.closed.set(inner.close().await);
             });
         }
-        let jobs_timeout = if self.closing.get().is_some() { JOB_GRACE } else { 2 * JOB_GRACE };
+        let jobs_timeout = if self.closing.get().is_some() { JOB_GRACE } else { 3 * JOB_GRACE };
         let inner = Arc::clone(&self);
         let jobs = self.client.run_cancellable(async move {
             inner.jobs_awaited.wait().await;
@@ -178,16 +158,6 @@ impl Shutdown for Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.client.shared().services.remove(self.id);
-    }
-}
-
-/// Delays the end of all jobs in a shutdown, so that partitions and scheduled runs get notice.
-pub(super) struct DrainGuard<'a>(&'a Inner);
-
-impl Drop for DrainGuard<'_> {
-    fn drop(&mut self) {
-        *self.0.drains.lock() -= 1;
-        self.0.job_ended.notify_all();
     }
 }
 

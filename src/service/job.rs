@@ -1,12 +1,21 @@
 //! The rules for every job, whatever recipe it runs under (docs/design/service.md, "Jobs").
 
-use std::{future::poll_fn, mem, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    mem,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use super::{
     Service, Term,
+    failure::{Streak, Subject},
     fitness::Monitored,
     inner::Inner,
     recipes::{Claim, Request},
+    term::InnerLock,
 };
 use crate::{
     client::{Completion, Error, States, completion::Promise, state::services::JOB_GRACE},
@@ -35,12 +44,30 @@ pub(super) struct JobGuard {
     released: Promise<()>,
     /// The task that gives notice.
     notice: Option<Task>,
+    began: Duration,
+    /// Set if this is the job of a lock within another job.
+    inner_lock: Option<InnerLock>,
+}
+
+/// The future of a job, whose destructor may panic too.
+struct Job<'a, J> {
+    term: &'a Term,
+    future: Option<Pin<Box<J>>>,
+}
+
+/// A call of `lead` or of a lock, whether it is async or blocks.
+pub(super) struct Call {
+    pub(super) request: Request,
+    pub(super) kind: Kind,
+    streak: Streak,
+    /// The time to wait before the next term.
+    delay: Duration,
 }
 
 impl JobGuard {
     /// Begins a job. Returns `None` if the lease has already run out.
     pub(super) fn new(service: &Service, path: &Path, claim: Claim) -> Result<Option<Self>, Error> {
-        let Service { inner, layout } = service;
+        let Service { inner, layout, .. } = service;
         let ownership = claim.ownership();
         let term = Term::new(ownership, ownership.token(), ownership.fence(), path, inner, *layout);
         Self::begin(inner, term, Some(claim))
@@ -67,6 +94,8 @@ impl JobGuard {
             claim,
             released: Promise::default(),
             notice: None,
+            inner_lock: None,
+            began: service.client.now(),
         }))
     }
 
@@ -84,19 +113,27 @@ impl JobGuard {
             cause.await;
             term.request_stop();
             client.sleep(notice).await;
+            term.finish_locks().await;
             term.end();
         }));
     }
 
-    /// Runs `job` while its term is held, and then drops it. Returns its output if that counts.
-    pub(super) async fn run<T>(&self, job: impl Future<Output = T>) -> Option<T> {
-        run_while_held(self.term.states(), job).await.filter(|_| self.term.is_uninterrupted())
+    /// Starts a job, runs it while its term is held, and then drops it. Returns its output if that
+    /// counts. A panic becomes the [failure](Term::take_failure) of the term.
+    pub(super) async fn run<J: Future>(&self, start: impl FnOnce() -> J) -> Option<J::Output> {
+        let mut job = Job { term: &self.term, future: Some(Box::pin(self.term.catch(start)?)) };
+        let future = job.future.as_mut().expect("it is taken only when it is dropped");
+        let mut states = self.term.states();
+        let output = poll_fn(|cx| {
+            let poll = self.term.catch(|| states.poll_while_held(future.as_mut(), cx));
+            poll.unwrap_or(Poll::Ready(None))
+        });
+        output.await.filter(|_| self.term.is_uninterrupted())
     }
 
-    /// Releases the claim after the job has returned. Returns `None` if the job was interrupted, so
-    /// that its output does not count.
-    pub(super) fn finish(mut self) -> Option<Completion<()>> {
-        self.term.is_uninterrupted().then(|| self.released())
+    /// Returns the time since the job began.
+    pub(super) fn age(&self) -> Duration {
+        self.service.client.now().saturating_sub(self.began)
     }
 
     /// Returns the result of the release, which follows the drop of this guard.
@@ -112,6 +149,12 @@ impl JobGuard {
     }
 }
 
+impl<J> Drop for Job<'_, J> {
+    fn drop(&mut self) {
+        self.term.catch(|| drop(self.future.take()));
+    }
+}
+
 impl Drop for JobGuard {
     fn drop(&mut self) {
         self.term.end();
@@ -124,13 +167,88 @@ impl Drop for JobGuard {
     }
 }
 
-/// Waits for the claim of a job of this kind.
-pub(super) async fn acquire(request: Request, kind: Kind) -> Result<JobGuard, Error> {
-    let service = request.service.inner.monitored();
-    if kind == Kind::Lock {
-        return request.acquire().await;
+impl Call {
+    pub(super) fn new(request: Request, kind: Kind) -> Self {
+        Self { request, kind, streak: Streak::default(), delay: Duration::ZERO }
     }
-    let mut guard = acquire_while_fit(&request).await?;
+
+    /// Waits for the claim of the next term.
+    pub(super) fn acquire(
+        &mut self,
+    ) -> impl Future<Output = Result<JobGuard, Error>> + Send + use<> {
+        let request = self.request.clone();
+        let kind = self.kind;
+        let delay = mem::take(&mut self.delay);
+        async move {
+            match kind {
+                Kind::Lock => acquire_lock(request).await,
+                Kind::Leadership => acquire_leadership(request, delay).await,
+            }
+        }
+    }
+
+    /// Releases the claim of a job that has ended with `output`, or was dropped. Returns the output
+    /// and the result of the release, or `None` if the job runs again in another term.
+    pub(super) fn end<T>(
+        &mut self,
+        mut guard: JobGuard,
+        output: Option<T>,
+    ) -> Result<Option<(T, Completion<()>)>, Error> {
+        let output = output.filter(|_| guard.term.is_uninterrupted());
+        let Some(failure) = guard.term.take_failure() else {
+            return match (output, self.kind) {
+                (Some(output), _) => Ok(Some((output, guard.released()))),
+                (None, Kind::Leadership) => Ok(None),
+                (None, Kind::Lock) => Err(Error::LockLost),
+            };
+        };
+        let path = guard.term.path().clone();
+        let ran_for = guard.age();
+        drop(guard);
+        let supervisor = match self.kind {
+            Kind::Leadership => self.request.service.supervisor("election", &path),
+            Kind::Lock => None,
+        };
+        let Some(supervisor) = supervisor else { return Err(failure.raise(&path)) };
+        self.delay =
+            supervisor.restart(Subject::Leader, failure.cause(), &mut self.streak, ran_for);
+        Ok(None)
+    }
+
+    /// Runs `job` on this thread for one term. Returns `None` if it must run again.
+    pub(super) fn run_blocking<T>(
+        &mut self,
+        job: impl FnOnce(Term) -> T,
+    ) -> Result<Option<T>, Error> {
+        let acquire = self.acquire();
+        let guard = self.request.service.client().block_on(acquire)?;
+        let output = guard.term.catch(|| job(guard.term.clone()));
+        let Some((output, released)) = self.end(guard, output)? else { return Ok(None) };
+        check_released(released.wait())?;
+        Ok(Some(output))
+    }
+}
+
+async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
+    let service = request.service.inner.monitored();
+    let mut guard = unless(service.drain.refusing.wait(), request.acquire()).await??;
+    guard.term.delay_shutdown(service.drain.delay_for_lock()?);
+    guard.inner_lock = InnerLock::enter();
+    Ok(guard)
+}
+
+async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuard, Error> {
+    let service = request.service.inner.monitored();
+    let campaign = async {
+        if !delay.is_zero() {
+            service.client.sleep(delay).await;
+        }
+        acquire_while_fit(&request).await
+    };
+    let mut guard = unless(service.drain.begun.wait(), campaign).await??;
+    service.drain.begun.get().map_or(Ok(()), Err)?;
+    // Most leaders never return, and would delay every handover by the whole notice.
+    guard.term.forgo_notice();
     guard.stop_on(service.fitness.lost(), JOB_GRACE);
     Ok(guard)
 }
@@ -153,20 +271,6 @@ pub(super) fn check_released(result: Result<(), Error>) -> Result<(), Error> {
         Some(cause) => Err(Error::NotReleased(cause.clone())),
         None => Ok(()),
     }
-}
-
-/// Runs `job` once on this thread. Returns its output unless it was interrupted.
-pub(super) fn run_blocking<T>(
-    request: &Request,
-    kind: Kind,
-    job: impl FnOnce(Term) -> T,
-) -> Result<Option<T>, Error> {
-    let acquire = acquire(request.clone(), kind);
-    let guard = request.service.client().block_on(acquire)?;
-    let output = job(guard.term().clone());
-    let Some(released) = guard.finish() else { return Ok(None) };
-    check_released(released.wait())?;
-    Ok(Some(output))
 }
 
 /// Runs `work` with [`States::poll_while_held`].

@@ -28,6 +28,8 @@
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
 //! [`Completion`].
 
+mod drain;
+mod failure;
 mod fenced;
 mod fitness;
 mod followed;
@@ -64,16 +66,16 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::{Consistency, SubmitError},
-    service::{inner::Inner, writer::Writer},
+    service::{failure::Supervisor, inner::Inner, session::Ttl, writer::Writer},
 };
 
+pub use failure::{FailureCause, FailureCause as PartitionFailureCause, FailurePolicy, JobFailure};
 pub use followed::Followed;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
 pub use operation::Operation;
 pub use recipes::{
-    Assignment, Counter, Group, Ids, Lock, PartitionFailure, PartitionFailureCause, Partitioning,
-    Schedule,
+    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule,
 };
 pub use registration::Registration;
 pub use term::Term;
@@ -91,13 +93,16 @@ pub use while_held::WhileHeld;
 pub struct Service {
     inner: Arc<Inner>,
     layout: Layout,
+    failure_policy: Option<Arc<FailurePolicy>>,
 }
 
 impl Service {
     /// The default TTL of the session. Other instances take over this long after a crash.
     pub const TTL: Duration = Duration::from_secs(10);
 
-    /// Creates a service that uses `client` and its identities.
+    /// Creates a service that uses `client` and its identities. Its session has the default
+    /// [TTL](Self::TTL), unless the client's member has a
+    /// [fast takeover](crate::ConfigBuilder::fast_takeover).
     ///
     /// ```no_run
     /// # fn example(driver: quorate::driver::Driver) {
@@ -105,7 +110,8 @@ impl Service {
     /// # }
     /// ```
     pub fn new(client: Client) -> Self {
-        Self::with_ttl(client, Self::TTL)
+        let short_ttl = *client.shared().fast_takeover.lock();
+        Self::open(client, short_ttl.map_or(Ttl::Regular(Self::TTL), Ttl::Short))
     }
 
     /// Creates a service whose session has the given TTL, clamped to the cluster's limits.
@@ -119,7 +125,55 @@ impl Service {
     /// # }
     /// ```
     pub fn with_ttl(client: Client, ttl: Duration) -> Self {
-        Self { inner: Inner::new(client, ttl), layout: Layout::default() }
+        Self::open(client, Ttl::Regular(ttl))
+    }
+
+    /// Creates a service whose jobs move to another instance `ttl` after a crash. That may be below
+    /// the cluster's minimum, down to ten ticks, which is 500 ms by default.
+    ///
+    /// This is for remote clients. It needs a member that has enabled
+    /// [`fast_takeover`](crate::ConfigBuilder::fast_takeover). Until one has, the session has the
+    /// cluster's minimum, and the client logs a warning. [`Term::ttl`] returns the TTL in force.
+    /// The [manual](crate::manual::jobs#fast-takeover) lists what interrupts a job at each TTL.
+    ///
+    /// ```no_run
+    /// # fn example(client: quorate::client::Client) {
+    /// use std::time::Duration;
+    /// let jobs = quorate::Service::with_fast_takeover(client, Duration::from_millis(500));
+    /// # }
+    /// ```
+    pub fn with_fast_takeover(client: Client, ttl: Duration) -> Self {
+        Self::open(client, Ttl::Short(ttl))
+    }
+
+    fn open(client: Client, ttl: Ttl) -> Self {
+        Self { inner: Inner::new(client, ttl), layout: Layout::default(), failure_policy: None }
+    }
+
+    /// Returns a clone that restarts the failed jobs of [`lead`](Self::lead),
+    /// [`partitions`](Self::partitions) and [`schedule`](Self::schedule), and of their variants.
+    ///
+    /// Without a policy, a failure ends the call. The work then moves to another instance, where it
+    /// may fail too. A job under a lock runs once, so its failure always ends its call.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// # async fn poll_the_queue() -> std::io::Result<()> { Ok(()) }
+    /// use quorate::service::FailurePolicy;
+    /// let jobs = service.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
+    /// jobs.lead("/leader", |term| async move {
+    ///     while !term.is_stopping() {
+    ///         if let Err(error) = poll_the_queue().await {
+    ///             return term.fail(error);
+    ///         }
+    ///     }
+    /// })
+    /// .await
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_failure_policy(&self, policy: FailurePolicy) -> Self {
+        Self { failure_policy: Some(Arc::new(policy)), ..self.clone() }
     }
 
     /// Returns a clone whose locks, semaphores and elections use the znode names of another client
@@ -135,7 +189,7 @@ impl Service {
     /// ```
     #[must_use]
     pub fn with_layout(&self, layout: Layout) -> Self {
-        Self { inner: Arc::clone(&self.inner), layout }
+        Self { layout, ..self.clone() }
     }
 
     /// Waits, without a timeout, until the cluster has a quorum and this service has a session.
@@ -192,9 +246,10 @@ impl Service {
 
     /// Shuts down this service and its clones, so that other instances take over.
     ///
-    /// The jobs of [`partitions`](Self::partitions) and a running job of
-    /// [`schedule`](Self::schedule) first get notice and up to 5 s to return. Until then the
-    /// service and its other jobs work as usual. After that:
+    /// Every job first gets [notice](Term::stopping) and 5 s to return. The exception is a job of
+    /// [`lead`](Self::lead) that has never looked at its notice, whose term ends as soon as it holds no
+    /// lock. Meanwhile
+    /// the service works as usual, and a job that takes a lock gets 5 s of its own. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.
@@ -223,6 +278,12 @@ impl Service {
     /// Returns the client that this service uses.
     pub fn client(&self) -> &Client {
         &self.inner.client
+    }
+
+    /// Returns the supervisor for the jobs of a call, if they are restarted.
+    fn supervisor(&self, recipe: &'static str, path: &Path) -> Option<Supervisor> {
+        let policy = FailurePolicy::clone(self.failure_policy.as_ref()?);
+        Some(Supervisor::new(policy, self, recipe, path))
     }
 
     fn writer(&self) -> Writer {

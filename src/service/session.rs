@@ -15,8 +15,17 @@ use crate::{
     task::Notify,
 };
 
+/// The TTL that a service asks for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ttl {
+    /// It is clamped to the cluster's limits.
+    Regular(Duration),
+    /// It may be below the cluster's minimum.
+    Short(Duration),
+}
+
 pub(super) struct SessionSlot {
-    ttl: Duration,
+    ttl: Ttl,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
     pub(super) changed: Notify,
@@ -46,7 +55,7 @@ enum SlotState {
 }
 
 impl SessionSlot {
-    pub(super) fn new(ttl: Duration) -> Self {
+    pub(super) fn new(ttl: Ttl) -> Self {
         Self {
             ttl,
             state: Mutex::new(SlotState::Empty),
@@ -77,6 +86,9 @@ impl SessionSlot {
                             if let Some(observer) = self.observer.get() {
                                 observer(session.key());
                             }
+                            if let Ttl::Short(ttl) = self.ttl {
+                                session.shorten(ttl);
+                            }
                             SlotState::Open(session)
                         }
                         Poll::Ready(Err(error)) => {
@@ -86,7 +98,10 @@ impl SessionSlot {
                         }
                     }
                 }
-                _ => SlotState::Opening(client.open_session(self.ttl)),
+                _ => {
+                    let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.ttl;
+                    SlotState::Opening(client.open_session(ttl))
+                }
             };
             outdated.push(std::mem::replace(&mut *state, next));
         }

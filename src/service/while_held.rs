@@ -14,7 +14,7 @@ use crate::{
     client::{Completion, Error, States},
     service::{
         Term,
-        job::{self, JobGuard, Kind, check_released},
+        job::{Call, JobGuard, Kind, check_released},
         recipes::Request,
     },
 };
@@ -31,8 +31,7 @@ use crate::{
 /// ```
 #[must_use = "it does nothing until it is awaited, spawned or waited for"]
 pub struct WhileHeld<F, J: Future> {
-    request: Request,
-    kind: Kind,
+    call: Call,
     work: Option<F>,
     /// Creates the job's future, unless the job can run only once and already has.
     begin: fn(&mut Option<F>, Term) -> Option<J>,
@@ -69,7 +68,7 @@ impl<F, J: Future> WhileHeld<F, J> {
         work: F,
         begin: fn(&mut Option<F>, Term) -> Option<J>,
     ) -> Self {
-        Self { request, kind, work: Some(work), begin, step: Step::New }
+        Self { call: Call::new(request, kind), work: Some(work), begin, step: Step::New }
     }
 
     /// Runs the future on this thread until it completes.
@@ -82,22 +81,24 @@ impl<F, J: Future> WhileHeld<F, J> {
     ///
     /// Panics in a simulation (`sim`), as [`Completion::wait`] does.
     pub fn wait(self) -> Result<J::Output, Error> {
-        let client = self.request.service.client().clone();
+        let client = self.call.request.service.client().clone();
         client.block_on(self)
     }
 
     /// Drops the job, and then releases its lock. `output` is `None` if the job was interrupted.
     fn end_job(&mut self, output: Option<J::Output>) -> Result<Step<J>, Error> {
-        if let Step::Running { job, guard, .. } = std::mem::replace(&mut self.step, Step::New) {
-            drop(job);
-            if let Some(released) = guard.finish().filter(|_| output.is_some()) {
-                return Ok(Step::Releasing { released, output });
-            }
-        }
-        match self.kind {
-            Kind::Leadership => Ok(Step::New),
-            Kind::Lock => Err(Error::LockLost),
-        }
+        let Step::Running { job, guard, .. } = std::mem::replace(&mut self.step, Step::New) else {
+            unreachable!("the job is running");
+        };
+        guard.term().catch(|| drop(job));
+        self.end_term(*guard, output)
+    }
+
+    fn end_term(&mut self, guard: JobGuard, output: Option<J::Output>) -> Result<Step<J>, Error> {
+        Ok(match self.call.end(guard, output)? {
+            Some((output, released)) => Step::Releasing { released, output: Some(output) },
+            None => Step::New,
+        })
     }
 }
 
@@ -108,17 +109,24 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
         let this = &mut *self;
         loop {
             this.step = match &mut this.step {
-                Step::New => Step::Waiting(Box::pin(job::acquire(this.request.clone(), this.kind))),
+                Step::New => Step::Waiting(Box::pin(this.call.acquire())),
                 Step::Waiting(acquire) => {
                     let acquired = ready!(acquire.as_mut().poll(cx));
                     this.step = Step::New;
                     let guard = acquired?;
-                    let job = (this.begin)(&mut this.work, guard.term().clone());
-                    let job = Box::pin(job.ok_or(Error::Taken)?);
-                    Step::Running { job, states: guard.term().states(), guard: Box::new(guard) }
+                    let term = guard.term();
+                    match term.catch(|| (this.begin)(&mut this.work, term.clone())) {
+                        Some(job) => Step::Running {
+                            job: Box::pin(job.ok_or(Error::Taken)?),
+                            states: term.states(),
+                            guard: Box::new(guard),
+                        },
+                        None => this.end_term(guard, None)?,
+                    }
                 }
-                Step::Running { job, states, .. } => {
-                    let output = ready!(states.poll_while_held(job.as_mut(), cx));
+                Step::Running { job, states, guard } => {
+                    let poll = guard.term().catch(|| states.poll_while_held(job.as_mut(), cx));
+                    let output = ready!(poll.unwrap_or(Poll::Ready(None)));
                     this.end_job(output)?
                 }
                 Step::Releasing { released, output } => {
@@ -141,6 +149,6 @@ impl<F, J: Future> fmt::Debug for WhileHeld<F, J> {
             Step::Running { .. } => "running",
             Step::Releasing { .. } => "releasing",
         };
-        write!(f, "WhileHeld({:?}, {:?}, {step})", self.kind, self.request.path())
+        write!(f, "WhileHeld({:?}, {:?}, {step})", self.call.kind, self.call.request.path())
     }
 }

@@ -1,6 +1,6 @@
 //! One simulated machine: its disk, its clocks, and what it runs.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
 #[cfg(feature = "tcp")]
 use crate::sim::process::InstanceSettings;
@@ -147,7 +147,7 @@ impl Machine {
 
     /// Records the id of the running member. `is_new` is whether no store has had it before.
     pub(super) fn set_member(&mut self, member: NodeId, is_new: bool) {
-        if mem::replace(&mut self.member, Some(member)).is_some() && is_new {
+        if self.member.replace(member).is_some() && is_new {
             // The damage of its predecessor does not concern it.
             self.destroyed = false;
             self.wiped = false;

@@ -136,6 +136,12 @@ impl HostSignal {
         self.is_simulated.store(true, SeqCst);
     }
 
+    /// Lets threads other than that of a simulation block on its handles.
+    #[cfg(all(test, feature = "sim", feature = "tcp"))]
+    pub(crate) fn allow_blocking(&self) {
+        self.is_simulated.store(false, SeqCst);
+    }
+
     pub(crate) fn is_simulated(&self) -> bool {
         self.is_simulated.load(SeqCst)
     }

@@ -4,6 +4,7 @@
 //! one batch per turn, and responses and events also come back in batches.
 
 mod overflow;
+mod passing;
 mod serve;
 mod sockets;
 mod words;
@@ -435,12 +436,30 @@ impl Server {
                 break;
             }
         }
+        if self.fired > 0 {
+            self.answer_out_of_line(now);
+        }
         if gone {
             // Flush responses first, so that a client that removed this member gets its result.
             self.answer_reconfigs(now);
             mem::take(&mut self.touched).into_iter().for_each(|id| self.write(id, now));
             self.gone = true;
             self.close_all();
+        }
+    }
+
+    /// Answers the connections that a backlog of notifications does not concern.
+    fn answer_out_of_line(&mut self, now: Duration) {
+        let mut arrived = Vec::new();
+        if self.gateway_events.len() < passing::EVENTS_MAX {
+            self.gateway.take(&mut arrived);
+        }
+        self.gateway_events.extend(arrived);
+        for (id, answer) in passing::take_passing(&mut self.gateway_events, &self.watches) {
+            if let Some(client_socket) = self.client_sockets.get_mut(&id) {
+                client_socket.connection.answer(answer, &mut self.watches, now);
+                client_socket.touch(id, &mut self.touched);
+            }
         }
     }
 

@@ -30,10 +30,13 @@ impl Listings {
         if self.waiting.is_empty() {
             return None;
         }
-        let in_flight = |id: &u64| find(*id).map_or(0, Connection::views_in_flight);
+        let in_flight = |id: &u64| find(*id).map_or(0, Connection::listings_in_flight);
         self.running.retain(|id| in_flight(id) > 0);
         let count: usize = self.running.iter().map(in_flight).sum();
-        while count < IN_FLIGHT_MAX {
+        if count >= IN_FLIGHT_MAX {
+            return None;
+        }
+        loop {
             let id = self.waiting.pop_front()?;
             self.is_waiting.remove(&id);
             // One that waits for a commit must leave room for those that do not. If it is refused,
@@ -47,7 +50,6 @@ impl Listings {
                 return Some(id);
             }
         }
-        None
     }
 }
 

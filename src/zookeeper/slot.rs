@@ -30,6 +30,8 @@ pub(super) struct Slots {
     pub(super) writes: usize,
     /// The number of pending view reads.
     pub(super) views: usize,
+    /// The number of those that have waited for their turn.
+    pub(super) listings: usize,
     /// The size of the packets that pending requests retain, here or in the member.
     pub(super) kept_bytes: usize,
 }
@@ -39,6 +41,7 @@ impl Slots {
         self.syncs += usize::from(matches!(slot.waits, Waits::Sync(_)));
         self.writes += usize::from(matches!(slot.waits, Waits::Write(_) | Waits::Multi(_)));
         self.views += usize::from(matches!(slot.waits, Waits::View(_)));
+        self.listings += usize::from(slot.is_listing());
         self.kept_bytes += slot.bytes;
         self.queue.push_back(slot);
     }
@@ -48,6 +51,7 @@ impl Slots {
         self.syncs -= usize::from(matches!(slot.waits, Waits::Sync(_)));
         self.writes -= usize::from(matches!(slot.waits, Waits::Write(_) | Waits::Multi(_)));
         self.views -= usize::from(matches!(slot.waits, Waits::View(_)));
+        self.listings -= usize::from(slot.is_listing());
         self.kept_bytes -= slot.bytes;
         debug_assert!(
             !self.queue.is_empty() || (self.syncs, self.views, self.kept_bytes) == (0, 0, 0),
@@ -77,6 +81,13 @@ pub(super) struct Slot {
     /// The size of the packet, if it is retained.
     pub(super) bytes: usize,
     pub(super) waits: Waits,
+}
+
+impl Slot {
+    fn is_listing(&self) -> bool {
+        matches!(self.waits, Waits::View(_))
+            && OpCode::from_number(self.header.op).is_some_and(OpCode::is_listing)
+    }
 }
 
 /// The result that a pending request is waiting for.

@@ -85,6 +85,11 @@ impl Watches {
         meant_by(meant).iter().any(has)
     }
 
+    /// Returns the path of each watch of a connection.
+    pub(super) fn paths_of(&self, connection: u64) -> impl Iterator<Item = &Path> {
+        self.of.get(&connection).into_iter().flat_map(|own| &own.all).map(|(_, path)| path)
+    }
+
     /// Removes all watches of a closed connection.
     pub fn leave(&mut self, connection: u64) {
         let own = self.of.get(&connection);

@@ -1,5 +1,7 @@
 //! The offenders and the bystander that are ZooKeeper clients.
 
+use std::time::{Duration, Instant};
+
 use quorate::zookeeper::{
     AclEntry, CreateRequest, Id, OpCode, Request, SetDataRequest, WatchRequest, WatchedRequest,
 };
@@ -41,7 +43,11 @@ pub(super) fn end_under_watches(servers: &Servers, begin: &dyn Fn()) -> Outcome 
     // The servers close these connections.
     let _ = owners.turn(|_, _, _| Ok(()));
     let mut events = 0;
+    let began = Instant::now();
     while events < 200 * 100_000 {
+        if began.elapsed() > Duration::from_secs(30) {
+            return Err(format!("only {events} notifications have arrived in 30 s").into());
+        }
         watchers.turn(|_, _, _| {
             events += 1;
             Ok(())

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use quorate::{Bytes, Client, Service, service::Term, store::BoxError};
+use quorate::{
+    Bytes, Client, Service,
+    service::{FailurePolicy, Term},
+    store::BoxError,
+};
 use tokio::time::sleep;
 
 /// Runs until the host of `client` ends, and passes each event to `report`.
@@ -19,15 +23,21 @@ pub async fn run(client: Client, report: impl Fn(&str, u64)) -> Result<(), BoxEr
             counter.changed().await?;
         }
     };
+    let jobs = service.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
+    let job = async |term: Term| {
+        if let Err(error) = count(&service, &term, &report).await {
+            term.fail(error);
+        }
+    };
     tokio::select! {
         biased; // so that a simulation repeats exactly
         result = follow => result,
-        result = service.lead("/leader", |term| count(&service, term, &report)) => result?,
+        result = jobs.lead_with("/leader", "", job) => Ok(result?),
     }
 }
 
 /// Increments the counter. Writes through the term are applied only while this instance leads.
-async fn count(service: &Service, term: Term, report: impl Fn(&str, u64)) -> Result<(), BoxError> {
+async fn count(service: &Service, term: &Term, report: impl Fn(&str, u64)) -> Result<(), BoxError> {
     report("leads with token", term.token().as_u64());
     let mut value = parse(service.get("/counter").await?)?;
     loop {

@@ -25,7 +25,7 @@ use std::{env, error::Error, process::ExitCode, sync::Arc, time::Duration};
 use quorate::{
     Member,
     client::Error as Refused,
-    service::{Service, Term},
+    service::{FailurePolicy, Service, Term},
 };
 use tokio::{
     select,
@@ -75,7 +75,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     // Campaign for leadership, and run the job while this instance is the leader.
     let service = member.service().clone();
-    let job = spawn(member.lead("/leader", move |term| work(term, service.clone())));
+    let jobs = member.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
+    let job = spawn(jobs.lead("/leader", move |term| work(term, service.clone())));
 
     loop {
         select! {

@@ -52,6 +52,8 @@ pub(super) enum Setup {
     PowerLosses,
     /// Members need snapshots, whose chunks are lost.
     LostChunks,
+    /// Holders are paused, often soon after they have opened their sessions.
+    Pauses,
     /// Four voters without random faults.
     EvenVoters,
 }
@@ -64,11 +66,13 @@ impl Scenario {
             Mutant::HalfMayStop => Setup::EvenVoters,
             Mutant::VoteBeforeSync => Setup::PowerLosses,
             Mutant::TransferNotResumed => Setup::LostChunks,
+            Mutant::ShortensDeadline => Setup::Pauses,
             Mutant::ReusesTokens => Setup::Workers,
             Mutant::ReplacedConnectionWrites => Setup::ZooKeeper,
             // The progress check of the recipes detects these.
             Mutant::ForgetsInterruption
             | Mutant::RunsShareTerm
+            | Mutant::RepeatsAfterRestore
             | Mutant::KeepsWorkUnfit
             | Mutant::OnePermitAtATime
             | Mutant::TrustsRestarts => return Self::Instances,
@@ -136,8 +140,10 @@ impl Setup {
         let mut swarm = Swarm::default();
         swarm.outside = is_remote.then_some(true);
         swarm.harsh_world = matches!(self, Self::Harsh | Self::HarshAndCalm);
-        swarm.checks_progress =
-            !matches!(self, Self::Ideal | Self::FullDisks | Self::ZooKeeper | Self::PowerLosses);
+        swarm.checks_progress = !matches!(
+            self,
+            Self::Ideal | Self::FullDisks | Self::ZooKeeper | Self::PowerLosses | Self::Pauses
+        );
         match self {
             Self::Ideal | Self::Progress | Self::Harsh => {}
             Self::HarshAndCalm => {
@@ -162,6 +168,11 @@ impl Setup {
                 swarm.faults = Faults::none()
                     .every(FaultKind::Isolation, interval)
                     .every(FaultKind::Loss, interval);
+            }
+            Self::Pauses => {
+                swarm.nodes = Some(5);
+                let pauses = Faults::none().every(FaultKind::Pause, Duration::from_millis(700));
+                swarm.faults = pauses.outage_max(Duration::from_secs(3));
             }
             Self::EvenVoters => {
                 swarm.nodes = Some(4);

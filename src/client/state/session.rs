@@ -17,6 +17,7 @@ use crate::{
     id::{Secret, SessionId},
     mutant::Mutant,
     request::Detach,
+    time::as_micros,
 };
 
 /// The credentials for attaching a session elsewhere. Protect the secret like a password.
@@ -42,7 +43,7 @@ impl SessionKey {
 pub(crate) struct SessionCell {
     pub(crate) id: SessionId,
     pub(crate) secret: Secret,
-    pub(crate) ttl: Duration,
+    ttl_us: AtomicU64,
     pub(crate) epoch: AtomicU64,
     /// Closed by a write that the host refuses. It withholds the queued writes behind that one.
     pub(crate) host_gate: RefusalGate,
@@ -61,7 +62,7 @@ impl SessionCell {
         Self {
             id: key.session,
             secret: key.secret,
-            ttl,
+            ttl_us: AtomicU64::new(as_micros(ttl)),
             epoch: AtomicU64::new(key.epoch),
             host_gate: RefusalGate::default(),
             mailbox_gate: RefusalGate::default(),
@@ -69,6 +70,14 @@ impl SessionCell {
             over: AtomicU8::new(0),
             closing: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn ttl(&self) -> Duration {
+        Duration::from_micros(self.ttl_us.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_ttl(&self, ttl: Duration) {
+        self.ttl_us.store(as_micros(ttl), Ordering::Relaxed);
     }
 
     /// Returns whether a queued write must be withheld. Only a caller that has read a refusal knows

@@ -132,6 +132,9 @@ impl Dispatcher {
                 self.submit(request, promise, waiter, endpoint);
             }
             Call::Close { session, promise } => self.close(&session, promise, endpoint),
+            Call::Shorten { session, ttl } => {
+                self.routes.sessions.shorten(endpoint, &session, ttl, self.now);
+            }
             Call::Leave(cell) => {
                 cell.end(Detach::Moved);
                 if self.routes.sessions.is_of_handle(&cell) {
@@ -188,10 +191,16 @@ impl Dispatcher {
             Output::Renewed { session, epoch, until } => {
                 match self.routes.sessions.owner(session, epoch) {
                     Some(Owner::Handle(handle)) => {
-                        handle.cell.expiry.renew(until, &self.shared.clock)
+                        handle.cell.expiry.renew(until, &self.shared.clock);
+                        let logger = || self.shared.logger();
+                        self.routes.sessions.renewed(endpoint, session, self.now, logger);
                     }
                     Some(&Owner::Connection(client)) => {
-                        self.routes.route(client, Routed::Renewed { session, lease: None, until });
+                        // A session that has ended since is about to be detached.
+                        let Some(ttl) = endpoint.session_ttl(session) else { return };
+                        let asked =
+                            until.saturating_sub(endpoint.earliest_end(Duration::ZERO, ttl));
+                        self.routes.route(client, Routed::Renewed { session, until, asked, ttl });
                     }
                     None => {}
                 }
@@ -204,8 +213,7 @@ impl Dispatcher {
                         }
                     }
                     Some(&Owner::Connection(client)) => {
-                        let lease = Some(lease);
-                        self.routes.route(client, Routed::Renewed { session, lease, until });
+                        self.routes.route(client, Routed::LeaseRenewed { session, lease, until });
                     }
                     None => {}
                 }

@@ -149,6 +149,7 @@ impl Host {
         let tick_interval = config.tick_interval();
         let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
         *shared.request_timeout.lock() = request_timeout;
+        shared.configure(&config);
         let id = config.id();
         let server = Server::new(config.frame_bytes_max.unwrap_or(usize::MAX), restored.boot.nonce);
         let (healing, mut node) = if heals {
@@ -220,8 +221,10 @@ impl Host {
     pub(super) fn simulate(&mut self, clock: Clock, random: RandomSource) {
         let mailbox = Arc::clone(&self.shared.mailbox);
         mailbox.signal().simulate();
-        self.shared = Arc::new(Shared::new(mailbox, clock));
+        let before = std::mem::replace(&mut self.shared, Arc::new(Shared::new(mailbox, clock)));
         *self.shared.request_timeout.lock() = self.request_timeout;
+        *self.shared.fast_takeover.lock() = *before.fast_takeover.lock();
+        self.shared.set_logger(before.logger());
         self.turn_clock = None;
         self.set_random(random);
     }

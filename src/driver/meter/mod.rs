@@ -80,6 +80,7 @@ impl Meter {
         drain: impl FnOnce(&mut Node) -> Option<Ready>,
     ) -> Option<Ready> {
         let (began, applied, last) = (clock.now(), node.applied_index(), node.last_index());
+        self.watch_events += node.take_shared_event_count();
         let ready = drain(node);
         if node.applied_index() > applied {
             self.apply.record(clock.now().saturating_sub(began));

@@ -157,7 +157,7 @@ impl Gateways {
     ) {
         match routed {
             Routed::Answer(_, output) => self.answer(id, output, node, routes),
-            Routed::Renewed { lease: None, until, .. } => {
+            Routed::Renewed { until, .. } => {
                 self.deliver(id, GatewayAnswer::Renewed(until));
             }
             Routed::Detached { cause, .. } => self.detached(id, cause),
@@ -167,7 +167,7 @@ impl Gateways {
             }
             // Gateways have no additional leases or progress notifications, and only transactions
             // without a session are refused late.
-            Routed::Renewed { lease: Some(_), .. }
+            Routed::LeaseRenewed { .. }
             | Routed::LeaseEnded { .. }
             | Routed::Progress(..)
             | Routed::Refused(..) => {}

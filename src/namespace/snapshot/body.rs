@@ -95,6 +95,10 @@ impl Body {
             !ancestry.is_restored() || release >= Release::V0_3,
             "a restored cluster must use the rules of release 0.3 or later",
         )?;
+        check(
+            !head.allows_short_sessions || release >= Release::V0_5,
+            "short sessions need the rules of release 0.5 or later",
+        )?;
         let body = Self {
             state: Frozen {
                 parameters,
@@ -102,6 +106,7 @@ impl Body {
                 release,
                 lineage: lineage.ok_or("the lineage is not valid")?,
                 ancestry,
+                allows_short_sessions: head.allows_short_sessions,
                 zxid: Zxid::new(head.zxid),
                 clock_us: head.clock_us,
                 wall_ms: head.wall_ms,
@@ -178,10 +183,16 @@ impl Body {
             .map(SecretHash)
             .map_err(|_| "the session's secret hash must be 32 bytes long")?;
         check(state.sessions.with_secret(secret).is_none(), "two sessions have the same secret")?;
+        // A session that was shortened keeps the deadline of its earlier TTL.
+        let (ttl_us_min, longest_us) = if state.allows_short_sessions {
+            (parameters.ttl_us_min.min(parameters.short_ttl_us_min()), parameters.ttl_us_max)
+        } else {
+            (parameters.ttl_us_min, record.ttl_us)
+        };
         let deadline_us_max =
-            state.clock_us.saturating_add(parameters.tick_us).saturating_add(record.ttl_us);
+            state.clock_us.saturating_add(parameters.tick_us).saturating_add(longest_us);
         check(
-            (parameters.ttl_us_min..=parameters.ttl_us_max).contains(&record.ttl_us)
+            (ttl_us_min..=parameters.ttl_us_max).contains(&record.ttl_us)
                 && record.deadline_us <= deadline_us_max,
             "the session's times are not valid",
         )?;

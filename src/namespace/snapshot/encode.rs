@@ -183,6 +183,7 @@ pub(super) fn encode_head(
         widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,
+        allows_short_sessions: state.allows_short_sessions,
     };
     let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };
     let head_crc = crc32c::crc32c(&head.encode_to_vec());

@@ -45,7 +45,8 @@ fn rule_2_the_digest_covers_everything() {
     changed(&fixture, "a reply that is kept");
     fixture.txn(id, 3, 1, Op::Exists { path: path("/b") });
     changed(&fixture, "a reply that was let go");
-    let keep_alive = KeepAlive { session: id, lease: None, epoch: 1, number: 1, acked: 0 };
+    let keep_alive =
+        KeepAlive { session: id, lease: None, epoch: 1, number: 1, acked: 0, short_ttl_us: None };
     fixture.ns.begin_entry(100, 0);
     fixture.ns.apply(Command::KeepAlives(vec![keep_alive]));
     changed(&fixture, "a keep-alive");

@@ -278,7 +278,7 @@ impl Fixture {
         epoch: u64,
         number: u64,
     ) -> bool {
-        let item = KeepAlive { session, lease, epoch, number, acked: 0 };
+        let item = KeepAlive { session, lease, epoch, number, acked: 0, short_ttl_us: None };
         match self.ns.apply(Command::KeepAlives(vec![item])) {
             Applied::KeepAlives { accepted, .. } => accepted == [item],
             other => panic!("{other:?}"),

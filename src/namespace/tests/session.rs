@@ -1,7 +1,10 @@
 //! Sessions: exactly once, keep-alives and the clock (docs/design/sessions.md).
 
 use super::*;
-use crate::op::{DigestId, Identity};
+use crate::{
+    op::{DigestId, Identity},
+    release::Release,
+};
 
 #[test]
 fn rule_7_a_number_applies_once_and_in_order() {
@@ -202,7 +205,8 @@ fn keep_alives_carry_the_watermark() {
     let id = fixture.open(1, SECOND);
     fixture.txn(id, 1, 0, set("/", "", None));
     fixture.txn(id, 2, 0, set("/", "", None));
-    let item = KeepAlive { session: id, lease: None, epoch: 1, number: 1, acked: 1 };
+    let item =
+        KeepAlive { session: id, lease: None, epoch: 1, number: 1, acked: 1, short_ttl_us: None };
     let stranger = KeepAlive { session: SessionId::new(77).unwrap(), ..item };
     let applied = fixture.ns.apply(Command::KeepAlives(vec![stranger, item]));
     let expected = Applied::KeepAlives { accepted: vec![item], refused: vec![stranger] };
@@ -210,6 +214,36 @@ fn keep_alives_carry_the_watermark() {
     assert_eq!(fixture.ns.session(id).unwrap().acked, 1);
     assert_eq!(fixture.ns.cached_reply(id, 1), None);
     assert!(fixture.ns.cached_reply(id, 2).is_some());
+}
+
+#[test]
+fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is_allowed() {
+    let mut fixture = Fixture::new();
+    let sessions = [fixture.open(1, SECOND), fixture.open(2, 3 * SECOND)];
+    let deadline_us = fixture.deadline(sessions[0]);
+    let ask = |fixture: &mut Fixture, number| {
+        let short_ttl_us = std::num::NonZeroU64::new(1);
+        let item =
+            |session| KeepAlive { session, lease: None, epoch: 1, number, acked: 0, short_ttl_us };
+        fixture.ns.apply(Command::KeepAlives(sessions.map(item).into()));
+        (sessions.map(|id| fixture.ns.session_ttl_us(id).unwrap()), fixture.ns.renewal_us())
+    };
+    let regular = ([2 * SECOND, 3 * SECOND], SECOND / 2);
+    for (number, release) in [(1, Release::V0_4), (2, Release::V0_5)] {
+        fixture.ns.apply(Command::AllowShortSessions);
+        fixture.ns.apply(Command::RaiseRelease { origin: None, release });
+        assert_eq!(ask(&mut fixture, number), regular);
+    }
+    let digest = fixture.ns.digest();
+    fixture.ns.apply(Command::AllowShortSessions);
+    assert_ne!(fixture.ns.digest(), digest);
+    assert_eq!(ask(&mut fixture, 3), ([SECOND / 2, 3 * SECOND], SECOND / 20));
+    assert_eq!(fixture.deadline(sessions[0]), deadline_us, "its client may rely on it");
+    #[cfg(feature = "tcp")]
+    {
+        fixture.ns.apply(Command::CloseSession { session: sessions[1], epoch: 1, seq: 1 });
+        assert_eq!(fixture.ns.longest_ttl().as_secs(), 2, "a rescue waits for that promise");
+    }
 }
 
 #[test]
@@ -343,7 +377,7 @@ impl Fixture {
     }
 
     fn keep_alive(&mut self, session: SessionId, epoch: u64, number: u64) -> bool {
-        let item = KeepAlive { session, lease: None, epoch, number, acked: 0 };
+        let item = KeepAlive { session, lease: None, epoch, number, acked: 0, short_ttl_us: None };
         match self.ns.apply(Command::KeepAlives(vec![item])) {
             Applied::KeepAlives { accepted, refused } => {
                 assert_eq!(accepted.len() + refused.len(), 1);

@@ -157,7 +157,9 @@ impl Node {
             }
             Applied::KeepAlives { accepted, .. } => {
                 for keep_alive in accepted {
-                    if let Some((sent, ttl_us)) = self.pending.keep_alives.committed(&keep_alive) {
+                    let ttl_us = || self.namespace.session_ttl_us(keep_alive.session);
+                    let committed = self.pending.keep_alives.committed(&keep_alive, ttl_us);
+                    if let Some((sent, ttl_us)) = committed {
                         let late = Mutant::PromiseFromArrival.active();
                         let until =
                             self.until(if late { self.clock.now.mono } else { sent }, ttl_us);

@@ -277,7 +277,7 @@ impl Node {
         let Some(leadership) = &mut self.leadership else {
             return;
         };
-        let renewal_us = self.namespace.parameters().renewal_us;
+        let renewal_us = self.namespace.renewal_us();
         let mut clock_due = leadership.renewal_due(renewal_us, self.namespace.has_deadlines());
         let clock_us = self.namespace.clock_us() + leadership.waiting_us;
         if clock_due {
@@ -378,5 +378,24 @@ mod tests {
                 .is_some()
         );
         assert!(leadership.has_room(10, 4));
+    }
+
+    #[test]
+    fn renewals_do_not_wait_for_a_slow_member_and_the_commands_of_clients_do() {
+        let now = Now { mono: Duration::ZERO, wall_ms: 0 };
+        let slow = NodeId::new(2).unwrap();
+        let mut leadership = Leadership::default();
+        leadership.pace.proposed(1, 1 << 20, now.mono);
+        leadership.pace.update([(slow, 0)].into_iter(), now.mono);
+        leadership.push(Bytes::from_static(b"a write"));
+        assert_eq!(leadership.take_entry(1 << 20, now, false), None);
+        let session = SessionId::new(1).unwrap();
+        let keep_alive =
+            KeepAlive { session, lease: None, epoch: 1, number: 1, acked: 0, short_ttl_us: None };
+        leadership.hold(keep_alive);
+        leadership.renew(Vec::new());
+        let renewal = Entry::encode(0, 0, &[Command::KeepAlives(vec![keep_alive]).encode()]);
+        assert_eq!(leadership.take_entry(1 << 20, now, false), Some(renewal));
+        assert_eq!(leadership.take_entry(1 << 20, now, false), None);
     }
 }

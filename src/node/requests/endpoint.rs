@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
-    node::Node,
+    node::{Node, requests::watches::Lane},
     op::EventList,
     request::{Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
     time::as_micros,
@@ -37,11 +37,17 @@ impl Endpoint for Node {
     }
 
     fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
-        Endpoint::watch(self, watch)
+        let armed = self.watch_in(watch, Some(Lane::Claim)).map(|armed| armed.id);
+        self.counted(armed)
     }
 
     fn take_shared_events(&mut self) -> EventList {
-        self.watches.sharing.take()
+        let events = self.watches.sharing.take();
+        #[cfg(feature = "metrics")]
+        {
+            self.watches.sharing.taken_events += events.len() as u64;
+        }
+        events
     }
 
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
@@ -74,6 +80,14 @@ impl Endpoint for Node {
         self.scans.end(zxid);
     }
 
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
+        self.pending.keep_alives.shorten(session, as_micros(ttl));
+    }
+
+    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
+        self.namespace.session_ttl_us(session).map(Duration::from_micros)
+    }
+
     fn leave_session(&mut self, _: SessionId) {}
 
     fn may_draw_again(&mut self, _: Ticket) {}
@@ -93,6 +107,25 @@ impl Endpoint for Node {
 }
 
 impl Node {
+    /// Returns the number of events that were delivered in shared lists since the last call.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn take_shared_event_count(&mut self) -> u64 {
+        std::mem::take(&mut self.watches.sharing.taken_events)
+    }
+
+    /// Registers a watch of a remote client on a claim, and returns the tree at that moment.
+    #[cfg(feature = "driver")]
+    pub(crate) fn arm_claim(
+        &mut self,
+        watch: Watch,
+    ) -> Result<(WatchId, Option<View>), SubmitError> {
+        if watch.from.is_none() {
+            self.check_floor()?;
+        }
+        let armed = self.watch_in(watch, Some(Lane::Claim));
+        self.counted(armed.map(|armed| (armed.id, Some(armed.view))))
+    }
+
     /// Counts the request if it was rejected.
     #[cfg(feature = "metrics")]
     fn counted<T>(&mut self, taken: Result<T, SubmitError>) -> Result<T, SubmitError> {

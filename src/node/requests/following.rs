@@ -10,6 +10,7 @@ use crate::{
         replication::leader::{Leadership, fitting},
         requests::{pending::outbox::Outbox, replay::ReplayWindows, rounds::RoundRequest},
     },
+    release::Release,
     request::listed,
     wire::{Body, Forward},
 };
@@ -115,6 +116,27 @@ impl Node {
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
             self.send(leader, Body::ReadIndex { context, is_deferrable });
+        }
+    }
+
+    /// Asks the leader to allow short sessions, until it has, if this member is configured for them.
+    pub(in crate::node) fn tick_fast_takeover(&mut self) {
+        let is_due = self.config.fast_takeover.is_some()
+            && !self.namespace.allows_short_sessions()
+            && self.namespace.release() >= Release::V0_5
+            && self.clock.tick % u64::from(self.config.heartbeat_ticks) == 0;
+        let Some(leader) = self.following.leader.filter(|_| is_due) else { return };
+        let command = Command::AllowShortSessions.encode();
+        let bytes_max = self.config.limits.pending_bytes_max;
+        match &mut self.leadership {
+            Some(leadership) if leadership.has_room(command.len(), bytes_max) => {
+                leadership.push(command);
+            }
+            None if leader != self.config.id => {
+                let number = self.following.next_number();
+                self.send_forward(leader, number, command);
+            }
+            _ => {}
         }
     }
 

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
+    num::NonZeroU64,
     time::Duration,
 };
 
@@ -29,6 +30,8 @@ pub(crate) struct KeepAlives {
     resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
     /// The time within which a keep-alive commits, unless it is lost.
     commit_timeout: Duration,
+    /// Whether the log may contain a request for a short TTL.
+    allows_short_sessions: bool,
 }
 
 /// The keep-alives of one session or lease.
@@ -36,6 +39,8 @@ pub(crate) struct KeepAlives {
 struct Renewals {
     epoch: u64,
     ttl_us: u64,
+    /// The short TTL that the client has asked for.
+    short_ttl_us: Option<NonZeroU64>,
     /// The number of the newest keep-alive.
     number: u64,
     /// The number and submission time of each uncommitted keep-alive.
@@ -52,6 +57,7 @@ impl Node {
         let renewal_interval = Duration::from_micros(self.namespace.parameters().renewal_us);
         let keep_alives = &mut self.pending.keep_alives;
         keep_alives.commit_timeout = renewal_interval + self.config.election_timeout();
+        keep_alives.allows_short_sessions = self.namespace.allows_short_sessions();
         keep_alives.resend_due(self.clock.now.mono);
     }
 }
@@ -65,9 +71,23 @@ impl KeepAlives {
         epoch: u64,
         ttl_us: u64,
     ) {
-        let renewals =
-            Renewals { epoch, ttl_us, number: 0, sent: VecDeque::new(), acked: 0, resend_at: None };
-        self.renewals.entry((session, lease)).or_insert(renewals);
+        self.renewals.entry((session, lease)).or_insert(Renewals {
+            epoch,
+            ttl_us,
+            short_ttl_us: None,
+            number: 0,
+            sent: VecDeque::new(),
+            acked: 0,
+            resend_at: None,
+        });
+    }
+
+    /// Makes the later keep-alives of a session ask for a short TTL.
+    #[cfg(feature = "driver")]
+    pub(crate) fn shorten(&mut self, session: SessionId, ttl_us: u64) {
+        if let Some(renewals) = self.renewals.get_mut(&(session, None)) {
+            renewals.short_ttl_us = NonZeroU64::new(ttl_us.max(1));
+        }
     }
 
     /// Numbers and queues a keep-alive. Does nothing if the session or lease is not tracked.
@@ -103,7 +123,9 @@ impl KeepAlives {
     fn send_newest(&mut self, session: SessionId, lease: Option<LeaseId>, now: Duration) {
         let renewals = &self.renewals[&(session, lease)];
         let &Renewals { epoch, number, acked, .. } = renewals;
-        self.outbox.insert((session, lease), KeepAlive { session, lease, epoch, number, acked });
+        let short_ttl_us = renewals.short_ttl_us.filter(|_| self.allows_short_sessions);
+        let keep_alive = KeepAlive { session, lease, epoch, number, acked, short_ttl_us };
+        self.outbox.insert((session, lease), keep_alive);
         let ttl = Duration::from_micros(renewals.ttl_us);
         let next = now.saturating_add(self.commit_timeout.min(ttl / 6).max(RESEND_DELAY_MIN));
         // A client that is alive has submitted another one by then. The lease of one that has died
@@ -134,7 +156,8 @@ impl KeepAlives {
         for (&(session, lease), renewals) in &self.renewals {
             if let Some(&(number, _)) = renewals.sent.back() {
                 let (epoch, acked) = (renewals.epoch, acked(session));
-                let keep_alive = KeepAlive { session, lease, epoch, number, acked };
+                let short_ttl_us = renewals.short_ttl_us.filter(|_| self.allows_short_sessions);
+                let keep_alive = KeepAlive { session, lease, epoch, number, acked, short_ttl_us };
                 self.outbox.insert((session, lease), keep_alive);
             }
         }
@@ -155,11 +178,18 @@ impl KeepAlives {
     }
 
     /// Handles a committed keep-alive. Returns the submission time of the newest keep-alive that it
-    /// covers, and the TTL.
-    pub(crate) fn committed(&mut self, keep_alive: &KeepAlive) -> Option<(Duration, u64)> {
+    /// covers, and the TTL. `session_ttl_us` is that of its session, which may have been shortened.
+    pub(crate) fn committed(
+        &mut self,
+        keep_alive: &KeepAlive,
+        session_ttl_us: impl FnOnce() -> Option<u64>,
+    ) -> Option<(Duration, u64)> {
         let renewals = self.renewals.get_mut(&(keep_alive.session, keep_alive.lease))?;
         if renewals.epoch != keep_alive.epoch {
             return None;
+        }
+        if keep_alive.lease.is_none() {
+            renewals.ttl_us = session_ttl_us()?;
         }
         let mut asked = None;
         while let Some(&(number, at)) = renewals.sent.front() {

@@ -5,6 +5,7 @@
 //! no longer reaches back that far, the watch ends with `Compacted`, so events are never skipped
 //! silently.
 
+mod runnable;
 mod sharing;
 
 use std::{
@@ -15,7 +16,11 @@ use std::{
 
 use foldhash::fast::FixedState;
 
-use self::sharing::{Sharing, Transaction};
+pub(in crate::node) use self::runnable::Lane;
+use self::{
+    runnable::Runnable,
+    sharing::{Sharing, Transaction},
+};
 use crate::{
     cost::{self, Spent, Unit},
     flow::{Budget, Stage},
@@ -34,10 +39,7 @@ pub(crate) struct Watches {
     by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
-    /// Lagging watches that have credit to catch up.
-    runnable: BTreeSet<WatchId>,
-    /// The lowest id whose turn it is to catch up.
-    next_runnable: u64,
+    runnable: Runnable,
     /// Watches that end when their session is detached.
     by_session: BTreeSet<(SessionId, WatchId)>,
     /// Watches with periodic progress notifications, by the tick of their next check.
@@ -58,6 +60,7 @@ struct Cursor {
     /// Every event up to this zxid has been delivered or does not match.
     last: Zxid,
     lags: bool,
+    lane: Lane,
     /// Whether this is a one-shot watch that has fired.
     fired: bool,
     /// Whether a progress notification has been requested.
@@ -71,19 +74,22 @@ struct Cursor {
 }
 
 impl Watches {
-    /// Adds a watch for the changes after `from`. `zxid` is the last applied transaction.
+    /// Adds a watch for the changes after `from`.
     pub(crate) fn insert(
         &mut self,
         id: WatchId,
         watch: Watch,
         who: Identities,
         from: Zxid,
-        zxid: Zxid,
+        lane: Lane,
+        namespace: &Namespace,
     ) {
         self.enter_index(id, &watch.filter);
-        let lags = from < zxid && !Mutant::WatchStartsLate.active();
+        let lags = from < namespace.zxid()
+            && !has_no_events(&watch.filter, from, namespace)
+            && !Mutant::WatchStartsLate.active();
         if lags && watch.credit > 0 {
-            self.runnable.insert(id);
+            self.runnable.insert(id, lane);
         }
         let session = watch.caller.session();
         self.by_session.extend(session.map(|session| (session, id)));
@@ -94,6 +100,7 @@ impl Watches {
             who,
             last: from,
             lags,
+            lane,
             fired: false,
             progress_requested: false,
             notified: from,
@@ -107,7 +114,7 @@ impl Watches {
         let Some(cursor) = self.cursors.remove(&id) else {
             return;
         };
-        self.runnable.remove(&id);
+        self.runnable.remove(id);
         if let Some(session) = cursor.watch.caller.session() {
             self.by_session.remove(&(session, id));
         }
@@ -122,7 +129,7 @@ impl Watches {
         if let Some(cursor) = self.cursors.get_mut(&id) {
             cursor.watch.credit = cursor.watch.credit.saturating_add(events);
             if cursor.lags && cursor.watch.credit > 0 && !Mutant::WatchFallsSilent.active() {
-                self.runnable.insert(id);
+                self.runnable.insert(id, cursor.lane);
             }
         }
     }
@@ -146,7 +153,7 @@ impl Watches {
         self.tick = tick;
         self.sharing.prune();
         if Mutant::EventsLate.active() {
-            self.runnable.extend(self.cursors.keys());
+            self.cursors.iter().for_each(|(id, cursor)| self.runnable.insert(*id, cursor.lane));
         }
         for _ in 0..PROGRESS_PER_TICK {
             let Some(&(due, id)) = self.by_progress.first().filter(|(due, _)| *due <= tick) else {
@@ -254,12 +261,10 @@ impl Watches {
         let began = Spent::now();
         let has_budget = || budget.allows(Stage::Events, began.elapsed());
         while has_budget() {
-            let later = self.runnable.range(WatchId(self.next_runnable)..).next();
-            let Some(&id) = later.or(self.runnable.first()) else { break };
-            if self.advance(id, namespace, has_budget, out) {
-                self.runnable.remove(&id);
+            let Some(id) = self.runnable.pop() else { break };
+            if !self.advance(id, namespace, has_budget, out) {
+                self.runnable.insert(id, self.cursors[&id].lane);
             }
-            self.next_runnable = id.0 + 1;
         }
         budget.charge(Stage::Events, began.elapsed());
     }
@@ -280,10 +285,7 @@ impl Watches {
             out.push(Output::WatchEnded { watch: id, cause });
             return true;
         };
-        // Each contender watches its znode from that znode's creation. Reading the history for each
-        // of them would make a burst take quadratic time.
-        let has_no_events = matches!(&cursor.watch.filter, Filter::Node(path)
-            if namespace.is_unchanged_since(path, cursor.last));
+        let has_no_events = has_no_events(&cursor.watch.filter, cursor.last, namespace);
         let mut history = history.take_while(|_| !has_no_events).peekable();
         while let Some(zxid) = history.peek().map(|change| change.zxid) {
             if cursor.watch.credit == 0 {
@@ -319,8 +321,17 @@ impl Watches {
             return Duration::ZERO;
         }
         let mut events = 0;
-        for path in txn.ops().filter_map(changed_path) {
-            self.each_match(EventKind::Created, path, |ids| events += ids.len());
+        for op in txn.ops() {
+            // Any child stands for a new znode, whose name may not be known yet.
+            let created = match op {
+                Op::Create { path, .. } => {
+                    Path::new(path.parent_str()).and_then(|up| up.join("a")).ok()
+                }
+                _ => None,
+            };
+            if let Some(path) = created.as_ref().or(changed_path(op)) {
+                self.each_match(EventKind::Created, path, |ids| events += ids.len());
+            }
         }
         // Each event also wakes its reader.
         Unit::Change.time(if events > FEW_WATCHES { events as u64 } else { 0 })
@@ -336,7 +347,7 @@ impl Watches {
             }
             cursor.lags = true;
             if cursor.watch.credit > 0 {
-                self.runnable.insert(id);
+                self.runnable.insert(id, cursor.lane);
             }
         }
     }
@@ -447,6 +458,14 @@ impl Cursor {
         self.watch.credit -= 1;
         out.push(Output::Progress { watch: id, zxid });
     }
+}
+
+/// Returns `true` only if no change after `from` matches `filter`.
+///
+/// Each contender watches its znode from that znode's creation. Reading the history for each of
+/// them would make a burst take quadratic time.
+fn has_no_events(filter: &Filter, from: Zxid, namespace: &Namespace) -> bool {
+    matches!(filter, Filter::Node(path) if namespace.is_unchanged_since(path, from))
 }
 
 /// Returns the path of the znode that an operation can write again and again.

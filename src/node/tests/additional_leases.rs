@@ -232,7 +232,7 @@ fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_reported() {
         cluster.run(8);
         let number = 1_000 + cluster.nodes[&leader].log.applied;
         let (lease, epoch, acked) = (Some(stays), 1, 0);
-        let renewal = KeepAlive { session, lease, epoch, number, acked };
+        let renewal = KeepAlive { session, lease, epoch, number, acked, short_ttl_us: None };
         cluster.node(leader).leadership.as_mut().expect("leads").hold(renewal);
     }
     super::snapshots::fill(&mut cluster, leader, "more", 100);

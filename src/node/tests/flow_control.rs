@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Path,
-    op::{Acl, Children, Filter, Grant, Identity, List, OpError, Principal, Rights},
+    op::{Acl, Children, Detail, Filter, Grant, Identity, List, OpError, Principal, Rights},
 };
 
 const TTL: Duration = Duration::from_secs(10);
@@ -208,4 +208,45 @@ fn the_znodes_that_the_lists_of_a_transaction_skip_are_limited() {
         panic!("the sixth list exceeds the limit");
     };
     assert!(matches!(*cause, OpError::Limit { max: 10, .. }), "{cause:?}");
+}
+
+#[test]
+fn a_higher_limit_for_deletions_lets_lists_skip_no_more() {
+    let limits = Limits { subtree_nodes_max: 1 << 20, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let at = cluster.elect();
+    cluster.write(at, Txn::all((0..1_600).map(|n| put(&format!("/a/{n}"), 0)))).unwrap();
+    let list = Op::List(List::of(path("/a")).only(Children::Ephemeral));
+    let error = cluster.write(at, Txn::all(vec![list; 2_000])).unwrap_err();
+    assert!(matches!(error, RequestError::Op(OpError::InTxn { index: 100, .. })), "{error:?}");
+}
+
+#[test]
+fn no_state_is_offered_to_a_peer_within_an_entry() {
+    let (mut cluster, at) = filled(1, 3_000);
+    let is_offered = |cluster: &mut Cluster| {
+        let node = cluster.node(at);
+        let meta = node.membership.meta(node.log.applied, node.log.term);
+        node.offer_snapshot(id(2), &meta);
+        node.transfers.outgoing.contains_key(&id(2))
+    };
+    pause_within_entry(&mut cluster, at);
+    assert!(!is_offered(&mut cluster), "the peer would apply the first commands twice");
+    finish(&mut cluster);
+    assert!(is_offered(&mut cluster));
+}
+
+#[test]
+fn watches_share_events_only_if_they_want_the_same_detail() {
+    let (mut cluster, at) = filled(1, 20);
+    for detail in [Detail::Path, Detail::BeforeAndAfter, Detail::Path] {
+        let watch = Watch { detail, ..Watch::of(Filter::Subtree(path("/a")), 100) };
+        cluster.node(at).watch(watch).unwrap();
+    }
+    cluster.write(at, Op::DeleteTree { path: path("/a") }.into()).unwrap();
+    let has_content = cluster.outputs[&at].iter().filter_map(|output| match output {
+        Output::Events { events, .. } => Some(events[0].before.is_some()),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(has_content), [false, true, false]);
 }

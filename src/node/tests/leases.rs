@@ -111,6 +111,7 @@ fn rule_10_keep_alives_of_any_number_fit_into_frames() {
     let before = cluster.nodes[&at].namespace.clock_us();
     for n in 0..200_000 {
         let held = crate::command::KeepAlive {
+            short_ttl_us: None,
             session: SessionId::new((1 << 55) + n).expect("valid"),
             lease: Some(LeaseId::new((1 << 54) + n).expect("valid")),
             epoch: 1 << 40,

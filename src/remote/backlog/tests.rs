@@ -175,3 +175,13 @@ fn the_end_of_a_session_follows_its_responses() {
     });
     assert_eq!(sent(&mut backlog), [2, 3, 4, 0]);
 }
+
+#[test]
+fn events_without_data_count_against_the_limit() {
+    let mut backlog = backlog();
+    let queued = (1..1_000).find(|zxid| {
+        backlog.push(deletion(*zxid, 1_000, 0));
+        backlog.has_too_many_events()
+    });
+    assert!(queued.is_some_and(|transactions| transactions > 100), "{queued:?}");
+}

@@ -55,12 +55,18 @@ impl KeptLease {
         }
     }
 
+    pub(super) fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
     pub(super) fn disconnected(&mut self) {
         self.is_due |= self.waiting_since.take().is_some();
     }
 
     /// Records a renewal by an attach request that was sent at `sent_at`.
-    pub(super) fn attached(&mut self, sent_at: Duration) {
+    pub(super) fn attached(&mut self, sent_at: Duration, ttl: Duration) {
+        // The confirmation of a shorter TTL may have been lost with the last connection.
+        self.ttl = self.ttl.min(ttl);
         self.is_due &= self.requested_at > sent_at;
         self.confirmed_at = self.confirmed_at.max(sent_at);
     }
@@ -171,7 +177,17 @@ impl Link {
         number
     }
 
-    pub(super) fn renewed(&mut self, number: u64) {
+    /// Asks the member for the short TTL of a session, if it has asked for one.
+    pub(super) fn send_short_ttl(&mut self, session: SessionId) {
+        let its = self.sessions.get(&session).filter(|its| self.is_up() && its.is_attached());
+        let Some(its) = its.filter(|_| self.member_version >= SHORTENING_VERSION) else { return };
+        let Some(ttl) = its.short_ttl else { return };
+        let what = ClientPayload::Shorten { session, epoch: its.epoch, ttl };
+        self.out.push_back(ClientMessage { number: 0, what });
+    }
+
+    /// Handles the confirmation of a keep-alive, which names the TTL if that has been lowered.
+    pub(super) fn renewed(&mut self, number: u64, short_ttl: Option<Duration>) {
         let Some(Renewal { session, lease, sent_at }) = self.renewals.remove(&number) else {
             return;
         };
@@ -180,6 +196,7 @@ impl Link {
         let Some(kept) = its.leases.get_mut(&lease) else { return };
         kept.waiting_since = (kept.sent_at > sent_at).then_some(kept.sent_at);
         kept.confirmed_at = kept.confirmed_at.max(sent_at);
+        kept.ttl = kept.ttl.min(short_ttl.unwrap_or(Duration::MAX));
         let ttl = kept.ttl;
         let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
         self.excuse_probe();
@@ -273,6 +290,21 @@ impl Link {
     }
 }
 
+/// The first version of the protocol in which a session can ask for a short TTL.
+const SHORTENING_VERSION: u32 = 4;
 /// The least timeout of a keep-alive, if the TTL allows it. Members batch keep-alives.
 const RENEWAL_MAX: Duration = Duration::from_millis(800);
 const RENEWALS_KEPT: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attachment_tells_of_a_short_ttl_whose_confirmation_was_lost() {
+        let short = Duration::from_millis(500);
+        let mut lease = KeptLease::new(4 * short, Duration::ZERO);
+        lease.attached(short, short);
+        assert_eq!(lease.ttl(), short);
+    }
+}

@@ -46,8 +46,8 @@ use self::{
 use crate::{
     id::{ClusterId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
-    namespace::View,
-    op::{EventList, Identities},
+    namespace::{View, outcome_bytes},
+    op::{EventList, Identities, Outcome},
     release::Release,
     remote::{
         ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, ServerMessage,
@@ -419,6 +419,9 @@ impl Link {
     fn handle_message(&mut self, message: ServerMessage) {
         let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
         self.window.answered(number, self.now);
+        if let ServerPayload::Reply { result: Ok(Some(listed @ Outcome::Listed(_))), .. } = &what {
+            self.window.listed(outcome_bytes(listed));
+        }
         if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
             && !self.is_needed_while_leaving(number, &what)
         {
@@ -450,7 +453,8 @@ impl Link {
             ServerPayload::Found { zxid, outcome } => self.found(number, zxid, outcome),
             ServerPayload::Attached(attachment) => self.attached(number, attachment),
             ServerPayload::Refused(error) => self.refused(number, error),
-            ServerPayload::Renewed => self.renewed(number),
+            ServerPayload::Renewed => self.renewed(number, None),
+            ServerPayload::RenewedFor(ttl) => self.renewed(number, Some(ttl)),
             ServerPayload::LeaseEnded { session, lease } => self.lease_ended(session, lease),
             ServerPayload::Detached { session, epoch, cause } => {
                 self.detached(session, epoch, cause)
@@ -703,6 +707,17 @@ impl Endpoint for Link {
         if self.is_up() && self.check_version(Release::V0_5).is_ok() {
             self.out.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
         }
+    }
+
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
+        if let Some(its) = self.sessions.get_mut(&session) {
+            its.short_ttl = Some(ttl);
+        }
+        self.send_short_ttl(session);
+    }
+
+    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
+        Some(self.sessions.get(&session)?.leases.get(&None)?.ttl())
     }
 
     fn leave_session(&mut self, session: SessionId) {

@@ -26,6 +26,8 @@ pub(super) struct LinkSession {
     pub(super) applied_seq: u64,
     /// The sequence number up to which keep-alives acknowledge the replies.
     pub(super) acked: u64,
+    /// The TTL below the cluster's minimum that the handles have asked for.
+    pub(super) short_ttl: Option<Duration>,
     /// The number of the pending close request.
     pub(super) closed_by: Option<u64>,
     /// The session's own lease under `None`, and its additional leases.
@@ -130,7 +132,7 @@ impl Link {
             }
             its.epoch = epoch;
             its.attached = true;
-            its.leases.entry(None).and_modify(|own| own.attached(requested_at));
+            its.leases.entry(None).and_modify(|own| own.attached(requested_at, ttl));
             self.report_renewal(session, None, until);
         } else if self.remove(number).is_some() {
             let its = LinkSession {
@@ -139,6 +141,7 @@ impl Link {
                 attached: true,
                 applied_seq: last_seq,
                 acked: 0,
+                short_ttl: None,
                 closed_by: None,
                 leases: BTreeMap::from([(None, KeptLease::new(ttl, self.now))]),
             };
@@ -149,6 +152,7 @@ impl Link {
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
             self.emit(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
         }
+        self.send_short_ttl(session);
         self.send_due_keep_alives(session);
         self.arm_all_of(session);
         self.send_all_of(session);

@@ -9,7 +9,7 @@ use crate::{
     flow::{Admission, FairQueue, Flow, Source, Throughput},
     mutant::Mutant,
     remote::{ClientMessage, ClientPayload, backlog::UNANSWERED_MAX},
-    request::{ReadOp, Request},
+    request::{Read, ReadOp, Request},
 };
 
 /// The requests in flight, and those that wait for room.
@@ -24,13 +24,17 @@ pub(super) struct SendWindow {
     answered: Throughput,
     /// Whether a response has arrived since the parked flows were last tried.
     has_answers: bool,
+    /// The number of lists in flight, and the size of a recent response to one of them.
+    lists: usize,
+    list_bytes: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Sent {
     flow: Flow,
     bytes: u64,
     at: Duration,
+    is_list: bool,
 }
 
 /// The bytes that the member has sent, and that it may send.
@@ -45,7 +49,10 @@ pub(super) struct ReceiveWindow {
 impl SendWindow {
     /// Makes room for further requests, if `number` is that of one in flight.
     pub(super) fn answered(&mut self, number: u64, now: Duration) {
-        let Some(Sent { flow, bytes, at }) = self.in_flight.remove(&number) else { return };
+        let Some(Sent { flow, bytes, at, is_list }) = self.in_flight.remove(&number) else {
+            return;
+        };
+        self.lists -= usize::from(is_list);
         self.answered.observe(now.saturating_sub(at), self.bytes);
         self.answered.record(now, bytes);
         self.bytes -= bytes;
@@ -55,6 +62,16 @@ impl SendWindow {
         if *count == 0 {
             self.counts.remove(&flow);
         }
+    }
+
+    /// Records the size of a list that has arrived. A large one counts at once, and small ones
+    /// gradually.
+    pub(super) fn listed(&mut self, bytes: u64) {
+        self.list_bytes = Some(bytes.max(self.expected_list_bytes() / 4 * 3));
+    }
+
+    fn expected_list_bytes(&self) -> u64 {
+        self.list_bytes.unwrap_or(FIRST_LIST_BYTES)
     }
 
     /// Returns whether the request with this number is in the network or at the member.
@@ -82,9 +99,11 @@ impl SendWindow {
         }
     }
 
-    fn sent(&mut self, number: u64, flow: Flow, bytes: u64, now: Duration) {
-        self.answered(number, now);
-        self.in_flight.insert(number, Sent { flow, bytes, at: now });
+    fn sent(&mut self, number: u64, sent: Sent) {
+        let Sent { flow, bytes, at, is_list } = sent;
+        self.answered(number, at);
+        self.in_flight.insert(number, sent);
+        self.lists += usize::from(is_list);
         *self.counts.entry(flow).or_default() += 1;
         self.bytes += bytes;
     }
@@ -94,6 +113,10 @@ impl Link {
     /// Returns the next message to send. Only the requests of the application wait for the window.
     pub(super) fn next_message(&mut self) -> Option<ClientMessage> {
         self.window.answered.expire(self.now);
+        if self.window.lists == 0 && self.window.waiting.is_empty() {
+            // The next lists may be of other znodes.
+            self.window.list_bytes = None;
+        }
         while let Some(message) = self.out.pop_front() {
             if !needs_room(&message.what) {
                 return Some(message);
@@ -130,7 +153,8 @@ impl Link {
     pub(super) fn note_sent(&mut self, message: &ClientMessage) {
         let number = message.number;
         if let Some((flow, bytes)) = self.load_of(number).filter(|_| needs_room(&message.what)) {
-            self.window.sent(number, flow, bytes, self.now);
+            let is_list = matches!(&message.what, ClientPayload::Read(read) if is_list(read));
+            self.window.sent(number, Sent { flow, bytes, at: self.now, is_list });
         }
         if let ClientPayload::Request(Request::OpenSession { secret, .. }) = message.what {
             self.begin_opening(number, secret);
@@ -164,15 +188,22 @@ impl Link {
         }
     }
 
-    /// Returns the flow and the approximate size of a pending request.
+    /// Returns the flow and the approximate size of a pending request. A list counts with its
+    /// response, which later responses cannot pass on the member.
     fn load_of(&self, number: u64) -> Option<(Flow, u64)> {
         let pending = self.pending.get(&number)?;
         let flow = match &pending.what {
             Operation::Request(Request::OpenSession { .. }) => Flow::Openings(Source::Local),
             what => what.session().map_or(Flow::Sessionless(Source::Local), Flow::Session),
         };
-        Some((flow, pending.bytes as u64 + REQUEST_OVERHEAD))
+        let is_list = matches!(&pending.what, Operation::Read(read) if is_list(read));
+        let response = if is_list { self.window.expected_list_bytes() } else { 0 };
+        Some((flow, pending.bytes as u64 + REQUEST_OVERHEAD + response))
     }
+}
+
+fn is_list(read: &Read) -> bool {
+    matches!(read.op, ReadOp::List(_))
 }
 
 /// Returns whether this may be a ping or a probe, which are not pending.
@@ -198,5 +229,7 @@ const SHARED_COUNT_MAX: usize = COUNT_MAX - 96;
 /// A flow is light while it has fewer requests in flight, and its next one has at most this size.
 const LIGHT_COUNT_MAX: usize = 4;
 const LIGHT_BYTES_MAX: u64 = 1 << 10;
+/// The expected size of a list before one has arrived. An idle window then admits 16.
+const FIRST_LIST_BYTES: u64 = 8 << 10;
 /// The approximate size of a request without its paths and data.
 const REQUEST_OVERHEAD: u64 = 32;

@@ -45,6 +45,12 @@ pub(crate) enum ClientPayload {
     /// Allows data to be sent until the frames of the connection have this many bytes in all. Has
     /// no response.
     WindowEnd(u64),
+    /// Makes the later keep-alives of a session ask for a short TTL. Has no response.
+    Shorten {
+        session: SessionId,
+        epoch: u64,
+        ttl: Duration,
+    },
     /// Releases the snapshot of a scan. Has no response.
     EndScan(Zxid),
     /// Allows the watch to deliver this many more events.
@@ -96,6 +102,12 @@ impl ClientPayload {
                 ..watch_to_record(watch)
             }),
             Self::WindowEnd(bytes) => Record::WindowEnd(*bytes),
+            Self::Shorten { session, epoch, ttl } => Record::Shorten(proto::KeepAlive {
+                session: session.as_u64(),
+                epoch: *epoch,
+                short_ttl_us: as_micros(*ttl),
+                ..proto::KeepAlive::default()
+            }),
             Self::EndScan(zxid) => Record::EndScan(zxid.as_u64()),
             Self::Credit(events) => Record::Credit((*events).into()),
             Self::Progress => Record::Progress(true),
@@ -119,6 +131,11 @@ impl ClientPayload {
                 Self::Watch { watch: watch_from_record(record)?, content, in_parts, is_claim }
             }
             Record::WindowEnd(bytes) => Self::WindowEnd(bytes),
+            Record::Shorten(record) => Self::Shorten {
+                session: SessionId::new(record.session)?,
+                epoch: record.epoch,
+                ttl: Duration::from_micros(record.short_ttl_us),
+            },
             Record::EndScan(zxid) => Self::EndScan(Zxid::new(zxid)),
             Record::Credit(events) => Self::Credit(u32::try_from(events).ok()?),
             Record::Progress(_) => Self::Progress,

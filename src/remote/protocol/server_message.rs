@@ -51,6 +51,8 @@ pub(crate) enum ServerPayload {
     Refused(SubmitError),
     /// A keep-alive was committed, or a later one of the same session or lease.
     Renewed,
+    /// The same for a session whose TTL has been lowered to this since it was attached.
+    RenewedFor(Duration),
     LeaseEnded {
         session: SessionId,
         lease: LeaseId,
@@ -153,6 +155,7 @@ impl ServerPayload {
             }),
             Self::Refused(error) => Record::Refused(refused_to_record(error)),
             Self::Renewed => Record::Renewed(true),
+            Self::RenewedFor(ttl) => Record::RenewedForUs(as_micros(*ttl)),
             Self::LeaseEnded { session, lease } => Record::LeaseEnded(proto::LeaseEnded {
                 session: session.as_u64(),
                 lease: lease.as_u64(),
@@ -241,6 +244,7 @@ impl ServerPayload {
             }),
             Record::Refused(it) => Self::Refused(refused_from_record(&it)?),
             Record::Renewed(_) => Self::Renewed,
+            Record::RenewedForUs(ttl_us) => Self::RenewedFor(Duration::from_micros(ttl_us)),
             // Copy the bytes, because they outlive the frame.
             Record::Piece(it) => {
                 Self::Chunk { data: Bytes::copy_from_slice(&it.data), last: it.last }

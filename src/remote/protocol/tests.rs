@@ -344,8 +344,12 @@ fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
         ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: true },
         ClientPayload::EndScan(Zxid::new(7)),
         ClientPayload::WindowEnd(9),
+        ClientPayload::Shorten { session: session(), epoch: 1, ttl: Duration::from_millis(1) },
     ];
-    let tells = vec![ServerPayload::FirstEvents { zxid: Zxid::new(6), events: Vec::new().into() }];
+    let tells = vec![
+        ServerPayload::FirstEvents { zxid: Zxid::new(6), events: Vec::new().into() },
+        ServerPayload::RenewedFor(Duration::from_millis(1)),
+    ];
     assert_encoding(asks, tells, include_str!("version_4.txt"));
 }
 

@@ -8,7 +8,7 @@ use crate::{
     recipes::layout::{Role, sequence},
     service::{
         Followed, Service, Term, WhileHeld,
-        job::{self, Kind},
+        job::{Call, Kind},
         snapshots::Znodes,
         with_path,
     },
@@ -25,6 +25,11 @@ impl Service {
     /// If the job completes while it leads, this resigns and returns the job's output. Resigning
     /// waits for the service's earlier writes, and then for at most the request timeout. Dropping
     /// the future also resigns.
+    ///
+    /// A [shutdown](Self::close) ends the term at once, unless the job has looked at its
+    /// [notice](Term::stopping) before. It then gets 5 s to return. A job that panics or
+    /// [fails](Term::fail) ends the call, unless the service has a
+    /// [failure policy](Self::with_failure_policy).
     ///
     /// An instance that cannot write while the cluster can, because its disk is full, stops
     /// campaigning until it recovers. Its job gets [notice](Term::stopping) after 2 s, and loses
@@ -132,9 +137,9 @@ impl Service {
         value: impl Into<Bytes>,
         mut job: impl FnMut(Term) -> T,
     ) -> Result<T, Error> {
-        let request = self.candidacy(path, value.into());
+        let mut call = Call::new(self.candidacy(path, value.into()), Kind::Leadership);
         loop {
-            if let Some(output) = job::run_blocking(&request, Kind::Leadership, &mut job)? {
+            if let Some(output) = call.run_blocking(&mut job)? {
                 return Ok(output);
             }
         }

@@ -17,7 +17,7 @@ use crate::{
     request::Consistency,
     service::{
         Service, Term, WhileHeld,
-        job::{self, Kind},
+        job::{Call, Kind},
         parse_path,
     },
     task::unless,
@@ -38,9 +38,9 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::LockLost`] if the lease ran out or a shutdown began before the work
-    /// completed. The work is then dropped, and its effects so far remain. Otherwise fails as
-    /// [`lead`](Self::lead) does.
+    /// Fails with [`Error::LockLost`] if the lease ran out before the work completed, or if the
+    /// work has seen or outlasted the [notice](Term::stopping) of a shutdown. The work is then
+    /// dropped, and its effects so far remain. Otherwise fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -194,7 +194,7 @@ impl Lock {
     ///
     /// Fails as [`run`](Self::run) does.
     pub fn run_blocking<T>(&self, work: impl FnOnce(Term) -> T) -> Result<T, Error> {
-        job::run_blocking(&self.0, Kind::Lock, work)?.ok_or(Error::LockLost)
+        Call::new(self.0.clone(), Kind::Lock).run_blocking(work)?.ok_or(Error::LockLost)
     }
 }
 

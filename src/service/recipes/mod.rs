@@ -24,7 +24,7 @@ pub use self::{
     counter::Counter,
     ids::Ids,
     lock::Lock,
-    partitions::{Assignment, Group, PartitionFailure, PartitionFailureCause, Partitioning},
+    partitions::{Assignment, Group, PartitionFailure, Partitioning},
     schedule::Schedule,
 };
 pub(super) use self::{partitions::Groups, semaphore::Monitor};

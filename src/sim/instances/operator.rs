@@ -234,7 +234,7 @@ impl Run {
     }
 
     /// Returns a backup, and a time before which it has every acknowledged write.
-    fn take_backup(&mut self) -> Result<(Vec<Bytes>, Duration), String> {
+    pub(super) fn take_backup(&mut self) -> Result<(Vec<Bytes>, Duration), String> {
         let taken_at = self.world.cluster.now;
         self.write(0, "/before-the-backup")?;
         let node = self.world.cluster.machines[0].node().ok_or("the member is down")?;
@@ -243,7 +243,7 @@ impl Run {
         Ok((backup, taken_at))
     }
 
-    fn lose_everything(&mut self, backup_at: Duration) {
+    pub(super) fn lose_everything(&mut self, backup_at: Duration) {
         for at in 0..self.world.size {
             self.shut_down(at);
             self.world.cluster.machines[at].empty_disk();
@@ -252,7 +252,7 @@ impl Run {
         self.world.checks.voters = 0;
     }
 
-    fn restore(&mut self, at: usize, backup: &[Bytes]) -> Result<(), String> {
+    pub(super) fn restore(&mut self, at: usize, backup: &[Bytes]) -> Result<(), String> {
         self.report.restored += 1;
         self.world.cluster.machines[at]
             .restore(backup, self.world.cluster.now)

@@ -144,6 +144,7 @@ impl Machine {
         mut rng: Rng,
     ) -> Result<Process, Failure> {
         let context = HostContext::simulated(Inbox::new(), self.clock.handle());
+        *context.shared.fast_takeover.lock() = config.fast_takeover;
         let own = self.settings();
         let settings = Settings {
             cluster: CLUSTER.to_owned(),
@@ -181,6 +182,8 @@ impl Machine {
         let seed = rng.next();
         let configure = Box::new(move |builder: ConfigBuilder| {
             let builder = builder.seed(seed).accept_cut_tail(config.accept_cut_tail);
+            let builder =
+                config.fast_takeover.into_iter().fold(builder, ConfigBuilder::fast_takeover);
             builder.limits(config.limits.clone()).retention(config.retention)
         });
         let logger = slog::Logger::root(slog::Discard, slog::o!());

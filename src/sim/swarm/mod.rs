@@ -266,6 +266,8 @@ impl Swarm {
             .grace(grace)
             .config(move |config| {
                 let config = limits::small(config, &world).release(options.release());
+                let config =
+                    options.fast_takeover.into_iter().fold(config, ConfigBuilder::fast_takeover);
                 limit.into_iter().fold(config, ConfigBuilder::frame_bytes_max)
             })
             .application(move |node| Workloads {
@@ -329,7 +331,12 @@ fn service_options(
     is_remote: bool,
     bounds: Bounds,
 ) -> services::Options {
+    let mut rng = Rng::stream(plan.seed(), FAST_TAKEOVER);
+    // On slower links or disks, such a session would never be held.
+    let is_fast = bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX;
+    let ttl = rng.between(Duration::from_millis(500), Duration::from_millis(1_500));
     services::Options {
+        fast_takeover: (is_fast && rng.chance(250_000)).then_some(ttl),
         pace: pace * SERVICE_PACE_FACTOR,
         short_ttl: bounds.steady_ttl(),
         is_reliable: false,
@@ -353,6 +360,7 @@ const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
 const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
+const FAST_TAKEOVER: u64 = 0x5d << 32;
 const OLD_RULES: u64 = 8 << 32;
 const CONFINED: u64 = 0x56 << 32;
 const RECIPES: u64 = 0x52 << 32;

@@ -8,6 +8,8 @@ mod footprint;
 #[cfg(feature = "tcp")]
 mod instances;
 mod intervention;
+#[cfg(feature = "tcp")]
+mod jobs;
 mod manual_faults;
 mod model;
 mod remote;

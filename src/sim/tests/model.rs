@@ -115,6 +115,7 @@ fn leader(cluster: &Cluster) -> NodeId {
 const OPTIONS: Options = Options {
     pace: Duration::from_millis(60),
     short_ttl: Duration::from_secs(2),
+    fast_takeover: None,
     is_reliable: true,
     is_remote: false,
     has_old_rules: false,

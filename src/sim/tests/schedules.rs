@@ -250,6 +250,83 @@ fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs
 }
 
 #[test]
+fn a_raft_leader_whose_clock_is_ahead_does_not_confirm_itself() {
+    let mut fleet = Fleet::new(3, &Schedule::every(SECOND));
+    // That clock dates the record.
+    fleet.set_skew(0, 200);
+    fleet.call(1);
+    let mut runs = fleet.run(3);
+    fleet.calls.clear();
+    fleet.call(0);
+    runs.extend(fleet.run(25));
+    runs.dedup();
+    fleet.assert_on_time(&runs.iter().map(|due| due - 200).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
+    for (skew, counts) in [(9, true), (11, false)] {
+        let mut fleet = Fleet::new(3, &Schedule::every(SECOND));
+        fleet.call(0);
+        fleet.run(1);
+        (1..3).for_each(|index| fleet.call(index));
+        fleet.run(1);
+        fleet.set_skew(0, skew);
+        assert_eq!(fleet.run(2).len() > 5, counts, "{skew} s");
+    }
+}
+
+#[test]
+fn a_leader_waits_4_s_if_the_record_is_over_a_minute_old() {
+    for (outage, wait) in [(57, 0), (63, 4)] {
+        let mut fleet = Fleet::new(1, &Schedule::every(SECOND));
+        fleet.call(0);
+        fleet.run(2);
+        fleet.calls.clear();
+        fleet.run(outage);
+        fleet.call(0);
+        assert_eq!(fleet.run(wait), [0; 0]);
+        assert!(!fleet.run(1).is_empty(), "{outage} s");
+    }
+}
+
+#[test]
+fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
+    for (ahead, fails) in [(3_590, false), (3_620, true)] {
+        let mut fleet = Fleet::new(1, &Schedule::every(SECOND).at_most_once());
+        fleet.call(0);
+        fleet.run(2);
+        fleet.calls.clear();
+        let now = i64::try_from(fleet.cluster.now().as_secs()).unwrap();
+        let last = ((START + now + ahead) * 1_000).to_be_bytes().to_vec();
+        let client = fleet.cluster.client(fleet.nodes[0]).unwrap();
+        drop(client.set(&"/job/last".parse().unwrap(), last, None));
+        fleet.run(1);
+        fleet.call(0);
+        let (_, mut call) = fleet.calls.pop_first().unwrap();
+        let ended = fleet.cluster.run_until(8 * SECOND, |_| {
+            let polled = Pin::new(&mut call).poll(&mut Context::from_waker(Waker::noop()));
+            polled.is_ready().then_some(())
+        });
+        assert_eq!(ended.is_ok(), fails, "{ahead} s");
+    }
+}
+
+#[test]
+fn sixteen_overdue_times_of_an_old_schedule_are_run() {
+    for (overdue, expected) in [(15, 15), (20, 16)] {
+        let mut fleet = Fleet::new(1, &Schedule::every(SECOND));
+        fleet.call(0);
+        fleet.run(2);
+        fleet.calls.clear();
+        fleet.run(overdue);
+        fleet.schedule = Schedule::every(86_400 * SECOND);
+        fleet.call(0);
+        assert_eq!(fleet.run(1).len(), expected);
+    }
+}
+
+#[test]
 fn several_callers_on_one_member_have_one_vote() {
     for skew in [-1_800, 1_800] {
         let mut fleet = Fleet::new(3, &Schedule::every(SECOND));
@@ -283,17 +360,17 @@ fn no_instance_resigns_while_all_disks_are_full() {
     let mut fleet = Fleet::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| fleet.call(index));
     let mut runs = fleet.run(2);
-    let leader = |fleet: &Fleet| fleet.term.lock().as_ref().unwrap().fence().path;
-    let before = leader(&fleet);
+    let before = fleet.term.lock().as_ref().unwrap().fence().path;
     for is_full in [true, false] {
         for node in &fleet.nodes {
             fleet.cluster.machine(*node).unwrap().disk.set_full(is_full);
         }
         runs.extend(fleet.run(10));
         assert_eq!(fleet.cluster.status(fleet.nodes[0]).unwrap().disk.is_full, is_full);
+        let tree = fleet.cluster.view(fleet.nodes[0]).unwrap();
+        assert!(!is_full || tree.stat(&before).unwrap().is_some(), "the leader has resigned");
     }
     fleet.assert_on_time(&runs);
-    assert_eq!(leader(&fleet), before);
 }
 
 const SECOND: Duration = Duration::from_secs(1);

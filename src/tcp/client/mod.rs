@@ -151,6 +151,7 @@ impl Connect {
         }
         let failed = |source| TcpError::Thread { source };
         let host_context = HostContext::remote();
+        host_context.shared.set_logger(self.options.logger.clone());
         let mut host = RemoteHost::new(LinkOptions::DEFAULT, &host_context, crate::random::bytes);
         if let Some(cluster) = self.cluster {
             host.link.expect_cluster(cluster);

@@ -40,8 +40,8 @@ impl Connection {
         self.listings = Permit::None;
     }
 
-    pub(crate) fn views_in_flight(&self) -> usize {
-        self.slots.views
+    pub(crate) fn listings_in_flight(&self) -> usize {
+        self.slots.listings
     }
 
     /// Returns whether a new read would wait for a request that needs a quorum.

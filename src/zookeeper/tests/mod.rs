@@ -1,6 +1,7 @@
 mod codec;
 mod connection;
 mod listener;
+mod listings;
 mod nodes;
 mod reconfig;
 mod rights;

@@ -188,7 +188,7 @@ fn a_lock_is_handed_over_only_after_its_job_has_returned() {
             wait_until(|| children(&scenario.staying, "/lock").len() == 2);
 
             let shutting_down = thread::spawn(scenario.shut_down);
-            wait_until(|| !job.term.is_held());
+            wait_until(|| job.term.is_stopping());
             // Gives a premature release time to show.
             thread::sleep(Duration::from_millis(300));
             is_running.store(false, Ordering::SeqCst);
@@ -264,7 +264,7 @@ fn the_lock_of_a_job_that_outlasts_the_shutdown_expires_with_its_lease() {
         let next = sim.spawn(sim.service(sim.peer).with_lock("/lock", |_| ready(())));
         let LeaseState::Held { until } = term.state() else { panic!("the lock is not held") };
         let closed = service.close();
-        assert!(!term.is_held());
+        assert!(term.is_stopping() && term.is_held());
         sim.wait(closed).unwrap();
         assert!(service.client().now() < until, "the shutdown waited for the whole lease");
         sim.join(next).unwrap();

@@ -28,7 +28,9 @@ use axum::{
 };
 use quorate::{
     Error, Member,
-    service::{Assignment, Followed, FollowedJson, Ids, Partitioning, Schedule, Term},
+    service::{
+        Assignment, FailurePolicy, Followed, FollowedJson, Ids, Partitioning, Schedule, Term,
+    },
 };
 use tokio::{
     net::TcpListener,
@@ -93,7 +95,8 @@ async fn run() -> Result<(), BoxError> {
 }
 
 async fn work(app: Arc<App>, address: String) -> Result<(), BoxError> {
-    let service = app.member.service().clone();
+    let policy = FailurePolicy::restart(|failure| eprintln!("{failure}"));
+    let service = app.member.with_failure_policy(policy.run_timeout(Duration::from_secs(60)));
     service.ready().await?;
     let _ = app.routes.set(service.follow_partitions(GROUP).await?);
     let settings = service.follow_json_or("/ingest/settings", Settings { batch_size: 100 }).await?;
@@ -101,13 +104,12 @@ async fn work(app: Arc<App>, address: String) -> Result<(), BoxError> {
     let consume = move |partition, term: Term| async move {
         while !term.is_stopping() {
             if let Err(error) = ingest_batch(&app, &settings, partition, &term).await {
-                eprintln!("partition {partition}: {error}");
+                return term.fail(error);
             }
             sleep(Duration::from_millis(200)).await;
         }
     };
-    let partitioning =
-        Partitioning::new(6).address(address).restart_on_failure(|failure| eprintln!("{failure}"));
+    let partitioning = Partitioning::new(6).address(address);
     let every_second = Schedule::every(Duration::from_secs(1)).at_most_once();
     // As tasks, the jobs keep running during the shutdown, and so can finish their batches.
     select! {

@@ -84,6 +84,8 @@ struct RemoteSession {
 struct Renewal {
     number: u64,
     lease: Option<LeaseId>,
+    /// The time at which the node has taken it.
+    asked: Duration,
     until: Duration,
 }
 
@@ -155,7 +157,16 @@ impl RemoteServer {
             Routed::Refused(number, error) => {
                 self.respond(id, number, ServerPayload::Refused(error))
             }
-            Routed::Renewed { session, lease, until } => self.renewed(id, session, lease, until),
+            Routed::Renewed { session, asked, ttl, .. } => {
+                let is_covered =
+                    |renewal: &Renewal| renewal.lease.is_none() && renewal.asked <= asked;
+                self.renewed(id, session, Some(ttl), is_covered);
+            }
+            Routed::LeaseRenewed { session, lease, until } => {
+                let is_covered =
+                    |renewal: &Renewal| renewal.lease == Some(lease) && renewal.until <= until;
+                self.renewed(id, session, None, is_covered);
+            }
             Routed::LeaseEnded { session, lease } => {
                 self.send(id, 0, ServerPayload::LeaseEnded { session, lease });
             }
@@ -217,19 +228,24 @@ impl RemoteServer {
         &mut self,
         id: ConnectionId,
         session: SessionId,
-        lease: Option<LeaseId>,
-        until: Duration,
+        session_ttl: Option<Duration>,
+        is_covered: impl Fn(&Renewal) -> bool,
     ) {
         let its = self.clients.get_mut(&id).and_then(|it| it.sessions.get_mut(&session));
         let Some(its) = its else { return };
         let mut newest = None;
         its.renewals.retain(|renewal| {
-            let covered = renewal.lease == lease && renewal.until <= until;
+            let covered = is_covered(renewal);
             newest = if covered { Some(renewal.number) } else { newest };
             !covered
         });
         if let Some(number) = newest {
-            self.send(id, number, ServerPayload::Renewed);
+            let shortened = session_ttl.filter(|ttl| *ttl < its.ttl);
+            self.send(
+                id,
+                number,
+                shortened.map_or(ServerPayload::Renewed, ServerPayload::RenewedFor),
+            );
         }
     }
 
@@ -265,8 +281,10 @@ impl RemoteServer {
                     Endpoint::read(node, Read { caller, op, consistency }).map(Some)
                 })
             }
-            ClientPayload::Watch { watch, content, .. } => {
-                return self.watch(id, number, watch, content, node, routes);
+            ClientPayload::Watch { watch, content, is_claim, .. } => {
+                // Any other filter would let a client's long replay pass all claims.
+                let is_claim = is_claim && !content && matches!(watch.filter, Filter::Node(_));
+                return self.watch(id, number, watch, Arming { content, is_claim }, node, routes);
             }
             ClientPayload::More => {
                 if !self.send_chunk(id, number) {
@@ -291,6 +309,12 @@ impl RemoteServer {
             ClientPayload::EndScan(zxid) => {
                 // After a failover, the snapshot with that zxid belongs to other scans.
                 return client.scanned.get(&zxid).into_iter().for_each(|zxid| node.end_scan(*zxid));
+            }
+            ClientPayload::Shorten { session, epoch, ttl } => {
+                if client.has(session, epoch) {
+                    node.shorten_session(session, ttl);
+                }
+                return;
             }
             // The transport handles these.
             ClientPayload::Login { .. } | ClientPayload::WindowEnd(_) => return,
@@ -323,7 +347,7 @@ impl RemoteServer {
         id: ConnectionId,
         number: u64,
         watch: Watch,
-        content: bool,
+        Arming { content, is_claim }: Arming,
         node: &mut Node,
         routes: &mut Routes,
     ) {
@@ -332,7 +356,8 @@ impl RemoteServer {
         let armed = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
-            node.arm(Watch { caller, credit, ..watch }, content)
+            let watch = Watch { caller, credit, ..watch };
+            if is_claim { node.arm_claim(watch) } else { node.arm(watch, content) }
         });
         let (watch, view) = match armed {
             Ok((watch, view)) => (watch, view.expect("a node has the tree")),
@@ -385,6 +410,13 @@ impl RemoteServer {
         }
         client.watches.into_values().for_each(|watch| routes.unwatch(watch, node));
     }
+}
+
+/// The options of a client's new watch.
+#[derive(Clone, Copy)]
+struct Arming {
+    content: bool,
+    is_claim: bool,
 }
 
 impl RemoteClient {
@@ -452,8 +484,9 @@ impl RemoteClient {
                 !is_excess && renewal.lease.is_none_or(|lease| node.lease_ttl(lease).is_some())
             });
         }
-        let until = node.earliest_end(node.now(), ttl);
-        its.renewals.push_back(Renewal { number, lease, until });
+        let asked = node.now();
+        let until = node.earliest_end(asked, ttl);
+        its.renewals.push_back(Renewal { number, lease, asked, until });
         Ok(None)
     }
 

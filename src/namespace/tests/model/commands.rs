@@ -141,7 +141,14 @@ impl Random {
             let leases = model.leases(session);
             let lease = leases.get(self.below(4) as usize).copied();
             let heard = lease.map_or(own, |it| model.granted[&it].heard.1);
-            KeepAlive { session, lease, epoch, number: heard + self.below(3), acked }
+            KeepAlive {
+                session,
+                lease,
+                epoch,
+                number: heard + self.below(3),
+                acked,
+                short_ttl_us: None,
+            }
         });
         Command::KeepAlives(items.collect())
     }

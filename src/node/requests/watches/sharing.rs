@@ -21,12 +21,17 @@ use crate::{
     request::{Output, Watch, WatchId},
 };
 
+type SharedList = (Selection, Weak<SharedEvents>);
+
 #[derive(Debug, Default)]
 pub(in crate::node) struct Sharing {
     /// The lists that an owner may still hold, by transaction and watched path.
-    lists: BTreeMap<(Zxid, Path), Vec<(Selection, Weak<SharedEvents>)>>,
+    lists: BTreeMap<(Zxid, Path), Vec<SharedList>>,
     /// The lists of the queued outputs that have no events, in the same order.
     queued: VecDeque<Arc<SharedEvents>>,
+    /// The number of events that a host has taken in such lists, until its meter takes that.
+    #[cfg(feature = "metrics")]
+    pub(in crate::node) taken_events: u64,
 }
 
 /// Everything that decides which events a watch gets of one transaction.

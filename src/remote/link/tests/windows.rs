@@ -3,7 +3,10 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::op::Txn;
+use crate::{
+    op::{OpError, Txn},
+    request::RequestError,
+};
 
 const TTL: Duration = Duration::from_secs(6);
 const MS: Duration = Duration::from_millis(1);
@@ -146,4 +149,34 @@ fn a_replay_that_keeps_failing_gets_less_credit() {
         })
     };
     assert_eq!(Vec::from_iter((0..4).filter_map(credit)), [1_024, 128, 16, 16]);
+}
+
+#[test]
+fn the_requests_of_a_lost_connection_take_no_room_on_the_next() {
+    let mut link = link();
+    fail_over(&mut link);
+    let lost = write(&mut link, 200_000);
+    assert_eq!(numbers(&mut link), [lost]);
+    fail_over(&mut link);
+    let next = write(&mut link, 200_000);
+    assert_eq!(numbers(&mut link), [next]);
+}
+
+#[test]
+fn lists_count_with_their_responses_and_leave_room_for_other_flows() {
+    let mut link = link();
+    let session = open_session(&mut link, TTL, Duration::ZERO);
+    let op = ReadOp::List(crate::op::List::of(path("/a")));
+    let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+    let lists = Vec::from_iter((0..100).map(|_| link.read(read.clone()).unwrap().0));
+    assert_eq!(numbers(&mut link), lists[..16]);
+    link.window.listed(200_000);
+    for number in &lists[..15] {
+        let result = Err(RequestError::Op(OpError::NoNode { path: path("/a") }));
+        tell(&mut link, *number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
+    }
+    assert_eq!(numbers(&mut link), lists[16..18], "the window is twice as large now");
+    let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+    let small = link.submit(Request::SessionTxn { seq, txn: put(10) }).unwrap().0;
+    assert_eq!(numbers(&mut link), [small]);
 }

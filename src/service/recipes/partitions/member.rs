@@ -19,7 +19,7 @@ use futures_util::{
 
 use super::{
     COUNT_MARKER, COUNT_MAX, Partitioning, Paths,
-    owner::{Exit, Owner, Run, Task},
+    owner::{Exit, Owner, Task},
     parse_count,
     plan::share_of,
     planner::Planner,
@@ -31,8 +31,9 @@ use crate::{
     path::Path,
     service::{
         Followed, Service, Term,
+        failure::Supervisor,
         inner::Latch,
-        job::acquire_while_fit,
+        job::{JobGuard, acquire_while_fit},
         meter::Meter,
         recipes::{Attempt, Claim, Recipe, Request, check_range, definition::Definition},
         snapshots::Znodes,
@@ -46,6 +47,8 @@ pub(super) struct GroupMember {
     pub(super) paths: Paths,
     pub(super) options: Partitioning,
     pub(super) meter: Meter,
+    /// `None` if a job that fails ends the call.
+    pub(super) supervisor: Option<Supervisor>,
     presence: Arc<Presence>,
 }
 
@@ -68,18 +71,22 @@ impl GroupMember {
         check_range("number of partitions", options.count, COUNT_MAX)?;
         let paths = Paths::new(path)?;
         let meter = Meter::new("partitions", &paths.root);
-        Ok(Self { service: service.clone(), paths, options, meter, presence: Arc::default() })
+        let supervise = |policy| Supervisor::new(policy, service, "partitions", &paths.root);
+        let own = options.on_failure.clone().map(supervise);
+        let supervisor = own.or_else(|| service.supervisor("partitions", &paths.root));
+        let service = service.clone();
+        Ok(Self { service, paths, options, meter, supervisor, presence: Arc::default() })
     }
 
     /// Takes part in the group until a job fails or an error occurs, and then gives all jobs their
     /// notice. `start` begins a job, as in [`Task::run`].
     pub(super) async fn run<T, S, J>(self, start: S) -> Result<T, Error>
     where
-        S: FnOnce(u32, Arc<Run>) -> J + Clone,
+        S: FnOnce(u32, Arc<JobGuard>) -> J + Clone,
         J: Future<Output = Result<Option<T>, Error>>,
     {
         let service = &self.service.inner;
-        let _running = service.delay_closing()?;
+        let _running = service.drain.delay()?;
         let leave = LeaveOnDrop(&self);
         let member = &self;
         let mut task = move |request, partition, revoked| {
@@ -87,7 +94,7 @@ impl GroupMember {
         };
         let mut tasks = Tasks { running: FuturesUnordered::new(), assigned: BTreeMap::new() };
         let mut exit = loop {
-            match unless(service.draining.wait(), self.take_part(&mut tasks, &mut task)).await {
+            match unless(service.drain.begun.wait(), self.take_part(&mut tasks, &mut task)).await {
                 Ok(Ok(())) => tasks.revoke(|_| true),
                 Ok(Err(exit)) => {
                     self.presence.fail();

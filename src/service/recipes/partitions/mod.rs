@@ -20,12 +20,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub(in crate::service) use self::groups::Groups;
-pub use self::{
-    assignment::Assignment,
-    failure::{PartitionFailure, PartitionFailureCause},
-    strategy::Group,
-};
-use self::{member::GroupMember, owner::Run};
+use self::member::GroupMember;
+pub use self::{assignment::Assignment, failure::PartitionFailure, strategy::Group};
 use super::{
     check_range,
     definition::{Size, conflict},
@@ -33,8 +29,7 @@ use super::{
 use crate::{
     client::Error,
     path::Path,
-    service::writer::Writer,
-    service::{Operation, Service, Term, parse_path},
+    service::{FailurePolicy, Operation, Service, Term, job::JobGuard, parse_path, writer::Writer},
 };
 
 impl Service {
@@ -58,10 +53,10 @@ impl Service {
     /// The output of a job that was asked to stop is discarded, so it must log its own errors.
     ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
-    /// block. If one returns without having been asked to stop, or panics, the others get notice,
-    /// this instance leaves, and the call returns that job's output or resumes its panic. The
-    /// partition then moves on, and may fail on the next instance too. To prevent that, use
-    /// [`Partitioning::restart_on_failure`].
+    /// block. If one returns without having been asked to stop, [fails](Term::fail) or panics, the
+    /// others get notice, this instance leaves, and the call ends with that job's output, error or
+    /// panic. The partition then moves on, and may fail on the next instance too. To prevent that,
+    /// use a [failure policy](Self::with_failure_policy).
     ///
     /// # Errors
     ///
@@ -101,8 +96,8 @@ impl Service {
         J: Future<Output: Send> + Send + 'a,
     {
         let member = GroupMember::new(self, path, partitioning.into());
-        let start = move |partition, run: Arc<Run>| async move {
-            Ok(Some(job(partition, run.term()).await))
+        let start = move |partition, run: Arc<JobGuard>| async move {
+            Ok(Some(job(partition, run.term().clone()).await))
         };
         Operation::new(self.client(), async move { member?.run(start).await })
     }
@@ -119,8 +114,8 @@ impl Service {
     ///
     /// # Panics
     ///
-    /// Panics if a job does, after the other jobs have had their notice and returned, unless
-    /// [`Partitioning::restart_on_failure`] is set.
+    /// Panics if a job does, after the other jobs have had their notice and returned, unless there is
+    /// a [failure policy](Self::with_failure_policy).
     pub fn partitions_blocking<T: Send>(
         &self,
         path: impl AsRef<str>,
@@ -131,14 +126,14 @@ impl Service {
         let client = self.client();
         let job = &job;
         thread::scope(|scope| {
-            let start = move |partition, run: Arc<Run>| {
+            let start = move |partition, run: Arc<JobGuard>| {
                 // The output may borrow from the caller, which the result of a promise cannot.
                 let output = Arc::new(Mutex::new(None));
                 let slot = Arc::clone(&output);
                 let (returned, promise) = client.promise();
                 let thread = thread::Builder::new().name(format!("partition-{partition}"));
                 let spawned = thread.spawn_scoped(scope, move || {
-                    let result = run.catch(|| job(partition, run.term()));
+                    let result = run.term().catch(|| job(partition, run.term().clone()));
                     *slot.lock() = result;
                     promise.fill(Ok(()));
                 });
@@ -228,10 +223,9 @@ pub struct Partitioning {
     identity: Bytes,
     notice: Duration,
     strategy: Option<Arc<Strategy>>,
-    on_failure: Option<Arc<Report>>,
+    on_failure: Option<FailurePolicy>,
 }
 
-type Report = dyn Fn(&PartitionFailure) + Send + Sync;
 type Strategy = dyn Fn(&Group) -> Vec<usize> + Send + Sync;
 
 impl Partitioning {
@@ -268,13 +262,14 @@ impl Partitioning {
         Self { identity: identity.into(), ..self }
     }
 
-    /// Restarts a job that panics or returns without notice, instead of ending the call. The other
-    /// jobs keep running.
+    /// Restarts a job that fails or returns without notice, instead of ending the call. The other
+    /// jobs keep running. This is a [`FailurePolicy`] for this call alone, and replaces that of
+    /// [the service](Service::with_failure_policy).
     ///
     /// The partition has no owner during the delay, which doubles from 100 ms to 30 s with each
     /// [consecutive failure](PartitionFailure::failures). The job then gets a new term. Its output
-    /// is discarded, so it must log its own errors. `report` is called for each failure, and must
-    /// not block.
+    /// is discarded, so pass an error to [`Term::fail`]. `report` is called for each failure, and
+    /// must not block.
     ///
     /// A partition that keeps failing stays on its instance. If the cause is local, stop the
     /// instance or close its service.
@@ -288,7 +283,7 @@ impl Partitioning {
         self,
         report: impl Fn(&PartitionFailure) + Send + Sync + 'static,
     ) -> Self {
-        Self { on_failure: Some(Arc::new(report)), ..self }
+        Self { on_failure: Some(PartitionFailure::policy(report)), ..self }
     }
 
     /// Sets the time that a job has to save its progress before its partition moves. The default is

@@ -1,20 +1,10 @@
 //! The claim on one partition, and the task that runs its job.
 
-use std::{
-    future::poll_fn,
-    panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
-    sync::Arc,
-    task::Poll,
-};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 
-use super::{
-    failure::{PartitionFailure, Payload, RECOVERY},
-    member::GroupMember,
-};
+use super::member::GroupMember;
 use crate::{
     client::Error,
     mutant::Mutant,
@@ -22,14 +12,15 @@ use crate::{
     path::Path,
     request::Consistency,
     service::{
-        Followed, Term,
+        FailureCause, Followed,
+        failure::{Failure, Payload, Streak, Subject},
         inner::Latch,
         job::{JobGuard, check_released},
         meter::Metric,
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
         registration::deleted,
     },
-    task::{guarded, unless},
+    task::unless,
 };
 
 /// Claims a partition by creating its ephemeral znode, as soon as the previous owner's is gone.
@@ -86,12 +77,6 @@ pub(super) enum Exit<T> {
     Failed(Error),
 }
 
-/// One term of a partition. A job that runs on another thread keeps it, to delay the release.
-pub(super) struct Run {
-    guard: JobGuard,
-    panic: Arc<Mutex<Option<Payload>>>,
-}
-
 /// The task for one partition that the plan gives this instance.
 pub(super) struct Task<'a> {
     pub(super) member: &'a GroupMember,
@@ -101,59 +86,45 @@ pub(super) struct Task<'a> {
     pub(super) revoked: Latch<()>,
 }
 
-impl Run {
-    pub(super) fn term(&self) -> Term {
-        self.guard.term().clone()
-    }
-
-    /// Runs code of the job. Returns `None` if it panics.
-    pub(super) fn catch<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
-        let result = catch_unwind(AssertUnwindSafe(step));
-        result.map_err(|payload| *self.panic.lock() = Some(payload)).ok()
-    }
-}
-
 impl Task<'_> {
     /// Runs the job, in as many terms as it takes, until the partition is revoked. The future of
-    /// `start` returns `None` after a panic that [`Run::catch`] has caught.
+    /// `start` returns `None` after a panic. A job on another thread keeps its guard, to delay the
+    /// release.
     pub(super) async fn run<T, J: Future<Output = Result<Option<T>, Error>>>(
         self,
-        start: impl FnOnce(u32, Arc<Run>) -> J + Clone,
+        start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
     ) -> Result<(), Exit<T>> {
-        let GroupMember { service, options, meter, .. } = self.member;
+        let GroupMember { service, supervisor, meter, .. } = self.member;
         let mut is_first_term = true;
-        let mut failures: u32 = 0;
+        let mut streak = Streak::default();
         while let Some(mut guard) = self.acquire().await.map_err(Exit::Failed)? {
             if std::mem::take(&mut is_first_term) {
                 meter.increment(&MOVES);
             }
             let began = service.now();
             let released = guard.released();
-            let panic = Arc::default();
-            let run = Arc::new(Run { guard, panic: Arc::clone(&panic) });
-            let output = self.run_term(run, start.clone()).await.map_err(Exit::Failed)?;
-            let has_returned = output.is_some();
-            if options.on_failure.is_none() {
+            let term = guard.term().clone();
+            let output = self.run_term(Arc::new(guard), start.clone()).await;
+            let output = output.map_err(Exit::Failed)?;
+            let Some(supervisor) = supervisor else {
                 // The other jobs get their notice without waiting for the release.
-                let panic = panic.lock().take().map(Exit::Panicked);
-                panic.or(output.map(Exit::Returned)).map_or(Ok(()), Err)?;
-            }
-            let released = released.await;
-            // A thread can panic after its term has ended.
-            let panic = panic.lock().take();
-            let Some(report) = &options.on_failure else {
-                panic.map(Exit::Panicked).map_or(Ok(()), Err)?;
+                self.raise(term.take_failure())?;
+                output.map(Exit::Returned).map_or(Ok(()), Err)?;
+                let released = released.await;
+                // A thread can panic after its term has ended.
+                self.raise(term.take_failure())?;
                 check_released(released).map_err(Exit::Failed)?;
                 continue;
             };
-            check_released(released).map_err(Exit::Failed)?;
-            if has_returned || panic.is_some() {
-                let has_recovered = service.now().saturating_sub(began) >= RECOVERY;
-                failures = if has_recovered { 1 } else { failures.saturating_add(1) };
-                let failure = PartitionFailure::new(self.partition, panic.as_ref(), failures);
+            let has_returned = output.is_some();
+            check_released(released.await).map_err(Exit::Failed)?;
+            let cause = term.take_failure().map(|failure| failure.cause());
+            if let Some(cause) = cause.or(has_returned.then_some(FailureCause::Returned)) {
+                let ran_for = service.now().saturating_sub(began);
                 meter.increment(&FAILURES);
-                guarded(|| report(&failure));
-                let _ = unless(self.revoked.wait(), service.client().sleep(failure.delay)).await;
+                let subject = Subject::Partition(self.partition);
+                let delay = supervisor.restart(subject, cause, &mut streak, ran_for);
+                let _ = unless(self.revoked.wait(), service.client().sleep(delay)).await;
             }
         }
         Ok(())
@@ -161,7 +132,7 @@ impl Task<'_> {
 
     /// Claims the partition, unless it is revoked first.
     async fn acquire(&self) -> Result<Option<JobGuard>, Error> {
-        if self.revoked.get().is_some() {
+        if self.is_revoked() {
             return Ok(None);
         }
         let guard = unless(self.revoked.wait(), self.request.clone().acquire()).await;
@@ -175,23 +146,34 @@ impl Task<'_> {
             }
         };
         guard.stop_on(cause, self.member.options.notice);
-        Ok(self.revoked.get().is_none().then_some(guard))
+        Ok((!self.is_revoked()).then_some(guard))
+    }
+
+    /// A job can see the notice of a shutdown before its member has revoked the partition.
+    fn is_revoked(&self) -> bool {
+        self.revoked.get().is_some() || self.member.service.inner.drain.begun.get().is_some()
+    }
+
+    /// Ends the call, which does not restart its jobs, if this one has failed.
+    fn raise<T>(&self, failure: Option<Failure>) -> Result<(), Exit<T>> {
+        match failure {
+            None => Ok(()),
+            Some(Failure::Panic(payload)) => Err(Exit::Panicked(payload)),
+            Some(failure) => Err(Exit::Failed(failure.raise(&self.member.paths.root))),
+        }
     }
 
     /// Runs the job once. Returns its output if it has ended of its own accord.
     async fn run_term<T, J: Future<Output = Result<Option<T>, Error>>>(
         &self,
-        run: Arc<Run>,
-        start: impl FnOnce(u32, Arc<Run>) -> J,
+        run: Arc<JobGuard>,
+        start: impl FnOnce(u32, Arc<JobGuard>) -> J,
     ) -> Result<Option<T>, Error> {
         let GroupMember { service, paths, meter, .. } = self.member;
-        let _owned = service.inner.groups.own(&paths.root, self.partition, run.guard.term());
+        let _owned = service.inner.groups.own(&paths.root, self.partition, run.term());
         let _counted = meter.count(&OWNED);
-        let mut job = pin!(start(self.partition, Arc::clone(&run)));
-        let job =
-            poll_fn(|cx| run.catch(|| job.as_mut().poll(cx)).unwrap_or(Poll::Ready(Ok(None))));
-        let output = run.guard.run(job).await.transpose()?.flatten();
-        Ok(output.filter(|_| self.revoked.get().is_none()))
+        let output = run.run(|| start(self.partition, Arc::clone(&run))).await;
+        Ok(output.transpose()?.flatten().filter(|_| !self.is_revoked()))
     }
 }
 

@@ -2,14 +2,14 @@
 //! "Schedule").
 //!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
-//! ask for the time, and the next candidates append `<question> <time>` to answer. On a
-//! member, `<id>` ends with `@<member>`, so that its clock is asked only once.
+//! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
+//! On a member, `<id>` ends with `@<member>`, so that its clock is asked only once.
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use bytes::Bytes;
 
-use super::unix_ms;
+use super::{Schedule, unix_ms};
 use crate::{
     client::{Error, state::followed::Scope},
     op::Op,
@@ -30,6 +30,15 @@ struct Note<'a> {
     id: &'a str,
     question: Option<&'a str>,
     time: Option<u64>,
+    /// The first due time after `time`. Release 0.4 does not name it.
+    next_due: Option<u64>,
+}
+
+/// The answer of the candidate that would lead next.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Successor {
+    pub(super) time: u64,
+    pub(super) next_due: Option<u64>,
 }
 
 impl Candidates {
@@ -45,7 +54,7 @@ impl Candidates {
     }
 
     /// Answers the questions of leaders, until the member stops.
-    pub(super) async fn answer(&self) {
+    pub(super) async fn answer(&self, schedule: &Schedule) {
         let mut answered = String::new();
         while let Ok(znodes) = self.znodes.changed().await {
             let queue = queue(&znodes);
@@ -57,7 +66,8 @@ impl Candidates {
             let own = witnesses(&znodes).into_iter().rfind(|(_, note)| note.id == self.id);
             if let Some((path, _)) = own {
                 let time = unix_ms(self.service.system_time());
-                let data = format!("{MARKER}{} {question} {time}", self.id).into();
+                let next_due = schedule.peek(time).unwrap_or(0);
+                let data = format!("{MARKER}{} {question} {time} {next_due}", self.id).into();
                 let set = Op::Set { path: path.clone(), data, version: None };
                 // The leader does without an answer that fails.
                 drop(self.service.inner.txn(Origin::Service, set.into()));
@@ -90,6 +100,14 @@ impl Candidates {
         witnesses(&znodes).into_iter().map(|(path, note)| (path.clone(), answer(note))).collect()
     }
 
+    /// Returns the answer of the first candidate that is asked, once it has given one.
+    pub(super) fn successor(&self, question: &str) -> Option<Successor> {
+        let znodes = self.znodes.get();
+        let (_, note) = witnesses(&znodes).into_iter().next()?;
+        let time = note.time.filter(|_| note.question == Some(question))?;
+        Some(Successor { time, next_due: note.next_due })
+    }
+
     /// Returns whether a candidate runs release 0.3, whose token is the czxid of its znode.
     pub(super) fn has_old_release(&self) -> bool {
         queue(&self.znodes.latest()).iter().any(|(_, note)| note.is_none())
@@ -103,6 +121,7 @@ impl<'a> Note<'a> {
             id: words.next()?,
             question: words.next(),
             time: words.next().and_then(|time| time.parse().ok()),
+            next_due: words.next().and_then(|time| time.parse().ok()),
         })
     }
 }

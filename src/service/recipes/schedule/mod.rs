@@ -3,6 +3,7 @@
 //! The leader of an election runs the job, and records each due time in a znode. Its successor
 //! continues from that record, so a time that falls into an election is run late, not skipped.
 
+mod attempts;
 mod candidates;
 mod clock;
 mod leader;
@@ -21,18 +22,19 @@ use self::{candidates::Candidates, clock::Clock, leader::Leader};
 use futures_lite::future::or;
 use futures_util::FutureExt;
 
-use super::definition::Definition;
+use super::{check_range, definition::Definition};
 use crate::{
     client::Error,
     op::OpError,
     path::Path,
     service::{
         Operation, Service, Term,
+        failure::Supervisor,
         job::{JobGuard, acquire_while_fit, run_while_held},
         meter::Meter,
         parse_path,
     },
-    task::unless,
+    task::{guarded, unless},
 };
 
 impl Service {
@@ -44,8 +46,12 @@ impl Service {
     ///
     /// The job gets its due time, which identifies the run to other systems, and a [`Term`] that
     /// ends with the run. It is cloned for each run, and is dropped as in [`lead`](Self::lead) if
-    /// the leadership is lost. A run counts as done when the job returns, so the job must handle
-    /// its own errors.
+    /// the leadership is lost. A run counts as done when the job returns. Instances take turns: one
+    /// that has led for 5 s hands over after a run.
+    ///
+    /// A job that panics or [fails](Term::fail) ends the call. Another instance then repeats the
+    /// run, and may fail too. A [failure policy](Self::with_failure_policy) prevents that, and can
+    /// limit the time of a run.
     ///
     /// A [shutdown](Self::close) starts no new run, and gives the current one
     /// [notice](Term::stopping) and 5 s. So does an instance that cannot write. A job that has seen
@@ -65,16 +71,16 @@ impl Service {
     /// machine confirms the time.
     ///
     /// A schedule that began on a clock that was behind skips to its true start, and counts that in
-    /// `quorate_schedule_clock_skips_total`. A clock that is merely stepped forward, by up to a
-    /// year, looks like a suspended machine, so an at-least-once schedule then catches up. Use
-    /// [`Schedule::max_delay`] to limit that.
+    /// `quorate_schedule_clock_skips_total`. A single clock that is ahead by up to a year looks
+    /// like an outage, so an at-least-once schedule then catches up. Use [`Schedule::max_delay`] to
+    /// limit that.
     ///
     /// # Errors
     ///
     /// The call only ends with an error. It fails with [`Error::InvalidArgument`] if the schedule
-    /// does not advance. It fails with [`Error::Conflict`] if the path has another use, or the last
-    /// run is more than an hour ahead and cannot be set back. Otherwise it fails as
-    /// [`lead`](Self::lead) does.
+    /// does not advance, or its policy allows no attempt or no time. It fails with
+    /// [`Error::Conflict`] if the path has another use, or the last run is more than an hour ahead
+    /// and cannot be set back. Otherwise it fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -171,6 +177,9 @@ impl Schedule {
 
     /// Records each run before it starts, so that an interrupted run is not repeated. If the leader
     /// fails between the two, that time is not run at all.
+    ///
+    /// A restore or a rescue may lose records. The schedule then skips all times up to the moment
+    /// at which an instance continues it, and logs a warning.
     pub fn at_most_once(self) -> Self {
         Self { is_at_most_once: true, ..self }
     }
@@ -205,6 +214,14 @@ impl Schedule {
             },
         }
     }
+
+    /// Like [`next`](Self::next), for a time that is not about to run. A schedule with a last time
+    /// may fail or panic after it.
+    fn peek(&self, after: u64) -> Option<u64> {
+        let mut due = None;
+        guarded(|| due = self.next(after).ok());
+        due
+    }
 }
 
 impl fmt::Debug for Schedule {
@@ -225,15 +242,31 @@ struct Scheduler {
     last: Path,
     /// The znode with the rest of the record.
     notes: Path,
+    /// The znode with the attempts at the next due time.
+    attempts: Path,
+    latest_attempt: Path,
     election: Path,
     meter: Meter,
+    /// `None` if a job that fails ends the call.
+    supervisor: Option<Supervisor>,
 }
 
 impl Scheduler {
     fn new(service: &Service, path: impl AsRef<str>, schedule: Schedule) -> Result<Self, Error> {
         let path = parse_path(path)?;
         schedule.next(unix_ms(service.system_time()))?;
+        let attempts = path.join("quorate-attempts")?;
+        let supervisor = service.supervisor("schedule", &path);
+        if let Some(Supervisor { policy, .. }) = &supervisor {
+            check_range("number of attempts", policy.run_attempts, u32::MAX)?;
+            if policy.run_timeout == Some(Duration::ZERO) {
+                return Err(Error::invalid("timeout of a run", "0 s", "more than zero"));
+            }
+        }
         Ok(Self {
+            supervisor,
+            latest_attempt: attempts.join("latest")?,
+            attempts,
             service: service.clone(),
             schedule,
             last: path.join("last")?,
@@ -251,9 +284,10 @@ impl Scheduler {
         let inner = &self.service.inner;
         let mut clock = Clock::new(&self.service);
         loop {
-            inner.draining.get().map_or(Ok(()), Err)?;
-            let ended = match unless(inner.draining.wait(), self.campaign()).await? {
+            inner.drain.begun.get().map_or(Ok(()), Err)?;
+            let ended = match unless(inner.drain.begun.wait(), self.campaign()).await? {
                 Ok((candidates, guard)) => {
+                    let guard = Arc::new(guard);
                     let lead = async {
                         let leader = Leader::new(&self, &mut clock, &candidates, &guard).await?;
                         leader.lead(&mut job).await
@@ -283,13 +317,13 @@ impl Scheduler {
         self.definition().ensure(&self.service.inner).await?;
         let candidates = Candidates::load(&self.service, &self.election).await?;
         let candidacy = self.service.candidacy(&self.election, candidates.data());
-        let guard = unless(candidates.answer(), acquire_while_fit(&candidacy)).await;
+        let guard = unless(candidates.answer(&self.schedule), acquire_while_fit(&candidacy)).await;
         Ok((candidates, guard.unwrap_or(Err(Error::PlaceLost))?))
     }
 
     /// Waits until a shutdown begins, or this instance cannot write.
     fn must_resign(&self) -> impl Future<Output = ()> + Send + use<> {
-        let draining = self.service.inner.draining.clone();
+        let draining = self.service.inner.drain.begun.clone();
         let unfit = self.service.inner.fitness.lost();
         async move { or(draining.wait().map(drop), unfit).await }
     }

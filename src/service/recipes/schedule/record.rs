@@ -93,7 +93,7 @@ impl Record {
         if self.is_ahead(now) {
             self.go_back(schedule.is_at_most_once, now, is_confirmed);
         } else if self.is_overdue(schedule, now) {
-            if let Some(floor) = self.floor(schedule, now, step) {
+            if let Some(floor) = self.floor(schedule, now, step, is_confirmed) {
                 self.skip_to(floor);
                 self.upcoming.clear();
                 return true;
@@ -107,7 +107,7 @@ impl Record {
 
     /// Returns the time up to which an overdue schedule has nothing to run: the times before a
     /// rewind are done, and those before its true start were never due.
-    fn floor(&self, schedule: &Schedule, now: u64, step: Step) -> Option<u64> {
+    fn floor(&self, schedule: &Schedule, now: u64, step: Step, is_confirmed: bool) -> Option<u64> {
         let leaps = self.last.saturating_add(LEAP_MS)..=now;
         let pending = self.rewinds.iter().filter(|rewind| rewind.high > self.last);
         if let Some(limit) = pending.map(|rewind| rewind.limit).min() {
@@ -123,7 +123,12 @@ impl Record {
         let is_shifted = (was_wrong || schedule.is_at_most_once) && has_followed_clock;
         let created = self.created?;
         let shifted = is_shifted.then(|| created.saturating_add(step.ms));
-        shifted.into_iter().chain([created]).find(|floor| leaps.contains(floor))
+        // The Raft leader's clock has dated the znode. If that is the one that is ahead, its own
+        // machine must not take the date as a confirmation.
+        let is_trusted = is_confirmed
+            || schedule.is_at_most_once
+            || created.saturating_sub(self.last) > SUSPENSION_MAX_MS;
+        shifted.into_iter().chain(is_trusted.then_some(created)).find(|floor| leaps.contains(floor))
     }
 
     /// Returns the first due time after `oldest`, and skips the earlier ones.
@@ -137,6 +142,14 @@ impl Record {
             Some(due) => Ok(*due),
             None => self.following(schedule, self.last),
         }
+    }
+
+    /// Skips the times up to `now` for good, because any of them may have been run.
+    pub(super) fn forget_until(&mut self, now: u64) {
+        self.last = self.last.max(now);
+        self.upcoming.clear();
+        self.gap = 0..0;
+        self.changed_at = None;
     }
 
     /// Marks the time `due` as done.

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::{pending, poll_fn},
     sync::{
         Arc,
@@ -12,6 +12,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures_lite::future::or;
 use futures_util::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 
@@ -56,6 +57,8 @@ pub(super) struct Observed {
     pub(super) awaited: BTreeMap<&'static str, usize>,
     /// Whether the blocking job holds its lock.
     pub(super) is_blocking: bool,
+    /// The due times of the runs of an at-most-once schedule.
+    pub(super) billed: BTreeSet<SystemTime>,
     pub(super) failure: Option<String>,
 }
 
@@ -162,6 +165,25 @@ impl Caller {
             self.fail("a job that gave up its work counts as complete");
         }
         Ok(())
+    }
+
+    /// Runs an at-most-once schedule, until it has run for `count` further times.
+    pub(super) async fn bill(self, count: usize) -> Result<(), Error> {
+        let total = self.observed.lock().billed.len() + count;
+        let this = &self;
+        let job = |due, _| async move {
+            if !this.observed.lock().billed.insert(due) {
+                this.fail("an at-most-once run was repeated");
+            }
+        };
+        let is_done = async {
+            while self.observed.lock().billed.len() < total {
+                self.service.sleep(PAUSE).await?;
+            }
+            Ok(())
+        };
+        let schedule = Schedule::every(2 * PAUSE).at_most_once();
+        or(self.service.schedule("/jobs/billing", schedule, job), is_done).await
     }
 
     async fn lead(self) -> Result<(), Error> {

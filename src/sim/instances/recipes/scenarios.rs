@@ -101,6 +101,25 @@ impl Run {
         Ok(())
     }
 
+    /// The cluster is restored from a backup. All work resumes, but no at-most-once run is repeated.
+    fn restored_backup(&mut self) -> Result<(), String> {
+        self.bill()?;
+        let (backup, taken_at) = self.take_backup()?;
+        self.bill()?;
+        self.lose_everything(taken_at);
+        self.world.checks.histories_allowed += 1;
+        let at = self.any_founder();
+        self.restore(at, &backup)?;
+        self.expect_return()?;
+        self.bill()
+    }
+
+    fn bill(&mut self) -> Result<(), String> {
+        let at = self.any();
+        self.call(at, "an at-most-once schedule", |caller| caller.bill(2))?;
+        self.expect_results(|_| Duration::from_secs(8), self.world.call_time() * 20)
+    }
+
     /// Makes `count` calls of each recipe, in turn on each machine.
     fn call_each_recipe(&mut self, count: usize) -> Result<(), String> {
         let size = self.world.size;
@@ -230,12 +249,13 @@ async fn hold(lock: Lock, caller: Caller) -> Result<(), Error> {
     lock.run(|_| caller.service.sleep(JOB)).await?
 }
 
-const SCENARIOS: [(&str, Scenario); 5] = [
+const SCENARIOS: [(&str, Scenario); 6] = [
     ("burst", Run::burst),
     ("crash_loop", Run::crash_loop),
     ("full_disk", Run::full_disk),
     ("stalled_member", Run::stalled_member),
     ("outage", Run::outage),
+    ("restored_backup", Run::restored_backup),
 ];
 /// The calls of a burst that can be served together, and the permits of its semaphore.
 const BURST: usize = 96;
@@ -280,6 +300,11 @@ mod tests {
     #[test]
     fn an_instance_that_cannot_apply_the_log_gives_up_its_work() {
         check(Run::stalled_member);
+    }
+
+    #[test]
+    fn a_restore_repeats_no_run_that_is_due_at_most_once() {
+        check(Run::restored_backup);
     }
 
     #[test]

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 
 use super::{
-    REGISTRY, ROOT,
+    Options, REGISTRY, ROOT,
     calls::registered,
     followers::{Reader, Target},
     jobs::{Job, Plan},
-    log::{CallId, Expect, Log, ProcessId, Request, ServiceId},
+    log::{CallId, Expect, Log, ProcessId, Request, ServiceId, ServiceRecord},
     recipes::RecipeUser,
     tasks::{Schedule, Tasks},
 };
@@ -111,12 +111,12 @@ impl ServiceUser {
 impl Caller {
     fn new(log: &Rc<RefCell<Log>>, process: ProcessId, at: &mut Instance<'_>) -> Self {
         let mut rng = Rng::new(at.rng.next());
-        let short_ttl = log.borrow().options.short_ttl;
+        let options = log.borrow().options;
         let mut caller = Self {
             log: Rc::clone(log),
             process,
             client: at.client.clone(),
-            service: new_service(at.client, short_ttl, &mut rng),
+            service: new_service(at.client, options, &mut rng),
             service_id: log.borrow_mut().add_service(process),
             rng,
             next_action: Duration::ZERO,
@@ -298,7 +298,7 @@ impl Caller {
         let path = self.item_path(if is_election { "/leader" } else { "/lock" });
         let closes_service = self.rng.chance(80_000);
         let blocks = self.rng.chance(if closes_service { 800_000 } else { 200_000 });
-        let longest = if closes_service { 2 * JOB_GRACE } else { Duration::from_millis(600) };
+        let longest = if closes_service { 3 * JOB_GRACE } else { Duration::from_millis(600) };
         let cancel_at = self.rng.chance(400_000).then(|| self.within(Duration::from_millis(300)));
         let schedule = Schedule { cancel_at, ..Schedule::default() };
         let call = self.add_write(Request::Job);
@@ -311,6 +311,7 @@ impl Caller {
             duration: self.rng.between(Duration::ZERO, longest),
             blocks_until: blocks.then(|| Rc::clone(&schedule.paused_until)),
             closes_service,
+            is_election,
             has_returned: Cell::new(false),
         });
         let log = Rc::clone(&self.log);
@@ -371,10 +372,15 @@ impl Caller {
         let mut jobs = self.running_jobs();
         jobs.retain(|job| job.plan.service == service);
         let call = self.add_call(Request::Close { had_jobs: !jobs.is_empty() }, Expect::Success);
+        let is_draining = jobs.iter().any(|job| !job.plan.is_election);
+        jobs.retain(|job| job.term.is_held());
         let result = self.service.close();
         self.log.borrow_mut().services[service.0].is_closed = true;
-        if let Some(job) = jobs.iter().find(|job| job.term.is_held()) {
-            let message = format!("the term of call {} is held after close", job.plan.call.0);
+        self.log.borrow_mut().services[service.0].is_draining = is_draining;
+        // These leaders never look at their notice.
+        if let Some(job) = jobs.iter().find(|job| job.term.is_held() == job.plan.is_election) {
+            let state = if job.plan.is_election { "is held" } else { "has ended" };
+            let message = format!("the term of call {} {state} at close", job.plan.call.0);
             self.log.borrow_mut().fail("service shutdown", message);
         }
         let grace_end = self.client.now() + JOB_GRACE;
@@ -396,8 +402,8 @@ impl Caller {
     }
 
     fn replace_service(&mut self) {
-        let short_ttl = self.log.borrow().options.short_ttl;
-        self.service = new_service(&self.client, short_ttl, &mut self.rng);
+        let options = self.log.borrow().options;
+        self.service = new_service(&self.client, options, &mut self.rng);
         self.service_id = self.log.borrow_mut().add_service(self.process);
     }
 
@@ -436,10 +442,14 @@ impl Caller {
         self.log.borrow_mut().add_call(self.service_id, request, expect)
     }
 
-    /// Records a call that a closed service must refuse.
+    /// Records a call that a closed service must refuse, unless it still waits for a job.
     fn add_write(&self, request: Request) -> CallId {
-        let is_closed = self.log.borrow().services[self.service_id.0].is_closed;
-        self.add_call(request, if is_closed { Expect::Refusal } else { Expect::Success })
+        let expect = match self.log.borrow().services[self.service_id.0] {
+            ServiceRecord { is_draining: true, .. } => Expect::Either,
+            ServiceRecord { is_closed: true, .. } => Expect::Refusal,
+            _ => Expect::Success,
+        };
+        self.add_call(request, expect)
     }
 
     fn running_jobs(&self) -> Vec<Rc<Job>> {
@@ -451,8 +461,12 @@ impl Caller {
     }
 }
 
-fn new_service(client: &Client, short_ttl: Duration, rng: &mut Rng) -> Service {
-    Service::with_ttl(client.clone(), if rng.chance(250_000) { LONG_TTL } else { short_ttl })
+fn new_service(client: &Client, options: Options, rng: &mut Rng) -> Service {
+    if rng.chance(250_000) {
+        Service::with_ttl(client.clone(), LONG_TTL)
+    } else {
+        options.service(client, rng)
+    }
 }
 
 /// The time that `Service::close` waits for jobs, according to its documentation.

@@ -46,6 +46,7 @@ pub(super) struct Plan {
     pub(super) blocks_until: Option<Rc<Cell<Duration>>>,
     /// Whether the service is closed as soon as the job runs.
     pub(super) closes_service: bool,
+    pub(super) is_election: bool,
     /// Whether the last run has returned.
     pub(super) has_returned: Cell<bool>,
 }

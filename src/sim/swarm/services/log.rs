@@ -59,6 +59,8 @@ pub(super) struct ServiceRecord {
     pub(super) process: ProcessId,
     pub(super) calls: Vec<CallId>,
     pub(super) is_closed: bool,
+    /// Whether it was closed while the job of a lock was running, and so has gone on working.
+    pub(super) is_draining: bool,
 }
 
 pub(super) struct Call {
@@ -133,7 +135,12 @@ impl Log {
     }
 
     pub(super) fn add_service(&mut self, process: ProcessId) -> ServiceId {
-        self.services.push(ServiceRecord { process, calls: Vec::new(), is_closed: false });
+        self.services.push(ServiceRecord {
+            process,
+            calls: Vec::new(),
+            is_closed: false,
+            is_draining: false,
+        });
         ServiceId(self.services.len() - 1)
     }
 
@@ -180,6 +187,7 @@ impl Log {
             (_, Error::Withheld) => false,
             (Request::Delete { .. }, _) if is_not_empty(error) => true,
             (Request::Register | Request::Job, Error::ServiceClosed) => is_closed,
+            (_, Error::ServiceClosed) if self.services[call.service.0].is_draining => true,
             (Request::Job, Error::LockLost) if is_closed => true,
             _ if self.options.is_reliable && call.expect == Expect::Success => false,
             (Request::Put { token: Some(_), .. } | Request::Delete { token: Some(_), .. }, _) => {

@@ -22,9 +22,11 @@ use std::{
 pub(in crate::sim) use self::recipes::Recipes;
 use self::{instance::ServiceUser, log::Log};
 use crate::{
+    client::Client,
     id::NodeId,
     release::Release,
-    sim::{Application, Cluster, Instance},
+    service::Service,
+    sim::{Application, Cluster, Instance, Rng},
 };
 
 /// The workload of all members in one run. Clones share their state.
@@ -41,6 +43,8 @@ pub(in crate::sim) struct Options {
     pub(in crate::sim) pace: Duration,
     /// The TTL of most services.
     pub(in crate::sim) short_ttl: Duration,
+    /// The TTL of half of the services instead, if the members allow a fast takeover.
+    pub(in crate::sim) fast_takeover: Option<Duration>,
     /// Whether the leader and all sessions of running processes survive, so that no call may fail
     /// with a transient error.
     pub(in crate::sim) is_reliable: bool,
@@ -127,6 +131,14 @@ impl Workload {
 }
 
 impl Options {
+    /// Returns a new service with a short TTL.
+    fn service(self, client: &Client, rng: &mut Rng) -> Service {
+        match self.fast_takeover.filter(|_| rng.chance(500_000)) {
+            Some(ttl) => Service::with_fast_takeover(client.clone(), ttl),
+            None => Service::with_ttl(client.clone(), self.short_ttl),
+        }
+    }
+
     /// Returns the release that the members must be configured with.
     pub(in crate::sim) fn release(self) -> Release {
         if self.has_old_rules { Release::V0_2 } else { Release::OWN }

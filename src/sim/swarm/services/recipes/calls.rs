@@ -1,6 +1,10 @@
 //! One call of each recipe. They use only the public API of [`Service`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    panic::resume_unwind,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures_util::future::try_join;
 use parking_lot::Mutex;
@@ -13,7 +17,9 @@ use crate::{
     client::Error,
     id::NodeId,
     recipes::Layout,
-    service::{Ids, Lock, Partitioning, Schedule, Service, Term},
+    service::{
+        FailureCause, FailurePolicy, Ids, JobFailure, Lock, Partitioning, Schedule, Service, Term,
+    },
     sim::Rng,
 };
 
@@ -26,6 +32,8 @@ pub(super) struct Call {
     pub(super) rng: Arc<Mutex<Rng>>,
     /// The time until which a job blocks its thread, so that the call is not polled.
     pub(super) blocked_until: Arc<Mutex<Duration>>,
+    /// The last run that has timed out. It may go on working until its deadline.
+    pub(super) timed_out: Arc<Mutex<Option<Arc<Holder>>>>,
 }
 
 impl Call {
@@ -83,8 +91,13 @@ impl Call {
 
     async fn lead(&self) -> Result<(), Error> {
         let (path, value) = ("/recipes/leader", self.below(u64::MAX).to_string());
+        let (service, may_fail) = self.with_any_policy(|_| {});
+        let may_fail = &may_fail;
         let job = |term: Term| async {
             let holder = self.begin(Resource::Leader, 1, term);
+            if *may_fail && self.fails(&holder.term) {
+                return Ok(());
+            }
             let shown = self.service.follow_leader(path).await?.latest();
             if shown.as_deref() != Some(value.as_bytes()) && holder.term.is_held() {
                 self.model
@@ -94,7 +107,7 @@ impl Call {
             self.work().await;
             Ok(())
         };
-        self.service.lead_with(path, value.clone(), job).await?
+        service.lead_with(path, value.clone(), job).await?
     }
 
     async fn barrier(&self) -> Result<(), Error> {
@@ -134,32 +147,75 @@ impl Call {
     async fn schedule(&self) -> Result<(), Error> {
         let (is_at_most_once, every) = (self.below(2) == 0, Schedule::every(INTERVAL));
         let schedule = if is_at_most_once { every.at_most_once() } else { every.at_least_once() };
+        let running = Arc::new(Mutex::new(Weak::new()));
+        let reported = Arc::clone(&running);
+        let model = Arc::clone(&self.model);
+        let timed_out = Arc::downgrade(&self.timed_out);
+        let (service, may_fail) = self.with_any_policy(move |failure| {
+            match (&failure.cause, failure.due, timed_out.upgrade()) {
+                (FailureCause::TimedOut, _, Some(kept)) => *kept.lock() = reported.lock().upgrade(),
+                (FailureCause::GivenUp, Some(due), _) if !is_at_most_once => {
+                    model.lock().end_run(due + INTERVAL);
+                }
+                _ => {}
+            }
+        });
+        let running = &running;
         let job = |due, term| async move {
-            let _holder = self.begin(Resource::Schedule { is_at_most_once }, 1, term);
+            let holder = self.begin(Resource::Schedule { is_at_most_once }, 1, term);
+            *running.lock() = Arc::downgrade(&holder);
             if is_at_most_once {
                 self.model.lock().take_once(format!("the run at {due:?}"));
-                self.work().await;
             } else {
                 self.model.lock().begin_run(due);
-                self.work().await;
+            }
+            self.work().await;
+            if !(may_fail && self.fails(&holder.term) || is_at_most_once) {
                 self.model.lock().end_run(due + INTERVAL);
             }
         };
-        self.service.schedule(format!("/recipes/schedule/{is_at_most_once}"), schedule, job).await
+        service.schedule(format!("/recipes/schedule/{is_at_most_once}"), schedule, job).await
     }
 
     async fn partitions(&self) -> Result<(), Error> {
+        let (service, may_fail) = self.with_any_policy(|_| {});
         let job = |partition, term| async move {
             let holder = self.begin(Resource::Partition(partition), 1, term);
+            if may_fail && self.fails(&holder.term) {
+                return;
+            }
             holder.term.stopping().await;
             self.work().await;
         };
         let partitioning = Partitioning::new(PARTITIONS).notice(WORK_MAX / 2);
-        let ended = self.service.partitions("/recipes/partitions", partitioning, job).await;
+        let ended = service.partitions("/recipes/partitions", partitioning, job).await;
         if ended.is_ok() {
             self.model.lock().fail("recipe partitions", "the call ended after a notice".into());
         }
         ended
+    }
+
+    /// Returns the service, in half of the calls with a failure policy, and whether it has one.
+    fn with_any_policy(
+        &self,
+        report: impl Fn(&JobFailure) + Send + Sync + 'static,
+    ) -> (Service, bool) {
+        if self.below(2) == 0 {
+            return (self.service.clone(), false);
+        }
+        let attempts = 1 + self.below(3) as u32;
+        let policy = FailurePolicy::restart(report).run_attempts(attempts);
+        (self.service.with_failure_policy(policy.run_timeout(WORK_MAX / 8 * 7)), true)
+    }
+
+    /// Sometimes panics, or fails the job and returns `true`.
+    fn fails(&self, term: &Term) -> bool {
+        match self.below(10) {
+            0 => resume_unwind(Box::new("a planned panic")),
+            1 => term.fail("a planned error"),
+            _ => return false,
+        }
+        true
     }
 
     fn begin(&self, resource: Resource, weight: u32, term: Term) -> Arc<Holder> {

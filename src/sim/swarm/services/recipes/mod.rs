@@ -14,7 +14,7 @@ use super::{
     tasks::{Schedule, Tasks},
 };
 use crate::{
-    client::{Client, Error},
+    client::Error,
     id::NodeId,
     service::{Ids, Service},
     sim::{Instance, Rng},
@@ -75,12 +75,13 @@ struct User {
 
 impl RecipeUser {
     pub(super) fn new(at: &mut Instance<'_>, options: Options, model: Arc<Mutex<Model>>) -> Self {
+        let mut rng = Rng::new(at.rng.next());
         Self {
             node: at.node,
             options,
             model,
-            rng: Rng::new(at.rng.next()),
-            user: User::new(at.client, options.short_ttl),
+            user: User::new(options.service(at.client, &mut rng)),
+            rng,
             next_action: Duration::ZERO,
             tasks: Tasks::default(),
             last_membership: Tasks::default(),
@@ -117,7 +118,7 @@ impl RecipeUser {
         if self.rng.chance(15_000) {
             *self.user.is_closed.lock() = true;
             drop(self.user.service.close());
-            self.user = User::new(self.user.service.client(), self.options.short_ttl);
+            self.user = User::new(self.options.service(self.user.service.client(), &mut self.rng));
             return;
         }
         let recipe = self.rng.pick(&WEIGHTED).expect("not empty");
@@ -144,6 +145,7 @@ impl RecipeUser {
             model: Arc::clone(&self.model),
             rng: Arc::new(Mutex::new(Rng::new(self.rng.next()))),
             blocked_until: Arc::default(),
+            timed_out: Arc::default(),
         };
         let (is_reliable, is_closed) = (self.options.is_reliable, Arc::clone(&self.user.is_closed));
         async move {
@@ -170,8 +172,7 @@ impl RecipeUser {
 }
 
 impl User {
-    fn new(client: &Client, ttl: Duration) -> Self {
-        let service = Service::with_ttl(client.clone(), ttl);
+    fn new(service: Service) -> Self {
         Self { ids: service.ids("/recipes/ids", 2), service, is_closed: Arc::default() }
     }
 }

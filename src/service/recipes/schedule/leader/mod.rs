@@ -1,15 +1,21 @@
 //! One period in which an instance leads a schedule (docs/design/recipes.md, "Schedule").
 
+mod retries;
+mod turns;
+
 use std::{
     collections::BTreeMap,
+    mem,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
-use futures_util::future::try_join;
+use futures_util::future::try_join3;
 
 use super::{
     Scheduler, as_millis,
+    attempts::{Attempt, Count},
     candidates::Candidates,
     clock::{self, Clock, Readings},
     encode,
@@ -20,9 +26,13 @@ use crate::{
     client::{Error, state::services::JOB_GRACE},
     id::Zxid,
     mutant::Mutant,
+    namespace::may_have_been_restored,
     op::{Check, CreateMode, Field, Guard, Op, Outcome, Relation, Stat, Txn},
     path::Path,
-    service::{Term, job::JobGuard, meter::Metric, recipes::definition::conflict, writes::Origin},
+    service::{
+        Term, failure::Failure, job::JobGuard, meter::Metric, recipes::definition::conflict,
+        writes::Origin,
+    },
     task::unless,
 };
 
@@ -30,11 +40,15 @@ pub(super) struct Leader<'a> {
     scheduler: &'a Scheduler,
     clock: &'a mut Clock,
     candidates: &'a Candidates,
-    guard: &'a JobGuard,
+    guard: &'a Arc<JobGuard>,
     record: Record,
     /// The values of the record's znodes.
     stored_last: u64,
     stored_notes: Option<Bytes>,
+    stored_attempts: Option<Count>,
+    has_latest_attempt: bool,
+    /// Whether the record may lack runs, because it is from before a restore or a rescue.
+    is_restored: bool,
     /// The zxid of the last write to the leader's own znode, which fences the next run.
     renewed: Zxid,
     /// The token of the next run, once there is one that no successor can fall below.
@@ -42,6 +56,15 @@ pub(super) struct Leader<'a> {
     /// The time of the last comparison of clocks, and the candidates that were asked.
     compared_at: Duration,
     asked: Vec<Path>,
+    /// The time at which this leader began, or last looked for a successor.
+    tenure_from: Duration,
+}
+
+/// The end of one attempt.
+enum Ended {
+    Complete,
+    Interrupted,
+    Failed(Failure),
 }
 
 impl<'a> Leader<'a> {
@@ -50,17 +73,19 @@ impl<'a> Leader<'a> {
         scheduler: &'a Scheduler,
         clock: &'a mut Clock,
         candidates: &'a Candidates,
-        guard: &'a JobGuard,
+        guard: &'a Arc<JobGuard>,
     ) -> Result<Self, Error> {
         let inner = &scheduler.service.inner;
+        let read = |path: &Path| inner.read(path.clone());
         let reads =
-            try_join(inner.read(scheduler.last.clone()), inner.read(scheduler.notes.clone()));
-        let (last, notes) = reads.await?;
+            try_join3(read(&scheduler.last), read(&scheduler.notes), read(&scheduler.attempts));
+        let (last, notes, attempts) = reads.await?;
         let (data, stat) = last.ok_or(Error::PlaceLost)?;
         let bytes = data[..].try_into();
         let bytes = bytes.map_err(|_| conflict(&scheduler.last, &data, "a time of 8 bytes"))?;
         let stored_last = u64::from_be_bytes(bytes);
         clock.has_begun_record |= stat.version == 0;
+        let has_latest_attempt = attempts.as_ref().is_some_and(|(_, stat)| stat.children > 0);
         let stored_notes = notes.map(|(notes, _)| notes);
         Ok(Self {
             scheduler,
@@ -70,6 +95,11 @@ impl<'a> Leader<'a> {
             record: Record::new(stored_last, &stat, stored_notes.as_deref().unwrap_or_default()),
             stored_last,
             stored_notes,
+            stored_attempts: attempts.map(|(data, _)| Count::parse(&data, has_latest_attempt)),
+            has_latest_attempt,
+            is_restored: may_have_been_restored(stat.mzxid, guard.term().token())
+                && !Mutant::RepeatsAfterRestore.active(),
+            tenure_from: scheduler.service.now(),
             renewed: guard.term().token(),
             token: None,
             compared_at: Duration::ZERO,
@@ -94,6 +124,9 @@ impl<'a> Leader<'a> {
                 break;
             };
             if !self.run(due?, job).await? {
+                break;
+            }
+            if unless(scheduler.must_resign(), self.hands_over()).await.unwrap_or(Ok(true))? {
                 break;
             }
         }
@@ -127,7 +160,7 @@ impl<'a> Leader<'a> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
-        let _running = service.inner.delay_closing()?;
+        let _running = service.inner.drain.delay()?;
         if service.inner.fitness.is_lost() {
             return Ok(false);
         }
@@ -142,44 +175,87 @@ impl<'a> Leader<'a> {
             let before = self.record.clone();
             self.record.complete(schedule, due);
             self.save().await?;
-            if service.inner.draining.get().is_some() {
+            if service.inner.drain.begun.get().is_some() {
                 // The run has not begun, so the next leader can have it.
                 self.record = before;
                 return self.save().await.map(|()| false);
             }
         }
+        let attempt = match self.next_attempt(due) {
+            Some(used) if used.count.started > 0 && used.is_last() => {
+                // In this order, a crash repeats the report instead of losing it.
+                used.give_up();
+                return self.complete(due).await.map(|()| true);
+            }
+            Some(previous) => Some(self.begin_attempt(previous).await?),
+            None => None,
+        };
         let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
         if lateness <= schedule.max_delay.saturating_add(slack) {
-            self.scheduler.meter.record(&LATENESS, lateness);
-            if !self.run_job(due, job).await? {
-                return Ok(false);
+            match (self.run_job(due, lateness, attempt.as_ref(), job).await?, attempt) {
+                (Ended::Complete, _) => {}
+                (Ended::Interrupted, attempt) => {
+                    return self.withdraw(attempt.as_ref()).await.map(|()| false);
+                }
+                (Ended::Failed(failure), None) => return Err(failure.raise(&self.scheduler.path)),
+                // The host has reported it, and keeps the claim for as long as the job may rely on it.
+                (Ended::Failed(Failure::Timeout), Some(_)) => return Ok(false),
+                (Ended::Failed(failure), Some(attempt)) => {
+                    let cause = failure.cause();
+                    return self.back_off(&attempt, cause).await;
+                }
             }
         }
         if records_first {
-            // This only ends the run's fence. If it fails, the next record does that.
-            let session = Origin::Session(self.guard.term().session().clone());
-            drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
+            self.end_fence();
         } else {
-            self.record.complete(schedule, due);
-            self.save().await?;
+            self.complete(due).await?;
         }
         Ok(true)
     }
 
-    /// Runs the job in a term of its own. Returns whether it was complete.
+    async fn complete(&mut self, due: u64) -> Result<(), Error> {
+        self.record.complete(&self.scheduler.schedule, due);
+        self.save().await
+    }
+
+    /// Ends the fence of the last run. If that fails, the next write does it.
+    fn end_fence(&self) {
+        let session = Origin::Session(self.guard.term().session().clone());
+        let set = self.set_own_data(self.candidates.data());
+        drop(self.scheduler.service.inner.txn(session, set.into()));
+    }
+
+    /// Runs the job in a term of its own.
     async fn run_job<J: Future<Output = ()>>(
         &self,
         due: u64,
+        lateness: Duration,
+        attempt: Option<&Attempt>,
         job: &mut impl FnMut(SystemTime, Term) -> J,
-    ) -> Result<bool, Error> {
+    ) -> Result<Ended, Error> {
+        let service = &self.scheduler.service;
+        // An at-most-once time is recorded already, so no other leader would run it.
+        if !self.scheduler.schedule.is_at_most_once && service.inner.drain.begun.get().is_some() {
+            return Ok(Ended::Interrupted);
+        }
+        self.scheduler.meter.record(&LATENESS, lateness);
         let to = self.renewed.as_u64();
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
         let token = self.token.expect("a leader without a token resigns");
-        let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(false) };
+        let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
         run.stop_on(self.scheduler.must_resign(), JOB_GRACE);
         let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
-        Ok(run.run(job(system_time(due), term.clone())).await.is_some())
+        let _timeout = attempt.and_then(|attempt| {
+            attempt.enforce_timeout(service.client(), self.guard, run.term().clone())
+        });
+        let output = run.run(|| job(system_time(due), term.clone())).await;
+        Ok(match (run.term().take_failure(), output) {
+            (Some(failure), _) => Ended::Failed(failure),
+            (None, Some(())) => Ended::Complete,
+            (None, None) => Ended::Interrupted,
+        })
     }
 
     fn must_compare_clocks(&self) -> bool {
@@ -208,6 +284,13 @@ impl<'a> Leader<'a> {
         };
         let step = self.clock.set(&readings, verdict);
         let now = self.clock.now();
+        let is_restored = mem::take(&mut self.is_restored) && schedule.is_at_most_once;
+        if is_restored {
+            slog::warn!(service.client().shared().logger(),
+                "an at-most-once schedule skips the times that may have run before a restore";
+                "path" => %self.scheduler.path, "after_ms" => self.record.last, "until_ms" => now);
+            self.record.forget_until(now);
+        }
         if self.record.correct(schedule, now, step, verdict.is_confirmed) {
             self.scheduler.meter.increment(&SKIPS);
         }
@@ -222,7 +305,7 @@ impl<'a> Leader<'a> {
         if is_new_leader {
             self.record.adopt(schedule, now);
         }
-        if self.stored_notes != Some(self.record.notes()) {
+        if is_restored || self.stored_notes != Some(self.record.notes()) {
             self.save().await?;
         }
         Ok(())
@@ -283,17 +366,18 @@ impl<'a> Leader<'a> {
     async fn save(&mut self) -> Result<(), Error> {
         let Scheduler { last, notes, .. } = self.scheduler;
         let data = self.record.notes();
-        let write_notes = if self.stored_notes.is_some() {
-            Op::Set { path: notes.clone(), data: data.clone(), version: None }
-        } else {
-            let mode = CreateMode::Persistent;
-            Op::Create { path: notes.clone().into(), data: data.clone(), mode, acl: None }
-        };
+        let write_notes = put(notes, data.clone(), self.stored_notes.is_some());
         let write_last =
             Op::Set { path: last.clone(), data: encode(self.record.last), version: None };
         let check = Check::Value { is: Relation::Equal, to: encode(self.stored_last) };
         let txn = Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
+        // An operator who sets the record back gives its times new attempts.
+        let is_done = |count: &Count| count.started > 0 && count.due <= self.record.last;
+        let attempts = self.stored_attempts.filter(is_done).map(|_| Count::default());
+        let reset = attempts.map(|count| put(&self.scheduler.attempts, count.encode(), true));
+        let txn = reset.into_iter().fold(txn, Txn::then);
         self.write(txn.guard(Guard { path: last.clone(), check })).await?;
+        self.stored_attempts = attempts.or(self.stored_attempts);
         self.stored_last = self.record.last;
         self.stored_notes = Some(data);
         Ok(())
@@ -323,6 +407,15 @@ impl<'a> Leader<'a> {
 
     fn set_own_data(&self, data: Bytes) -> Op {
         Op::Set { path: self.guard.term().fence().path, data, version: None }
+    }
+}
+
+/// Returns the write of a part of the record. It must work under the rules of every release.
+fn put(path: &Path, data: Bytes, exists: bool) -> Op {
+    if exists {
+        Op::Set { path: path.clone(), data, version: None }
+    } else {
+        Op::Create { path: path.clone().into(), data, mode: CreateMode::Persistent, acl: None }
     }
 }
 

@@ -1,5 +1,8 @@
 //! A job's view of the lock or leadership that it runs under.
 
+mod shutdown;
+mod verdict;
+
 use std::{
     fmt,
     sync::{
@@ -9,6 +12,12 @@ use std::{
     time::Duration,
 };
 
+use futures_lite::future::or;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+
+pub(super) use self::shutdown::InnerLock;
+use self::{shutdown::Shutdown, verdict::Verdict};
 use super::{
     inner::{Inner, Latch},
     job::run_while_held,
@@ -25,15 +34,15 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::RequestError,
-    task::Subscription,
+    task::{Notify, Subscription},
 };
 
 /// One period of holding a lock, leadership, permit or partition, or one scheduled run. This is
 /// unrelated to Raft's terms.
 ///
 /// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
-/// its job has ended or the service is shutting down. A shutdown first gives partitions and
-/// scheduled runs [notice](Self::stopping), during which all terms are still held.
+/// its job has ended or the service has shut down. A shutdown first gives jobs
+/// [notice](Self::stopping), during which their terms are still held.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -57,7 +66,13 @@ struct TermState {
     path: Path,
     service: Weak<Inner>,
     layout: Layout,
+    /// Set when a shutdown begins, and when it ends all terms.
+    draining: Latch<Error>,
     closing: Latch<Error>,
+    shutdown: Mutex<Shutdown>,
+    /// Notified when a job under a lock ends within this one.
+    lock_ended: Notify,
+    verdict: Mutex<Verdict>,
     ended: Latch<()>,
     /// Set once the job has been asked to stop.
     stopping: Latch<()>,
@@ -82,7 +97,11 @@ impl Term {
             stopping: Latch::new(),
             service: Arc::downgrade(service),
             layout,
+            draining: service.drain.begun.clone(),
             closing: service.closing.clone(),
+            shutdown: Mutex::default(),
+            lock_ended: Notify::default(),
+            verdict: Mutex::new(Verdict::Open),
             ended: Latch::new(),
             was_told: AtomicBool::new(false),
         }))
@@ -115,11 +134,15 @@ impl Term {
     /// Returns whether the job should save its progress and return. Once true, this stays true.
     ///
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
-    /// the job gets notice: before a [partition](super::Service::partitions) moves, when a shutdown
-    /// waits for a partition or a [scheduled run](super::Service::schedule), and when an instance
-    /// that cannot write gives up its work. A job that has seen it true counts as interrupted.
+    /// the job gets notice: at a [shutdown](super::Service::close), before a
+    /// [partition](super::Service::partitions) moves, and when an instance that cannot write gives
+    /// up its work. A job that has seen it true counts as interrupted.
+    ///
+    /// A shutdown gives a job of [`lead`](super::Service::lead) notice only if that has called this
+    /// method or [`stopping`](Self::stopping) before.
     #[doc(alias = "is_revoked", alias = "is_cancelled")]
     pub fn is_stopping(&self) -> bool {
+        self.expect_notice();
         let is_stopping = !self.is_held() || self.was_asked_to_stop();
         if is_stopping {
             self.0.interrupt();
@@ -130,10 +153,38 @@ impl Term {
     /// Waits until [`is_stopping`](Self::is_stopping) is true. This is cancel safe.
     #[doc(alias = "revoked", alias = "cancelled")]
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.expect_notice();
         let term = self.clone();
         async move {
-            run_while_held(term.states(), term.0.stopping.wait()).await;
+            let notice = or(term.0.stopping.wait(), term.0.draining.wait().map(drop));
+            run_while_held(term.states(), notice).await;
             term.0.interrupt();
+        }
+    }
+
+    /// Ends the term with an error, as a panic of the job would. The job should then return. An
+    /// async one is otherwise dropped at its next `.await`.
+    ///
+    /// A [failure policy](super::Service::with_failure_policy) reports the error and restarts the
+    /// job. Without one, and under a lock, the call fails with [`Error::JobFailed`].
+    ///
+    /// If the job was interrupted before, that has probably caused the error, which is then only
+    /// logged.
+    ///
+    /// ```no_run
+    /// # async fn example(term: quorate::service::Term) {
+    /// # async fn send_invoices() -> std::io::Result<()> { Ok(()) }
+    /// if let Err(error) = send_invoices().await {
+    ///     term.fail(error);
+    /// }
+    /// # }
+    /// ```
+    pub fn fail(&self, error: impl fmt::Display) {
+        let message = error.to_string();
+        if !(self.is_uninterrupted() && self.end_with_error(&message)) {
+            slog::info!(self.client().shared().logger(), "a job has failed after its interruption";
+                "path" => %self.0.path, "error" => %message.escape_debug());
+            self.end();
         }
     }
 
@@ -145,7 +196,7 @@ impl Term {
     /// Returns the TTL that the cluster has granted to the session. An unrenewed term ends after at
     /// most this long.
     pub fn ttl(&self) -> Duration {
-        self.session().ttl
+        self.session().ttl()
     }
 
     /// Returns a stream of state changes.
@@ -159,6 +210,10 @@ impl Term {
         self.0.fence.clone()
     }
 
+    pub(super) fn ownership(&self) -> &Ownership {
+        &self.0.ownership
+    }
+
     pub(super) fn session(&self) -> &Arc<SessionCell> {
         self.0.ownership.session()
     }
@@ -168,12 +223,18 @@ impl Term {
     }
 
     fn was_asked_to_stop(&self) -> bool {
-        self.0.stopping.get().is_some()
+        self.0.stopping.get().is_some() || self.0.draining.get().is_some()
+    }
+
+    /// Returns the path of the recipe.
+    pub(super) fn path(&self) -> &Path {
+        &self.0.path
     }
 
     /// Records that the job has ended.
     pub(super) fn end(&self) {
         self.0.ended.set(());
+        let _drain = self.0.shutdown.lock().drain.take();
     }
 
     /// Returns whether a job that returns now has done all its work. One that was told to stop may
@@ -236,8 +297,12 @@ impl TermState {
 impl Observable for Arc<TermState> {
     /// Every view of the state passes through here, so none can miss an interruption.
     fn state(&self, _: &Client) -> LeaseState {
-        let is_over = self.ended.get().is_some() || self.closing.get().is_some();
-        let state = if is_over { LeaseState::Lost } else { self.ownership.lease_state() };
+        // Read first, so that no deadline from after the end of the term is reported.
+        let lease = self.ownership.lease_state();
+        let is_over = self.ended.get().is_some()
+            || self.closing.get().is_some()
+            || self.draining.get().is_some() && self.shutdown.lock().is_cut_off();
+        let state = if is_over { LeaseState::Lost } else { lease };
         if !matches!(state, LeaseState::Held { .. }) {
             self.interrupt();
         }
@@ -247,6 +312,9 @@ impl Observable for Arc<TermState> {
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
         subscription.add(&self.ended.on_set);
         subscription.add(&self.closing.on_set);
+        if self.shutdown.lock().forgoes_notice {
+            subscription.add(&self.draining.on_set);
+        }
         self.ownership.subscribe(client, subscription);
     }
 }

@@ -1,0 +1,91 @@
+//! The stages of a shutdown before it ends all terms (docs/design/service.md, "Shutdown").
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::inner::Latch;
+use crate::{
+    client::{Client, Error, state::services::JOB_GRACE},
+    mutant::Mutant,
+    task::{Notify, unless},
+};
+
+/// The jobs that a shutdown waits for, while the service still works.
+pub(super) struct Drain {
+    /// Set when the shutdown begins, which is the notice of every job.
+    pub(super) begun: Latch<Error>,
+    /// Set when no further job may take a lock.
+    pub(super) refusing: Latch<Error>,
+    counts: Arc<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    /// The number of guards of each [`Start`].
+    guards: Mutex<[usize; 2]>,
+    changed: Notify,
+}
+
+/// Whether a job has started before the shutdown or during it.
+#[derive(Clone, Copy)]
+enum Start {
+    Before,
+    During,
+}
+
+/// Delays the end of all terms in a shutdown.
+pub(super) struct DrainGuard {
+    counts: Arc<Counts>,
+    start: Start,
+}
+
+impl Drain {
+    pub(super) fn new() -> Self {
+        Self { begun: Latch::new(), refusing: Latch::new(), counts: Arc::default() }
+    }
+
+    /// Makes a shutdown wait, for up to [`JOB_GRACE`], until the result is dropped. Fails if the
+    /// shutdown has begun.
+    pub(super) fn delay(&self) -> Result<DrainGuard, Error> {
+        self.count(Start::Before, &self.begun)
+    }
+
+    /// Like [`delay`](Self::delay) for a job under a lock. That may be a part of an earlier job, so
+    /// it can start for as long as the shutdown waits for those.
+    pub(super) fn delay_for_lock(&self) -> Result<DrainGuard, Error> {
+        self.delay().or_else(|_| self.count(Start::During, &self.refusing))
+    }
+
+    /// Returns whether there is no job to wait for. Call this after the shutdown has begun.
+    pub(super) fn is_empty(&self) -> bool {
+        *self.counts.guards.lock() == [0, 0] || Mutant::CutsJobsOff.active()
+    }
+
+    /// Waits for the jobs that were running when the shutdown began, and then for later ones.
+    pub(super) async fn wait(&self, client: &Client, reason: Error) {
+        self.wait_for(client, Start::Before).await;
+        self.refusing.set(reason);
+        self.wait_for(client, Start::During).await;
+    }
+
+    async fn wait_for(&self, client: &Client, start: Start) {
+        let has_ended = || (self.counts.guards.lock()[start as usize] == 0).then_some(());
+        let _ = unless(client.sleep(JOB_GRACE), self.counts.changed.wait_for(has_ended)).await;
+    }
+
+    fn count(&self, start: Start, closed: &Latch<Error>) -> Result<DrainGuard, Error> {
+        // Checked under the lock, so that a shutdown either sees the guard or is seen here.
+        let mut guards = self.counts.guards.lock();
+        closed.get().map_or(Ok(()), Err)?;
+        guards[start as usize] += 1;
+        Ok(DrainGuard { counts: Arc::clone(&self.counts), start })
+    }
+}
+
+impl Drop for DrainGuard {
+    fn drop(&mut self) {
+        self.counts.guards.lock()[self.start as usize] -= 1;
+        self.counts.changed.notify_all();
+    }
+}

@@ -1,0 +1,275 @@
+//! The failures of jobs, and the policy that restarts them (docs/jobs.md, "Failures").
+
+use std::{
+    any::Any,
+    fmt,
+    panic::resume_unwind,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use slog::Logger;
+
+use super::{
+    Service,
+    meter::{Meter, Metric},
+};
+use crate::{client::Error, path::Path, task::guarded};
+
+/// The handling of a job that fails: it is reported, and restarted after a delay. See
+/// [`Service::with_failure_policy`].
+///
+/// A job fails if it panics or calls [`Term::fail`](super::Term::fail). That of a partition also
+/// fails if it returns without notice. The delay doubles from 100 ms to 30 s with each
+/// [consecutive failure](JobFailure::failures).
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate::service::FailurePolicy;
+/// let policy = FailurePolicy::restart(|failure| eprintln!("{failure}"))
+///     .run_timeout(Duration::from_secs(600))
+///     .run_attempts(3);
+/// ```
+#[derive(Clone)]
+#[must_use]
+#[doc(alias = "supervise", alias = "retry", alias = "backoff")]
+pub struct FailurePolicy {
+    report: Arc<dyn Fn(&JobFailure) + Send + Sync>,
+    pub(super) run_timeout: Option<Duration>,
+    pub(super) run_attempts: u32,
+}
+
+/// The report of a job that has failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobFailure {
+    /// The path of the election, group or schedule.
+    pub path: Path,
+    /// The partition, if the job is that of one.
+    pub partition: Option<u32>,
+    /// The due time, if the job is a scheduled run.
+    pub due: Option<SystemTime>,
+    /// The way in which the job has ended.
+    pub cause: FailureCause,
+    /// The number of consecutive failures on this instance, including this one. The count starts
+    /// again when a partition moves, and with the failure of a job that had run for a minute. For a
+    /// scheduled run, it is the number of attempts at its due time in the whole cluster.
+    pub failures: u32,
+    /// The time after which the job may start again. It is zero after the last attempt of a run.
+    pub delay: Duration,
+}
+
+/// The cause of a [`JobFailure`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum FailureCause {
+    /// The job has panicked.
+    #[non_exhaustive]
+    Panicked {
+        /// The message of the panic.
+        message: String,
+    },
+    /// The job of a partition has returned without notice. Its output is discarded, even if it is
+    /// an error.
+    Returned,
+    /// The job has called [`Term::fail`](super::Term::fail).
+    #[non_exhaustive]
+    Failed {
+        /// The text of the error.
+        message: String,
+    },
+    /// A scheduled run has exceeded its [timeout](FailurePolicy::run_timeout).
+    TimedOut,
+    /// A due time has had all its [attempts](FailurePolicy::run_attempts), and is skipped. This
+    /// follows the report of the last one, unless its instance has crashed.
+    GivenUp,
+}
+
+/// The reason why a term has ended with a failure.
+pub(super) enum Failure {
+    Panic(Payload),
+    Error(String),
+    Timeout,
+}
+
+/// The value with which a job has panicked.
+pub(super) type Payload = Box<dyn Any + Send>;
+
+/// The policy of one call, with what its reports need.
+#[derive(Clone)]
+pub(super) struct Supervisor {
+    pub(super) policy: FailurePolicy,
+    path: Path,
+    meter: Meter,
+    logger: Logger,
+}
+
+/// The job of a call that a report is about.
+#[derive(Clone, Copy)]
+pub(super) enum Subject {
+    Leader,
+    Partition(u32),
+    Run(SystemTime),
+}
+
+/// The consecutive failures of one job.
+#[derive(Default)]
+pub(super) struct Streak(u32);
+
+impl FailurePolicy {
+    /// Creates a policy that calls `report` for each failure. That must not block.
+    ///
+    /// Failures are also logged, and counted in `quorate_job_failures_total`.
+    pub fn restart(report: impl Fn(&JobFailure) + Send + Sync + 'static) -> Self {
+        Self { report: Arc::new(report), run_timeout: None, run_attempts: 10 }
+    }
+
+    /// Limits the time of each attempt of a [scheduled run](Service::schedule). By default there is
+    /// no limit. Other jobs are not affected.
+    ///
+    /// At the timeout the term ends, and an async job is dropped. The job may be blocked, or have
+    /// work on another thread, so the schedule continues only when the lease that it was promised
+    /// has run out. That takes up to one TTL. While a job blocks its thread, only other instances
+    /// can continue.
+    pub fn run_timeout(self, timeout: Duration) -> Self {
+        Self { run_timeout: Some(timeout), ..self }
+    }
+
+    /// Sets the number of attempts in the whole cluster after which a due time of a
+    /// [schedule](Service::schedule) is [given up](FailureCause::GivenUp). It must be at least 1.
+    /// Default: 10, whose delays add up to 51 s.
+    ///
+    /// An attempt counts when it starts, which costs a write. So it also counts if its process
+    /// crashes or loses its lease, but not if the job returns on [notice](super::Term::stopping).
+    /// An [at-most-once](super::Schedule::at_most_once) time gets one attempt.
+    pub fn run_attempts(self, attempts: u32) -> Self {
+        Self { run_attempts: attempts, ..self }
+    }
+}
+
+impl fmt::Debug for FailurePolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FailurePolicy")
+            .field("run_timeout", &self.run_timeout)
+            .field("run_attempts", &self.run_attempts)
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for JobFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, cause, failures, delay, .. } = self;
+        match (self.partition, self.due) {
+            (Some(partition), _) => write!(f, "the job of partition {partition} of {path}")?,
+            (None, Some(due)) => {
+                let due = due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                write!(f, "the run of {path} for Unix time {}", due.as_secs_f64())?;
+            }
+            (None, None) => write!(f, "the job of the leader of {path}")?,
+        }
+        write!(f, " {cause} (failure {failures}")?;
+        if !delay.is_zero() {
+            write!(f, "; it restarts in {delay:?}")?;
+        }
+        f.write_str(")")
+    }
+}
+
+/// Continues a sentence about the job. A message is escaped, because it may quote untrusted data.
+impl fmt::Display for FailureCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Panicked { message } => write!(f, "panicked: {}", message.escape_debug()),
+            Self::Returned => f.write_str("returned without notice"),
+            Self::Failed { message } => write!(f, "failed: {}", message.escape_debug()),
+            Self::TimedOut => f.write_str("timed out"),
+            Self::GivenUp => f.write_str("is given up"),
+        }
+    }
+}
+
+impl Failure {
+    pub(super) fn cause(&self) -> FailureCause {
+        match self {
+            Self::Panic(payload) => FailureCause::Panicked { message: message(payload) },
+            Self::Error(message) => FailureCause::Failed { message: message.clone() },
+            Self::Timeout => FailureCause::TimedOut,
+        }
+    }
+
+    /// Ends a call that does not restart its job: resumes a panic, or returns the call's error.
+    pub(super) fn raise(self, path: &Path) -> Error {
+        match self {
+            Self::Panic(payload) => resume_unwind(payload),
+            Self::Error(message) => Error::JobFailed { path: path.clone(), message },
+            Self::Timeout => unreachable!("only a policy has a timeout"),
+        }
+    }
+}
+
+impl Supervisor {
+    pub(super) fn new(
+        policy: FailurePolicy,
+        service: &Service,
+        recipe: &'static str,
+        path: &Path,
+    ) -> Self {
+        let logger = service.client().shared().logger();
+        Self { policy, path: path.clone(), meter: Meter::new(recipe, path), logger }
+    }
+
+    /// Reports a failure of a job that had run for `ran_for`. Returns the delay of its restart.
+    pub(super) fn restart(
+        &self,
+        subject: Subject,
+        cause: FailureCause,
+        streak: &mut Streak,
+        ran_for: Duration,
+    ) -> Duration {
+        streak.0 = if ran_for >= RECOVERY { 1 } else { streak.0.saturating_add(1) };
+        let delay = delay(streak.0);
+        self.report(subject, cause, streak.0, delay);
+        delay
+    }
+
+    pub(super) fn report(
+        &self,
+        subject: Subject,
+        cause: FailureCause,
+        failures: u32,
+        delay: Duration,
+    ) {
+        let (partition, due) = match subject {
+            Subject::Leader => (None, None),
+            Subject::Partition(partition) => (Some(partition), None),
+            Subject::Run(due) => (None, Some(due)),
+        };
+        self.meter.increment(if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES });
+        let path = self.path.clone();
+        let failure = JobFailure { path, partition, due, cause, failures, delay };
+        slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
+        guarded(|| (self.policy.report)(&failure));
+    }
+}
+
+/// Returns the delay after this many consecutive failures.
+pub(super) fn delay(failures: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+    DELAY_MIN.saturating_mul(factor).min(DELAY_MAX)
+}
+
+fn message(payload: &Payload) -> String {
+    let text = payload.downcast_ref::<&str>().copied();
+    let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
+    text.unwrap_or("a value that is not a string").to_owned()
+}
+
+const FAILURES: Metric =
+    Metric::new("quorate_job_failures_total", "jobs that have failed under a failure policy");
+const GIVEN_UP: Metric =
+    Metric::new("quorate_schedule_given_up_total", "due times that have had all their attempts");
+
+const DELAY_MIN: Duration = Duration::from_millis(100);
+const DELAY_MAX: Duration = Duration::from_secs(30);
+/// A job that has run for this long counts as recovered.
+const RECOVERY: Duration = Duration::from_secs(60);

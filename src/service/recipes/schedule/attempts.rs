@@ -1,0 +1,125 @@
+//! The attempts at a due time under a failure policy (docs/design/recipes.md, "Schedule").
+
+use std::{str, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::system_time;
+use crate::{
+    client::{Client, LeaseState},
+    mutant::Mutant,
+    op::Op,
+    service::{
+        FailureCause, Term,
+        failure::{self, Subject, Supervisor},
+        job::JobGuard,
+    },
+    task::Task,
+};
+
+/// The number of attempts that have started at one due time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Count {
+    pub(super) due: u64,
+    pub(super) started: u32,
+}
+
+/// One attempt at a due time.
+#[derive(Clone)]
+pub(super) struct Attempt {
+    pub(super) supervisor: Supervisor,
+    pub(super) count: Count,
+    pub(super) is_at_most_once: bool,
+}
+
+impl Count {
+    /// Reads the znode of the count. Its data leaves out the latest attempt, which is its child.
+    /// A member with a full disk can thus take that back. Other data stands for no attempts.
+    pub(super) fn parse(data: &[u8], has_latest: bool) -> Self {
+        let parse = || {
+            let (due, started) =
+                str::from_utf8(data).ok()?.strip_prefix(MARKER)?.split_once(' ')?;
+            let started = started.parse::<u32>().ok()?.saturating_add(has_latest.into());
+            Some(Self { due: due.parse().ok()?, started })
+        };
+        parse().unwrap_or_default()
+    }
+
+    /// Returns the data for a znode that has its child.
+    pub(super) fn encode(self) -> Bytes {
+        format!("{MARKER}{} {}", self.due, self.started.saturating_sub(1)).into()
+    }
+
+    /// Returns the count of `due`.
+    pub(super) fn of(self, due: u64) -> Self {
+        if self.due == due { self } else { Self { due, started: 0 } }
+    }
+}
+
+impl Attempt {
+    /// Returns whether no attempt may follow this one.
+    pub(super) fn is_last(&self) -> bool {
+        self.is_at_most_once || self.count.started >= self.supervisor.policy.run_attempts
+    }
+
+    /// Reports a failure after which the next attempt waits for at least `least_delay`. Returns
+    /// that wait.
+    pub(super) fn report(&self, cause: FailureCause, least_delay: Duration) -> Duration {
+        let delay = failure::delay(self.count.started).max(least_delay);
+        let delay = if self.is_last() { Duration::ZERO } else { delay };
+        self.supervisor.report(self.subject(), cause, self.count.started, delay);
+        // Any other time is given up by the leader that finds its attempts used up.
+        if self.is_at_most_once {
+            self.give_up();
+        }
+        delay.max(least_delay)
+    }
+
+    pub(super) fn give_up(&self) {
+        let started = self.count.started;
+        self.supervisor.report(self.subject(), FailureCause::GivenUp, started, Duration::ZERO);
+    }
+
+    /// Ends the term `run` at its timeout, and then gives up the `leadership`.
+    ///
+    /// This runs on the host, because the job may block the thread of the leader.
+    pub(super) fn enforce_timeout(
+        &self,
+        client: &Client,
+        leadership: &Arc<JobGuard>,
+        run: Term,
+    ) -> Option<Task> {
+        let timeout = client.sleep(self.supervisor.policy.run_timeout?);
+        let attempt = self.clone();
+        let leadership = Arc::downgrade(leadership);
+        let host = client.clone();
+        Some(client.spawn_cancellable(async move {
+            timeout.await;
+            let Some(leadership) = leadership.upgrade() else { return };
+            let Some(cause) = (!host.is_stopped()).then(|| run.time_out()).flatten() else {
+                return;
+            };
+            // The term has ended, so the job cannot learn of a later deadline.
+            let promised = match leadership.term().ownership().lease_state() {
+                LeaseState::Held { until } if !Mutant::TimeoutBreaksLease.active() => until,
+                _ => Duration::ZERO,
+            };
+            let delay = attempt.report(cause, promised.saturating_sub(host.now()));
+            let delay = host.sleep(delay);
+            // The guard keeps the claim, even if the call is dropped or its service is closed.
+            host.spawn(async move {
+                delay.await;
+                let term = leadership.term();
+                let delete = Op::Delete { path: term.fence().path, version: None };
+                // If this fails, the claim has ended already, or ends with the guard.
+                let _ = term.txn(delete.into()).await;
+            });
+        }))
+    }
+
+    fn subject(&self) -> Subject {
+        Subject::Run(system_time(self.count.due))
+    }
+}
+
+const MARKER: &str = "quorate:attempts ";

@@ -1,0 +1,72 @@
+//! The handover of a schedule to the next instance (docs/design/recipes.md, "Schedule").
+
+use std::time::Duration;
+
+use super::{ANSWER_MAX, Leader, Scheduler, as_millis, clock};
+use crate::{client::Error, op::Txn, service::RETRY_DELAY, task::unless};
+
+impl Leader<'_> {
+    /// Returns whether it is the turn of another instance.
+    pub(super) async fn hands_over(&mut self) -> Result<bool, Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let now = self.clock.now();
+        let tenure = service.now().saturating_sub(self.tenure_from);
+        // A successor would first wait for the record's distance from its clock to pass.
+        if tenure < TENURE || self.record.is_surprising(schedule, now) {
+            return Ok(false);
+        }
+        let next_due = schedule.peek(self.record.last).unwrap_or(0);
+        let idle = Duration::from_millis(next_due.saturating_sub(now));
+        let latency = &service.client().shared().write_latency;
+        let handover = latency.allowance(HANDOVER_WRITES / 2).max(RETRY_DELAY);
+        // The question and the handover each get half of the time. No time may be skipped for them.
+        let may_be_late =
+            tenure >= BUSY_TENURE && idle.saturating_add(schedule.max_delay) >= 4 * handover;
+        if idle < 2 * handover && !may_be_late {
+            return Ok(false);
+        }
+        self.tenure_from = service.now();
+        let patience = (idle / 2).min(ANSWER_MAX).max(handover);
+        self.has_successor(patience, schedule.max_delay.saturating_add(idle / 4)).await
+    }
+
+    /// Returns whether the next candidate answers within `patience`, and has the same times. One
+    /// that has crashed would stop the schedule until its session expires. One whose clock is ahead
+    /// by more than `ahead_max` would skip times.
+    pub(super) async fn has_successor(
+        &mut self,
+        patience: Duration,
+        ahead_max: Duration,
+    ) -> Result<bool, Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        if self.candidates.answers("").is_empty() || self.candidates.has_old_release() {
+            return Ok(false);
+        }
+        let deadline = service.now() + patience;
+        let (question, data) = self.candidates.question();
+        self.write(Txn::all([self.set_own_data(data)])).await?;
+        loop {
+            if let Some(successor) = self.candidates.successor(&question) {
+                let offset = clock::offset_of(service, successor.time);
+                let next_due = successor.next_due;
+                let own = self.clock.verdict().offset;
+                return Ok(clock::agree(offset, own)
+                    && offset - own <= i128::from(as_millis(ahead_max))
+                    && next_due.is_some_and(|due| schedule.peek(successor.time) == Some(due)));
+            }
+            let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
+            let Ok(changed) = unless(expiry, self.candidates.changed()).await else {
+                return Ok(false);
+            };
+            changed?;
+        }
+    }
+}
+
+/// The time after which a leader hands over between two runs. It bounds the writes that a frequent
+/// schedule spends on that.
+const TENURE: Duration = Duration::from_secs(5);
+/// The same if the handover would delay the next run.
+const BUSY_TENURE: Duration = Duration::from_secs(60);
+/// The writes and reads that a handover takes, one after another.
+const HANDOVER_WRITES: u32 = 8;

@@ -1,0 +1,240 @@
+//! The rules that docs/jobs.md states for every kind of job, on simulated members.
+
+mod failures;
+mod table;
+mod takeover;
+mod thresholds;
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    future::pending,
+    ops::RangeInclusive,
+    pin::Pin,
+    rc::{Rc, Weak},
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    client::{Client, Error},
+    id::NodeId,
+    service::{FailurePolicy, JobFailure, Service, Term},
+    sim::{Builder, Cluster, Program, builder::MachineKind},
+};
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+/// More than the few round trips of a handover, and less than any interval of polling.
+const PROMPT: Duration = Duration::from_millis(90);
+
+/// Three machines, and the futures of a test.
+struct Fleet {
+    cluster: Cluster,
+    /// Two followers, and then the first Raft leader.
+    nodes: Vec<NodeId>,
+    clients: Rc<RefCell<BTreeMap<NodeId, Client>>>,
+    tasks: Vec<Weak<RefCell<Spawned>>>,
+}
+
+type Spawned = Option<Pin<Box<dyn Future<Output = ()>>>>;
+
+/// A future that is polled after each step of the cluster, until this is dropped.
+struct Task<T> {
+    output: Rc<RefCell<Option<T>>>,
+    _future: Rc<RefCell<Spawned>>,
+}
+
+/// A list that jobs append to. Clones refer to the same list.
+#[derive(Clone)]
+struct Log<T>(Arc<Mutex<Vec<T>>>);
+
+impl Fleet {
+    fn new() -> Self {
+        Self::of(Self::members())
+    }
+
+    fn members() -> Builder {
+        Cluster::builder().machines(MachineKind::Member)
+    }
+
+    fn of(builder: Builder) -> Self {
+        let clients = Rc::<RefCell<BTreeMap<_, _>>>::default();
+        let started = Rc::clone(&clients);
+        let application = move |node| {
+            let started = Rc::clone(&started);
+            Program::new(async move |client| drop(started.borrow_mut().insert(node, client)))
+        };
+        let mut cluster = builder.application(application).build().unwrap();
+        let leader = cluster.run_until(60 * SECOND, |cluster| cluster.leader()).unwrap();
+        cluster.run_for(2 * SECOND).unwrap();
+        let mut nodes = cluster.nodes();
+        nodes.sort_by_key(|node| *node == leader);
+        Self { cluster, nodes, clients, tasks: Vec::new() }
+    }
+
+    fn client(&self, index: usize) -> Client {
+        self.clients.borrow()[&self.nodes[index]].clone()
+    }
+
+    fn service(&self, index: usize) -> Service {
+        Service::new(self.client(index))
+    }
+
+    fn spawn<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> Task<T> {
+        let output = Rc::new(RefCell::new(None));
+        let slot = Rc::clone(&output);
+        let future = async move { drop(slot.replace(Some(future.await))) };
+        let future: Rc<RefCell<Spawned>> = Rc::new(RefCell::new(Some(Box::pin(future))));
+        self.tasks.push(Rc::downgrade(&future));
+        Task { output, _future: future }
+    }
+
+    /// Leads at `path` with a job that only logs its term.
+    fn lead(
+        &mut self,
+        service: &Service,
+        path: &str,
+        terms: &Log<Term>,
+    ) -> Task<Result<(), Error>> {
+        let terms = terms.clone();
+        self.spawn(service.lead(path, move |term| {
+            terms.push(term);
+            pending()
+        }))
+    }
+
+    #[track_caller]
+    fn wait<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> T {
+        let task = self.spawn(future);
+        self.until(|| task.is_finished());
+        task.take()
+    }
+
+    #[track_caller]
+    fn run_for(&mut self, time: Duration) {
+        let end = self.cluster.now() + time;
+        self.run(time, |cluster| cluster.now() >= end);
+    }
+
+    /// Runs until `condition` holds, and returns the time that it took.
+    #[track_caller]
+    fn until(&mut self, mut condition: impl FnMut() -> bool) -> Duration {
+        let start = self.cluster.now();
+        self.run(120 * SECOND, |_| condition());
+        self.cluster.now() - start
+    }
+
+    /// Asserts that `condition` first holds within `range` from now.
+    #[track_caller]
+    fn expect(&mut self, range: RangeInclusive<Duration>, condition: impl FnMut() -> bool) {
+        let took = self.until(condition);
+        assert!(range.contains(&took), "{took:?} is not in {range:?}");
+    }
+
+    #[track_caller]
+    fn run(&mut self, limit: Duration, mut condition: impl FnMut(&Cluster) -> bool) {
+        self.tasks.retain(|task| task.strong_count() > 0);
+        let result = self.cluster.run_until(limit, |cluster| {
+            for task in self.tasks.iter().filter_map(Weak::upgrade) {
+                let mut context = Context::from_waker(Waker::noop());
+                task.borrow_mut().take_if(|future| future.as_mut().poll(&mut context).is_ready());
+            }
+            condition(cluster).then_some(())
+        });
+        if let Err(violation) = result {
+            panic!("{violation}");
+        }
+    }
+
+    fn isolate(&mut self, index: usize) {
+        self.nodes.iter().for_each(|other| self.cluster.cut(self.nodes[index], *other));
+    }
+
+    fn set_full(&self, index: usize, is_full: bool) {
+        self.cluster.machine(self.nodes[index]).unwrap().disk.set_full(is_full);
+    }
+
+    /// Restarts a process, and waits for its application.
+    fn restart(&mut self, index: usize) {
+        let node = self.nodes[index];
+        self.clients.borrow_mut().remove(&node);
+        self.cluster.crash(node, None, 10 * MS);
+        let clients = Rc::clone(&self.clients);
+        self.until(|| clients.borrow().contains_key(&node));
+    }
+
+    fn backup(&self) -> Vec<bytes::Bytes> {
+        self.cluster.node(self.nodes[2]).unwrap().image().chunks().collect()
+    }
+
+    /// Replaces the whole cluster with one from `backup`.
+    fn restore(&mut self, backup: &[bytes::Bytes]) {
+        let now = self.cluster.now();
+        self.clients.borrow_mut().clear();
+        for machine in &mut self.cluster.machines {
+            machine.kill(now + SECOND);
+            machine.empty_disk();
+        }
+        // The new log has other entries at the same indexes.
+        self.cluster.histories.may_be_several = true;
+        self.cluster.machines[0].restore(backup, now).unwrap();
+        let clients = Rc::clone(&self.clients);
+        self.until(|| clients.borrow().len() == 3);
+    }
+}
+
+impl<T> Task<T> {
+    fn is_finished(&self) -> bool {
+        self.output.borrow().is_some()
+    }
+
+    #[track_caller]
+    fn take(&self) -> T {
+        self.output.take().expect("it has finished")
+    }
+}
+
+impl<T: Clone> Log<T> {
+    fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    fn push(&self, entry: T) {
+        self.0.lock().push(entry);
+    }
+
+    fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    fn entries(&self) -> Vec<T> {
+        self.0.lock().clone()
+    }
+
+    #[track_caller]
+    fn last(&self) -> T {
+        self.0.lock().last().cloned().expect("it has an entry")
+    }
+}
+
+impl Log<JobFailure> {
+    /// Returns a policy that reports to this log.
+    fn policy(&self) -> FailurePolicy {
+        let log = self.clone();
+        FailurePolicy::restart(move |failure| log.push(failure.clone()))
+    }
+}
+
+/// Returns the times that count as exactly `time`.
+fn about(time: Duration) -> RangeInclusive<Duration> {
+    time.saturating_sub(PROMPT / 2)..=time + PROMPT
+}
+
+/// Polls a future once.
+fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
+    Pin::new(future).poll(&mut Context::from_waker(Waker::noop()))
+}
