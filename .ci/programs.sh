@@ -92,7 +92,11 @@ patch_programs() {
             # The test must set its watch before it closes the session, or the znode may be gone.
             edit '53{h;d};54G' tests/zookeeper/sessions.rs
             ;;
-        *) use_built_examples pub testkit/src/example.rs ;;
+        *)
+            use_built_examples pub testkit/src/example.rs
+            # A shutdown now gives the job of a lock its notice, during which writes still succeed.
+            edit '/member.put("\/late", "")/d' tests/integration/service/in_process.rs
+            ;;
     esac
     case $release in
         0.1)

@@ -21,6 +21,9 @@ pub mod service {}
 #[doc = include_str!("../docs/jobs.md")]
 pub mod jobs {}
 
+#[doc = include_str!("../docs/on-call.md")]
+pub mod on_call {}
+
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
 

@@ -91,7 +91,7 @@ mutants! {
     AnyDigestBelieved, "any-digest-believed", "divergence", "a digest wins without a majority";
     DigestNotCompared, "digest-not-compared", "divergence", "states are never compared";
     RepliesNotRestored, "replies-not-restored", "storage", "a snapshot loses cached replies";
-    ShortensDeadline, "shortens-deadline", "sessions", "a shorter TTL takes back an earlier promise";
+    ShortensDeadline, "shortens-deadline", "sessions", "a shorter TTL takes back a promise";
     DeadlinesNotRestored, "deadlines-not-restored", "storage", "a snapshot loses the deadlines";
     VersionIgnored, "version-ignored", "tree", "compare-and-set ignores the version";
     GuardIgnored, "guard-ignored", "tree", "a transaction's guards always pass";
@@ -178,6 +178,8 @@ mutants! {
     RecordsAfterRun, "records-after-run", "recipes", "an at-most-once run is recorded afterwards";
     RepeatsAfterRestore, "repeats-after-restore", "recipes", "a schedule trusts a restored record";
     TimeoutBreaksLease, "timeout-breaks-lease", "recipes", "the run after a timeout starts at once";
+    EvictsAtOnce, "evicts-at-once", "recipes", "an eviction does not wait for the lease";
+    RepeatsRequest, "repeats-request", "recipes", "a requested run stays requested";
     RecordsBeforeRun, "records-before-run", "recipes", "an at-least-once run is recorded first";
     RunsShareTerm, "runs-share-term", "recipes", "all scheduled runs of a leader share one term";
     TrustsRestarts, "trusts-restarts", "recipes", "a crashed instance gets its share again at once";

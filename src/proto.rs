@@ -1562,7 +1562,8 @@ pub mod ask_record {
         /// Has no response.
         #[prost(message, tag = "16")]
         Login(super::LoginAsk),
-        /// 1 requests a StatusRecord, 2 a snapshot of the state. The response arrives in pieces.
+        /// 1 requests a StatusRecord, 2 a snapshot of the state, and since version 4, 3 a
+        /// ClientLoadsRecord. The response arrives in pieces.
         #[prost(uint32, tag = "17")]
         Inquiry(u32),
         /// Since version 4: the zxid of a scan that reads no further page. Has no response.
@@ -2043,6 +2044,59 @@ pub struct StatusRecord {
     pub lag_entries: ::core::option::Option<u64>,
     #[prost(uint64, tag = "45")]
     pub lag_limit_ms: u64,
+    /// Since 0.5. Oldest first.
+    #[prost(message, repeated, tag = "46")]
+    pub elections: ::prost::alloc::vec::Vec<ElectionRecord>,
+}
+/// The loss of a leader, as one member has seen it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ElectionRecord {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub previous: u64,
+    /// 0 until the next leader is known.
+    #[prost(uint64, tag = "3")]
+    pub successor: u64,
+    #[prost(uint64, tag = "4")]
+    pub outage_us: u64,
+    #[prost(uint64, tag = "5")]
+    pub at_ms: u64,
+    #[prost(string, tag = "6")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub why: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClientLoadsRecord {
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub clients: ::prost::alloc::vec::Vec<ClientLoadRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientLoadRecord {
+    /// 1 the member's process, 2 a remote client, 3 a client of a gateway, 4 all closed connections.
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(uint64, tag = "2")]
+    pub queue: u64,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "5")]
+    pub sessions: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "6")]
+    pub reads: u64,
+    #[prost(uint64, tag = "7")]
+    pub writes: u64,
+    #[prost(uint64, tag = "8")]
+    pub written_bytes: u64,
+    #[prost(uint64, tag = "9")]
+    pub read_bytes: u64,
+    #[prost(uint64, tag = "10")]
+    pub events: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRecord {

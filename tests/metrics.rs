@@ -157,6 +157,11 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
     exporter.until("the writes are counted", |it| it.value(1, &answered("refused")) == 1.0);
     assert_eq!(exporter.value(1, &answered("ok")), 20.0);
     assert_eq!(exporter.value(2, &answered("ok")), 0.0, "nobody has asked that one");
+    let read = |outcome| format!("quorate_requests_total{{kind=read,outcome={outcome}}}");
+    let missing = "/missing".parse().unwrap();
+    client.get(&missing, quorate::Consistency::Linearizable).wait().unwrap_err();
+    exporter.until("the read is counted", |it| it.value(1, &read("ok")) >= 1.0);
+    assert_eq!(exporter.value(1, &read("refused")), 0.0);
     let leader = exporter.leader(1..=3);
     assert_eq!(exporter.value(leader, "quorate_has_leader"), 1.0);
     assert!(exporter.value(leader, "quorate_commit_seconds") >= 20.0);
@@ -305,13 +310,16 @@ fn the_manual_lists_every_metric() {
         }
         rows
     };
+    // Only a member with TLS has them. tests/operating checks them.
+    const CERTIFICATE_GAUGES: usize = 2;
     let described = || exporter.0.lock().unwrap().described.len();
-    exporter.until("each has a series", |_| published().len() >= described());
+    exporter.until("each has a series", |_| published().len() + CERTIFICATE_GAUGES >= described());
     let page =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/observing.md"));
     let page = page.unwrap().replace('`', "");
     let (of_members, _) = page.split_once("### Recipes").unwrap();
     let rows = of_members.lines().filter(|line| line.starts_with("| quorate_"));
+    let rows = rows.filter(|line| !line.starts_with("| quorate_certificate_"));
     let cells = |row: &str| row.split('|').map(|it| it.trim().to_owned()).collect::<Vec<_>>();
     let told = rows.map(|row| <[String; 4]>::try_from(cells(row)[1..=4].to_vec()).unwrap());
     assert_eq!(published(), told.collect::<BTreeSet<_>>());

@@ -30,6 +30,12 @@ etcd_differential() {
     "$output/checked/examples/etcd_differential"
 }
 
+# Operates three processes with the command line, a browser and Prometheus.
+operating() {
+    build_checked --example operated_instance --bin quorate
+    QUORATE_BUILD=$output/checked python3 -B -m unittest discover --verbose -s tests/operating
+}
+
 job systems
 step processes --reads code processes
 step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
@@ -38,6 +44,7 @@ step regressions --reads code chaos --scenarios regressions --jobs 4
 # Every kind of fault once per seed.
 step chaos --reads code chaos --seed 1 2 --longest 15
 step chaos-latency --reads code chaos --seed 3 4 --longest 15 --round-trip-ms 250
+step operating --reads code operating
 step interop --reads code tests/interop/run.sh
 step import --reads code import_differential
 step etcd --reads code etcd_differential

@@ -8,6 +8,7 @@
 //! ZooKeeper. `--tls` uses TLS on all connections, and also skips Apache ZooKeeper.
 //! `--isolation` runs other scenarios, in which one client overloads the servers.
 
+#![expect(clippy::disallowed_types, reason = "it relays connections to limit their bandwidth")]
 #![expect(
     clippy::disallowed_methods,
     reason = "a benchmark measures time and disks, and runs processes"

@@ -1,7 +1,8 @@
 //! The `backup` command.
 
 use std::{
-    io::{self, IsTerminal as _, Write},
+    fs::File,
+    io::{self, IsTerminal as _, Read, Write},
     path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
     thread,
@@ -59,6 +60,17 @@ impl Backup {
         let client = cluster.connector(&[address])?.allow_stale_images().start();
         download(&client.map_err(Failure::failed)?, &status)
     }
+}
+
+/// Opens a backup, or standard input if `path` is `-`.
+pub(crate) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
+    if path != Path::new("-") {
+        return Ok(Box::new(when_unused(|| File::open(path))?));
+    }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("standard input is a terminal: redirect it from a backup"));
+    }
+    Ok(Box::new(io::stdin().lock()))
 }
 
 fn download(client: &Client, status: &Status) -> Result<Image, Failure> {

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::{
-    backup, cluster::Cluster, completions, ended::Failure, health, inspect, members,
-    platform::JobCommand, rescue, restore, status, tree, watch,
+    backup, clients, cluster::Cluster, completions, drain, du, ended::Failure, evict, health,
+    inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status, tree, ui,
+    watch,
 };
 
 #[derive(Subcommand)]
@@ -15,6 +16,22 @@ pub(crate) enum Command {
     Status(status::Status),
     /// Check that the cluster has a leader and a quorum; the exit code is not 0 otherwise
     Health(health::Health),
+    /// Show what runs where, who waits, and what is vacant, overdue, failed or stalled
+    Jobs(jobs::Jobs),
+    /// Serve a read-only page about the cluster and its jobs, on this machine
+    Ui(ui::Ui),
+    /// Show which subtrees take the most space
+    Du(du::DiskUsage),
+    /// Show which clients cause the most load
+    Clients(clients::Clients),
+    /// Take a lock, leadership or partitions from their holder, without an overlap
+    Evict(evict::Evict),
+    /// Move all leaderships, schedules and partitions off an instance
+    Drain(drain::Drain),
+    /// Let a drained instance work again
+    Undrain(drain::Undrain),
+    /// Show the recent runs of a schedule, pause it, resume it or run it now
+    Schedule(schedule::Schedule),
     /// List, add, promote or remove members
     Members(members::Members),
     /// Make another voter the leader of the cluster
@@ -33,7 +50,7 @@ pub(crate) enum Command {
     Job(JobCommand),
     /// Write a backup of the cluster's state to a file
     Backup(backup::Backup),
-    /// Print and verify the store of a stopped member, without modifying it
+    /// Verify and describe a backup, or the store of a stopped member, without modifying it
     Inspect(inspect::Inspect),
     /// Restore a backup into an empty directory, to start a new cluster
     Restore(restore::Restore),
@@ -48,6 +65,14 @@ impl Command {
         match self {
             Self::Status(it) => it.run(cluster)?,
             Self::Health(it) => it.run(cluster)?,
+            Self::Jobs(command) => command.run(cluster)?,
+            Self::Ui(command) => command.run(cluster)?,
+            Self::Du(command) => command.run(cluster)?,
+            Self::Clients(command) => command.run(cluster)?,
+            Self::Evict(command) => command.run(cluster)?,
+            Self::Drain(command) => command.run(cluster)?,
+            Self::Undrain(command) => command.run(cluster)?,
+            Self::Schedule(command) => command.run(cluster)?,
             Self::Members(it) => it.run(cluster)?,
             Self::TransferLeader(it) => it.run(cluster)?,
             Self::Get(it) => it.run(cluster)?,

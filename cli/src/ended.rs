@@ -30,6 +30,11 @@ impl Failure {
         Self::failed(format!("{}: {error}", path.display()))
     }
 
+    /// Creates the error for a path at which no recipe is in use.
+    pub(crate) fn no_job(path: &quorate::Path) -> Self {
+        Self { code: 3, why: format!("there is no job at {path}: `quorate jobs` lists them") }
+    }
+
     /// Creates the error for a cluster that did not respond.
     pub(crate) fn unreachable(why: impl fmt::Display) -> Self {
         Self { code: 5, why: why.to_string() }

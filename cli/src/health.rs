@@ -35,6 +35,7 @@ impl Health {
             let line = json!({
                 "healthy": leader.is_some(),
                 "leader": leader.map(NodeId::as_u64),
+                "leader_text": leader.map(|leader| leader.to_string()),
                 "ready": is_ready,
                 "troubles": troubles,
             });

@@ -1,4 +1,4 @@
-//! The `inspect` command, which prints and verifies the store of a stopped member.
+//! The `inspect` command, which describes and verifies a backup, or the store of a stopped member.
 
 use std::{
     fs::File,
@@ -10,12 +10,13 @@ use std::{
 use clap::Args;
 use quorate::{
     ClusterId, NodeId,
-    node::Restored,
+    node::{Image, Restored},
     wal::{Fs as _, MemoryFs, Wal, WalError, WalStatus, is_store_file},
 };
 use serde_json::json;
 
 use crate::{
+    backup,
     cluster::{Cluster, directory},
     ended::Failure,
     platform, print, progress,
@@ -23,7 +24,9 @@ use crate::{
 
 #[derive(Args)]
 pub(crate) struct Inspect {
-    /// Data directory of the member; the whole store is read into memory
+    /// A backup, `-` for one on standard input, or the data directory of a member; all of its data
+    /// is read into memory
+    #[arg(value_name = "FILE|DIR")]
     dir: PathBuf,
     /// Also list each log entry
     #[arg(long)]
@@ -32,6 +35,9 @@ pub(crate) struct Inspect {
 
 impl Inspect {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        if self.dir == Path::new("-") || self.dir.metadata().is_ok_and(|found| !found.is_dir()) {
+            return self.inspect_backup(cluster);
+        }
         let dir = directory(&self.dir)?;
         // A running member would change the files while they are being read.
         let _held = lock(dir)?;
@@ -39,15 +45,7 @@ impl Inspect {
             progress::report(|| "reading the store".to_owned(), || open(dir))?;
         progress::report(|| "verifying the store".to_owned(), || verify(&mut log))
             .map_err(Failure::failed)?;
-        let facts = facts(owner, &restored, &log.status());
-        if cluster.json {
-            let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
-            print::say(&print::json(&serde_json::Value::Object(facts.collect())))?;
-        } else {
-            for (name, value) in facts {
-                print::say(&format!("{name:<16}{value}"))?;
-            }
-        }
+        print_facts(facts(owner, &restored, &log.status()), cluster)?;
         if !self.entries {
             return Ok(());
         }
@@ -61,6 +59,34 @@ impl Inspect {
         }
         Ok(())
     }
+
+    fn inspect_backup(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let file = &self.dir;
+        if self.entries {
+            return Err(Failure::usage("--entries requires a store: a backup has no log"));
+        }
+        let summarize = || Image::summarize_backup(backup::open(file)?);
+        let summary = progress::report(|| "verifying the backup".to_owned(), summarize)
+            .map_err(|error| Failure::io(file, error))?;
+        let facts = vec![
+            ("lineage", summary.lineage.to_string()),
+            ("transaction", summary.zxid.to_string()),
+            ("release", summary.release.to_string()),
+            ("znodes", summary.znodes.to_string()),
+            ("ephemerals", summary.ephemerals.to_string()),
+            ("tree_bytes", summary.tree_bytes.to_string()),
+            ("state", WHOLE.to_owned()),
+        ];
+        print_facts(facts, cluster)
+    }
+}
+
+fn print_facts(facts: Vec<(&str, String)>, cluster: &Cluster) -> Result<(), Failure> {
+    if cluster.json {
+        let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
+        return print::say(&print::json(&serde_json::Value::Object(facts.collect())));
+    }
+    facts.into_iter().try_for_each(|(name, value)| print::say(&format!("{name:<16}{value}")))
 }
 
 /// Locks the store against its member, without requiring write access. Returns `None` if there is
@@ -163,12 +189,13 @@ fn facts(
     }
     let verdict = match restored.tail_cut {
         true => "the last batch is damaged: the member catches up before it votes",
-        false => "whole: every checksum holds",
+        false => WHOLE,
     };
     facts.push(("state", verdict.to_owned()));
     facts
 }
 
+const WHOLE: &str = "whole: every checksum holds";
 const LOCK: &str = "LOCK";
 const MANIFEST: &str = "MANIFEST";
 /// The approximate number of bytes that one scrub step reads.

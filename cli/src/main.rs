@@ -4,15 +4,24 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod backup;
+mod clients;
 mod cluster;
 mod commands;
 mod completions;
 mod console;
+mod drain;
+mod du;
+mod elections;
 mod ended;
+mod evict;
+mod fleet;
+mod format;
 mod health;
+mod http;
 mod import;
 mod input;
 mod inspect;
+mod jobs;
 mod members;
 mod platform;
 mod print;
@@ -20,9 +29,12 @@ mod progress;
 mod properties;
 mod rescue;
 mod restore;
+mod schedule;
 mod serve;
 mod status;
+mod survey;
 mod tree;
+mod ui;
 mod watch;
 
 use std::{env, ffi::OsString, process::ExitCode};

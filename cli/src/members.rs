@@ -16,6 +16,7 @@ use serde_json::json;
 use crate::{
     cluster::{Cluster, member_id, time},
     ended::Failure,
+    fleet::Fleet,
     print, progress, status,
 };
 
@@ -81,7 +82,7 @@ impl Members {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         match &self.change {
-            None => list(&client.status().wait()?, cluster.json),
+            None => list(&client, cluster),
             Some(Change::Add(it)) => it.run(&client),
             Some(Change::Promote(it)) => it.run(&client),
             Some(Change::Remove(it)) => it.run(&client),
@@ -89,31 +90,46 @@ impl Members {
     }
 }
 
-fn list(status: &Status, json: bool) -> Result<(), Failure> {
+fn list(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
+    let mut fleet = Fleet::new(cluster, client.clone());
+    let statuses = fleet.statuses()?;
+    let status = &statuses.asked;
     let mut rows = Vec::new();
-    for (id, member) in &status.members {
-        let role = match member.voter {
-            _ if status.leader == Some(*id) => "leader",
-            true => "voter",
-            false => "learner",
-        };
-        let peer = status.peers.get(id);
-        let state = match peer {
-            _ if status.full_disks.contains(id) => "disk full",
-            Some(peer) if !peer.connected => "silent",
-            Some(_) => "answers",
-            None if *id == status.id => "asked",
-            None => "",
-        };
-        let address = peer.map_or("", |it| &it.address);
-        if json {
-            let line =
-                json!({ "id": id.as_u64(), "role": role, "address": address, "state": state });
+    for &id in status.members.keys() {
+        let (role, state) = role_and_state(status, id);
+        let address = statuses.address(id);
+        if cluster.json {
+            let address = address.map(str::to_owned).or_else(|| fleet.dialed_address(id));
+            let line = json!({
+                "id": id.as_u64(),
+                "id_text": id.to_string(),
+                "role": role,
+                "address": address.unwrap_or_default(),
+                "state": state,
+            });
             print::say(&print::json(&line))?;
         }
-        rows.push(vec![id.to_string(), role.into(), state.into(), print::line(address)]);
+        let address = print::line(address.unwrap_or_default());
+        rows.push(vec![id.to_string(), role.into(), state.into(), address]);
     }
-    if json { Ok(()) } else { print::table(&["ID", "ROLE", "STATE", "ADDRESS"], &rows) }
+    if cluster.json { Ok(()) } else { print::table(&["ID", "ROLE", "STATE", "ADDRESS"], &rows) }
+}
+
+/// Describes a member, as the one with this `status` sees it.
+pub(crate) fn role_and_state(status: &Status, id: NodeId) -> (&'static str, &'static str) {
+    let role = match status.members.get(&id) {
+        _ if status.leader == Some(id) => "leader",
+        Some(member) if member.voter => "voter",
+        _ => "learner",
+    };
+    let state = match status.peers.get(&id) {
+        _ if status.full_disks.contains(&id) => "disk full",
+        Some(peer) if !peer.connected => "silent",
+        Some(_) => "answers",
+        None if id == status.id => "asked",
+        None => "",
+    };
+    (role, state)
 }
 
 impl Add {

@@ -31,6 +31,20 @@ pub(crate) fn say_if_open(line: &str) {
     let _ = writeln!(io::stdout(), "{}", plain(line));
 }
 
+/// Prints the result of a command that changes something, as JSON or as a sentence.
+pub(crate) fn result(as_json: bool, value: &Value, sentence: &str) -> Result<(), Failure> {
+    say(&if as_json { json(value) } else { line(sentence) })
+}
+
+/// Reports that ACLs have hidden `count` subtrees from a scan.
+pub(crate) fn warn_of_unreadable(count: u64) {
+    if count > 0 {
+        note(format_args!(
+            "warning: ACLs hide the contents of {count} znodes; --user may show them"
+        ));
+    }
+}
+
 /// Encodes one line of JSON. Unlike `Value::to_string`, the result is safe on a terminal.
 pub(crate) fn json(value: &Value) -> String {
     let mut text = String::new();
@@ -82,12 +96,15 @@ pub(crate) fn json_stat(stat: &Stat) -> Value {
     json!({
         "czxid": stat.czxid.as_u64(),
         "mzxid": stat.mzxid.as_u64(),
+        "czxid_text": stat.czxid.as_u64().to_string(),
+        "mzxid_text": stat.mzxid.as_u64().to_string(),
         "ctime_ms": stat.ctime_ms,
         "mtime_ms": stat.mtime_ms,
         "version": stat.version,
         "bytes": stat.data_length,
         "children": stat.children,
         "kind": kind(stat),
+        "owner": stat.owner.map(|owner| owner.to_string()),
     })
 }
 

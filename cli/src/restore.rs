@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, IsTerminal as _},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -108,15 +108,7 @@ impl Restore {
     }
 
     fn read(&self) -> io::Result<Vec<Bytes>> {
-        if self.backup != Path::new("-") {
-            return Image::read_backup(when_unused(|| File::open(&self.backup))?);
-        }
-        if io::stdin().is_terminal() {
-            return Err(io::Error::other(
-                "standard input is a terminal: redirect it from a backup",
-            ));
-        }
-        Image::read_backup(io::stdin().lock())
+        Image::read_backup(crate::backup::open(&self.backup)?)
     }
 
     fn failure(&self, error: &dyn std::fmt::Display) -> Failure {

@@ -14,34 +14,41 @@ use quorate::{
 };
 use serde_json::json;
 
-use crate::{cluster::Cluster, ended::Failure, print};
+use crate::{cluster::Cluster, elections, ended::Failure, fleet::Fleet, print};
 
 #[derive(Args)]
 pub(crate) struct Status {}
 
 impl Status {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let status = cluster.client()?.status().wait()?;
+        let statuses = Fleet::new(cluster, cluster.client()?).statuses()?;
+        let status = &statuses.asked;
+        let elections = elections::merge(&statuses);
         if status.members.is_empty() {
             print::note(
                 "warning: this server has not joined a cluster yet, so its figures are not those \
                  of the cluster: name another one in --connect",
             );
         }
-        let troubles = troubles(&status);
+        let troubles = troubles(status);
         let voters = status.members.values().filter(|it| it.voter).count();
         let predecessors: Vec<_> = status.predecessors.iter().map(ToString::to_string).collect();
         if cluster.json {
+            let configured: Vec<_> = status.configured.iter().map(ToString::to_string).collect();
             let line = json!({
                 "member": status.id.as_u64(),
+                "member_text": status.id.to_string(),
                 "role": format!("{:?}", status.role).to_lowercase(),
                 "leader": status.leader.map(NodeId::as_u64),
+                "leader_text": status.leader.map(|leader| leader.to_string()),
                 "term": status.term,
                 "applied": status.applied,
                 "zxid": status.zxid.as_u64(),
+                "zxid_text": status.zxid.as_u64().to_string(),
                 "lineage": status.lineage.to_string(),
                 "predecessors": predecessors,
                 "configured": status.configured.iter().map(|it| it.as_u64()).collect::<Vec<_>>(),
+                "configured_text": configured,
                 "release": status.release.to_string(),
                 "members": status.members.len(),
                 "voters": voters,
@@ -51,6 +58,7 @@ impl Status {
                 "log_bytes": status.disk.log_bytes,
                 "snapshot_bytes": status.disk.snapshot_bytes,
                 "free_bytes": status.disk.free_bytes,
+                "elections": elections.iter().map(elections::Merged::json).collect::<Vec<_>>(),
                 "troubles": troubles,
             });
             return print::say(&print::json(&line));
@@ -76,6 +84,12 @@ impl Status {
             ("disk", format!("log {} bytes, snapshots {}", disk.log_bytes, disk.snapshot_bytes)),
         ] {
             print::say(&format!("{name:<12}{value}"))?;
+        }
+        for election in elections.iter().rev().take(ELECTIONS_SHOWN).rev() {
+            print::say(&format!("{:<12}{}", "election", print::line(&election.summary())))?;
+            for reason in election.reasons() {
+                print::say(&format!("{:<14}{}", "", print::line(&reason)))?;
+            }
         }
         troubles
             .iter()
@@ -161,4 +175,6 @@ pub(crate) fn list(members: &BTreeSet<NodeId>) -> String {
     members.iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// `--json` has all that the members remember.
+const ELECTIONS_SHOWN: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(100);

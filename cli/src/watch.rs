@@ -64,6 +64,7 @@ fn print_changes(changes: &Changes, json: bool) -> Result<(), Failure> {
         print::say(&if json {
             print::json(&json!({
                 "zxid": event.zxid.as_u64(),
+                "zxid_text": event.zxid.as_u64().to_string(),
                 "kind": kind,
                 "path": event.path.as_str(),
                 "data": data.map(print::json_data),

@@ -83,7 +83,8 @@ pub enum Error {
     )]
     NotReleased(OpError),
     /// A job has called [`Term::fail`](crate::service::Term::fail), and no
-    /// [failure policy](crate::service::Service::with_failure_policy) restarts it.
+    /// [failure policy](crate::service::Service::with_failure_policy) restarts it. Fix the cause
+    /// in the message, or set a policy.
     #[error("the job at {path} has failed: {}", message.escape_debug())]
     #[non_exhaustive]
     JobFailed {

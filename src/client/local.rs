@@ -8,14 +8,15 @@ use crate::{
     namespace::{Past, View},
     node::{Image, Node, Status},
     remote::NO_VIEW,
-    request::{Caller, SubmitError},
+    request::{Caller, ClientLoads, SubmitError},
 };
 
-/// A call that the member answers at once. A remote client forwards the first three kinds.
+/// A call that the member answers at once. A remote client forwards the first four kinds.
 pub(crate) enum LocalCall {
     Status(Promise<Status>),
     Image(Promise<Image>),
     TransferLeader(NodeId, Promise<()>),
+    Loads(Promise<ClientLoads>),
     OnNode {
         /// The error for a remote client.
         elsewhere: SubmitError,
@@ -58,6 +59,7 @@ impl LocalCall {
             Self::TransferLeader(to, promise) => {
                 promise.fill(node.transfer_leader(to).map_err(Error::from));
             }
+            Self::Loads(promise) => promise.fill(Err(NO_LOADS.into())),
             Self::OnNode { run, .. } => run(Ok(node)),
         }
     }
@@ -67,6 +69,7 @@ impl LocalCall {
             Self::Status(promise) => promise.fill(Err(error)),
             Self::Image(promise) => promise.fill(Err(error)),
             Self::TransferLeader(_, promise) => promise.fill(Err(error)),
+            Self::Loads(promise) => promise.fill(Err(error)),
             Self::OnNode { run, .. } => run(Err(error)),
         }
     }
@@ -82,4 +85,6 @@ pub(crate) const NO_MEMBER: SubmitError =
     SubmitError::NotHere { what: "local member", instead: IN_A_MEMBER };
 const NO_HISTORY: SubmitError =
     SubmitError::NotHere { what: "access to the history", instead: IN_A_MEMBER };
+const NO_LOADS: SubmitError =
+    SubmitError::NotHere { what: "list of clients", instead: "call this on a remote client" };
 const IN_A_MEMBER: &str = "call this in a member's process";

@@ -22,7 +22,7 @@ use crate::{
         local::LocalCall,
         state::gate::RefusalGate,
     },
-    node::Status,
+    node::{CertificateExpiry, Status},
     task::{HostSignal, Work},
     time::as_micros,
 };
@@ -46,6 +46,8 @@ struct MailboxState {
     /// The number of calls that were rejected because the mailbox was full.
     #[cfg(feature = "metrics")]
     overflows: u64,
+    /// The certificates that the ports present, which outlive a host.
+    certificates: Vec<CertificateExpiry>,
     /// The logger of the attached host, for its listeners.
     #[cfg(feature = "zookeeper")]
     logger: Option<slog::Logger>,
@@ -67,6 +69,18 @@ pub(crate) struct GivenUp {
 }
 
 impl Mailbox {
+    /// Records the certificate that a port presents now.
+    #[cfg(feature = "tls-no-provider")]
+    pub(crate) fn set_certificate(&self, certificate: CertificateExpiry) {
+        let certificates = &mut self.state.lock().certificates;
+        certificates.retain(|other| other.port != certificate.port);
+        certificates.push(certificate);
+    }
+
+    pub(crate) fn certificates(&self) -> Vec<CertificateExpiry> {
+        self.state.lock().certificates.clone()
+    }
+
     pub(crate) fn new(calls_max: usize) -> Self {
         Self {
             state: Mutex::default(),

@@ -93,6 +93,8 @@ pub use state::{
 pub use states::States;
 pub use watcher::{Observation, Watcher};
 
+#[doc(hidden)]
+pub use crate::request::{ClientKind, ClientLoad, ClientLoads, Load};
 pub use crate::task::Clock;
 
 /// A handle for reading and writing znodes, opening sessions and administering the cluster. See the
@@ -274,6 +276,13 @@ impl Client {
     #[doc(alias("member_list", "mntr"))]
     pub fn status(&self) -> Completion<Status> {
         self.request(identity, |promise| Call::Local(LocalCall::Status(promise)))
+    }
+
+    /// Returns the clients of the member that a remote client is connected to. That requires the
+    /// `ADMIN` permission on the root. Only for the command line.
+    #[doc(hidden)]
+    pub fn client_loads(&self) -> Completion<ClientLoads> {
+        self.request(identity, |promise| Call::Local(LocalCall::Loads(promise)))
     }
 
     /// Adds a learner, whose id must never have been used.

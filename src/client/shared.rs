@@ -27,7 +27,7 @@ use crate::{
     config::{Config, default_logger},
     id::{Lineage, Zxid},
     namespace::View,
-    task::{Clock, Executor, HostSignal, Timers},
+    task::{Clock, Executor, HostSignal, Notify, Timers},
 };
 
 /// The state that the handles of a node share with its host.
@@ -48,6 +48,9 @@ pub(crate) struct Shared {
     pub(crate) request_timeout: Mutex<Duration>,
     /// The short TTL of new services, if the member is configured with one.
     pub(crate) fast_takeover: Mutex<Option<Duration>>,
+    /// The name of the instance, once it was set or needed.
+    pub(crate) name: Mutex<Option<String>>,
+    pub(crate) name_changed: Notify,
     logger: Mutex<Logger>,
     pub(crate) write_latency: WriteLatency,
     pub(super) next_id: AtomicU64,
@@ -69,6 +72,8 @@ impl Shared {
             services: Services::default(),
             request_timeout: Mutex::new(Duration::from_secs(10)),
             fast_takeover: Mutex::default(),
+            name: Mutex::default(),
+            name_changed: Notify::default(),
             logger: Mutex::new(default_logger()),
             write_latency: WriteLatency::default(),
             followed: Mutex::default(),

@@ -79,6 +79,7 @@ pub(crate) use self::{
     open::{OpenError, Options, RestoredLog},
     status::{Replication, Role},
     validate::Rejected,
+    validate::is_transfer,
 };
 
 /// The Raft state machine of one member.

@@ -364,6 +364,13 @@ fn ignored(reason: Ignored) -> Verdict {
     Verdict::Reject(Rejected::Ignored(reason))
 }
 
+/// Returns whether `message` is a step of a leadership transfer.
+pub(crate) fn is_transfer(message: &RaftMessage) -> bool {
+    message.kind == MessageType::MsgTimeoutNow as u32
+        || (message.kind == MessageType::MsgRequestVote as u32
+            && message.context == *CAMPAIGN_TRANSFER)
+}
+
 /// The exclusive upper bound for terms and indexes, so that arithmetic cannot overflow (P9).
 pub(super) const NUMBER_END: u64 = 1 << 62;
 /// The exclusive upper bound on how far a peer's term may be ahead of the local term.

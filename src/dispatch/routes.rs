@@ -29,7 +29,7 @@ use crate::{
     namespace::outcome_bytes,
     op::Identities,
     request::{
-        Detach, Endpoint, Output, Read, RequestError, SubmitError, Ticket, Unknown, Watch,
+        Detach, Endpoint, Load, Output, Read, RequestError, SubmitError, Ticket, Unknown, Watch,
         WatchEnd, WatchId,
     },
     task::wake,
@@ -43,6 +43,8 @@ pub(crate) struct Routes {
     watches: HashMap<WatchId, Watching, FixedState>,
     /// The outputs that the host's server has yet to take.
     routed: VecDeque<(ConnectionId, Routed)>,
+    /// The responses and events for the handles in this process.
+    pub(crate) local_load: Load,
     /// The start of the current turn.
     pub(crate) now: Duration,
     /// A lower bound for the submission time of the requests that have not timed out.
@@ -179,6 +181,9 @@ impl Routes {
         output: &Output,
     ) -> Option<(Waiter, Duration)> {
         let Expected { waiter, write, requested_at } = self.requests.remove(&ticket)?;
+        if !matches!(waiter, Waiter::Connection(..)) {
+            self.local_load.count_response(output);
+        }
         if let Some(write) = write {
             match output {
                 Output::Reply { result: Ok(Some(outcome)), .. } => {

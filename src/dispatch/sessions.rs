@@ -90,6 +90,14 @@ pub(crate) struct SessionWrite {
 }
 
 impl Sessions {
+    /// Returns up to `max` of the sessions that handles own, oldest first.
+    pub(crate) fn of_handles(&self, max: usize) -> Vec<SessionId> {
+        let owned =
+            self.attached.values().filter(|session| matches!(session.owner, Owner::Handle(_)));
+        let ids: BTreeSet<SessionId> = owned.map(|session| session.id).collect();
+        ids.into_iter().take(max).collect()
+    }
+
     /// Registers a session that a handle has attached. Returns the previous local owner.
     pub(super) fn attach_handle(
         &mut self,

@@ -14,7 +14,7 @@ use crate::{
     driver::HostContext,
     node::{Image, Status},
     remote::{Link, LinkEvent, LinkOptions, NO_VIEW},
-    request::{AdminRequest, SubmitError, Ticket},
+    request::{AdminRequest, ClientLoads, SubmitError, Ticket},
     time::with_margin,
 };
 
@@ -180,6 +180,7 @@ impl LocalCall {
         match self {
             Self::Status(_) => Ok(AdminRequest::Status),
             Self::Image(_) => Ok(AdminRequest::Image),
+            Self::Loads(_) => Ok(AdminRequest::Loads),
             Self::TransferLeader(to, _) => Ok(AdminRequest::TransferLeader(*to)),
             Self::OnNode { elsewhere, .. } => Err(elsewhere.clone()),
         }
@@ -194,6 +195,9 @@ impl LocalCall {
             }
             (Self::Image(promise), Ok(chunks)) => {
                 promise.fill(Image::from_pieces(chunks).ok_or_else(odd));
+            }
+            (Self::Loads(promise), Ok(chunks)) => {
+                promise.fill(ClientLoads::decode(&chunks.concat()).ok_or_else(odd));
             }
             (Self::TransferLeader(_, promise), Ok(_)) => promise.fill(Ok(())),
             (call, Ok(_)) => call.refuse(odd()),

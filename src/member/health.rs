@@ -115,7 +115,9 @@ struct Prober {
 
 impl Prober {
     fn health(&self) -> Health {
+        let mut warnings = Vec::new();
         let ready = self.status().and_then(|status| {
+            warnings.clone_from(&status.certificate_warnings);
             let peers = self.transport.status().peers;
             let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
             readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
@@ -125,7 +127,8 @@ impl Prober {
             // The release continues if this gives up.
             self.client.block_on_timeout(Some(RESPONSE_TIMEOUT), releases.all_ended());
         }
-        Health::new(ready.err(), self.controller.lock().report().warnings.clone())
+        warnings.extend_from_slice(&self.controller.lock().report().warnings);
+        Health::new(ready.err(), warnings)
     }
 
     fn may_stop(&self) -> Result<(), String> {

@@ -225,7 +225,7 @@ const STABLE: Duration = Duration::from_secs(4);
 /// The silence after which a member whose address another member holds is removed.
 const GONE: Duration = Duration::from_secs(3);
 /// The silence after which a voter without a founder address is replaced by a founder.
-const UNLISTED: Duration = Duration::from_secs(30);
+pub(super) const UNLISTED: Duration = Duration::from_secs(30);
 /// The silence after which any learner is removed, so that dead ones do not fill the member limit.
 const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(600);
 

@@ -100,8 +100,8 @@ impl Namespace {
     }
 }
 
-/// Returns whether a restore or a rescue may lie between two zxids of a cluster's history. Without one, it
-/// would take 10^12 transactions to get that far.
+/// Returns whether a restore or a rescue may lie between two zxids of a cluster's history. Without
+/// one, it would take 10^12 transactions to get that far.
 #[cfg(feature = "driver")]
 pub(crate) fn may_have_been_restored(earlier: Zxid, later: Zxid) -> bool {
     later.as_u64().saturating_sub(earlier.as_u64()) >= RESTORE_JUMP

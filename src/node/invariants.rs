@@ -77,7 +77,8 @@ impl Node {
 
 #[cfg(any(feature = "tcp", feature = "sim"))]
 impl Ended {
-    /// Returns whether a violated invariant has stopped the node. That says nothing about its store.
+    /// Returns whether a violated invariant has stopped the node. That says nothing about its
+    /// store.
     pub(crate) fn is_violation(&self) -> bool {
         matches!(self, Self::Consensus { why } if why.starts_with(VIOLATED))
     }

@@ -75,6 +75,11 @@ pub use cluster::peers::StepError;
 pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
+pub(crate) use reporting::certificates::CertificateExpiry;
+#[cfg(feature = "driver")]
+pub(crate) use reporting::elections::ELECTION_TAG;
+#[doc(hidden)]
+pub use reporting::elections::Election;
 pub use reporting::mistakes::Mistake;
 pub use reporting::readiness::NotReady;
 pub use reporting::status::{
@@ -86,13 +91,18 @@ pub use run_loop::ready::{
     Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
 };
 pub(crate) use run_loop::replay::Backlog;
+#[doc(hidden)]
+pub use snapshot::transfer::BackupSummary;
 pub use snapshot::transfer::Image;
 
 /// The old name of [`MemberEntry`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemberEntry`")]
 pub type Member = MemberEntry;
 
-use self::requests::watches::Lane;
+use self::{
+    reporting::elections::{Cause, Elections},
+    requests::watches::Lane,
+};
 use crate::{
     config::Config,
     consensus::Consensus,
@@ -185,6 +195,11 @@ pub struct Node {
     watches: Watches,
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
+    elections: Elections,
+    certificates: Vec<CertificateExpiry>,
+    /// The requests of the handles in this process.
+    #[cfg(feature = "driver")]
+    local_load: crate::request::Load,
     ended: Option<Ended>,
     /// The violated invariant that has stopped the node. Nothing is written or applied after it.
     violation: Option<String>,
@@ -203,6 +218,8 @@ impl Node {
     /// Returns [`Misuse`] if the node is blocked or not drained. The tick then has no effect.
     pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
         self.disk.update_blocked(now.mono, self.clock.tick);
+        let missed_ticks = self.clock.missed_ticks(now, self.config.tick_interval);
+        self.note_delays(missed_ticks);
         self.disk.check(self.clock.tick)?;
         if self.drain.is_due || self.disk.held.is_some() {
             self.tick_refused(now.mono);
@@ -211,7 +228,7 @@ impl Node {
         if self.ended.is_some() {
             return Ok(());
         }
-        self.consensus.missed_ticks(self.clock.missed_ticks(now, self.config.tick_interval));
+        self.consensus.missed_ticks(missed_ticks);
         let previous = self.clock.now.mono;
         let passed_us = self.clock.advance(now, self.config.tick_interval);
         debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
@@ -275,6 +292,7 @@ impl Node {
     pub fn disconnected(&mut self, peer: NodeId) {
         if !self.is_out() {
             self.drain.is_due = true;
+            self.note_sign(peer, Cause::Disconnected);
             self.consensus.suspect(peer);
             self.leadership.iter_mut().for_each(|leadership| leadership.disconnected(peer));
         }
@@ -323,6 +341,12 @@ impl Node {
     /// Reports the transport's connections to the other members, for [`status`](Self::status).
     pub fn set_peers(&mut self, peers: BTreeMap<NodeId, Peer>) {
         self.peers = peers;
+    }
+
+    /// Reports the certificates that the member's ports present, for [`status`](Self::status).
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_certificates(&mut self, certificates: Vec<CertificateExpiry>) {
+        self.certificates = certificates;
     }
 
     /// Submits a read. [`ready`](Self::ready) returns its response under the returned ticket.
@@ -454,7 +478,17 @@ impl Node {
         }
         self.drain.is_due = true;
         let moved = self.consensus.transfer_leader(to);
-        moved.map_err(|_| SubmitError::Membership(MembershipError::UnderWay))
+        moved.map_err(|_| SubmitError::Membership(MembershipError::UnderWay))?;
+        let purpose =
+            if self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some()) {
+                "because this member is stopping"
+            } else if self.disk.usage.is_full {
+                "because this member's disk is full"
+            } else {
+                "on request"
+            };
+        self.note_sign(self.config.id, Cause::Transfer(Some(purpose)));
+        Ok(())
     }
 
     /// Starts a single leadership transfer to an up-to-date voter before shutdown. Returns `true`

@@ -13,6 +13,8 @@ pub(crate) enum AdminRequest {
     Status,
     /// A snapshot of the member's applied state.
     Image,
+    /// The load of each of the member's clients.
+    Loads,
     /// A leadership transfer to this voter. The response is one empty chunk.
     TransferLeader(NodeId),
 }

@@ -9,6 +9,8 @@ mod admin;
 #[cfg(feature = "driver")]
 mod endpoint;
 mod error;
+#[cfg(feature = "driver")]
+mod load;
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -34,6 +36,8 @@ pub(crate) use endpoint::Endpoint;
 pub(crate) use error::Disposition;
 pub(crate) use error::listed;
 pub use error::{MembershipError, Misuse, RequestError, SubmitError, Unknown};
+#[cfg(feature = "driver")]
+pub use load::{ClientKind, ClientLoad, ClientLoads, Load};
 
 /// The id that matches a request with its response. Unique within one boot of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -4,7 +4,7 @@ use std::{
     any::Any,
     fmt,
     panic::resume_unwind,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
@@ -12,6 +12,7 @@ use slog::Logger;
 
 use super::{
     Service,
+    inner::Inner,
     meter::{Meter, Metric},
 };
 use crate::{client::Error, path::Path, task::guarded};
@@ -102,6 +103,7 @@ pub(super) struct Supervisor {
     path: Path,
     meter: Meter,
     logger: Logger,
+    service: Weak<Inner>,
 }
 
 /// The job of a call that a report is about.
@@ -191,14 +193,25 @@ impl fmt::Display for FailureCause {
 impl Failure {
     pub(super) fn cause(&self) -> FailureCause {
         match self {
-            Self::Panic(payload) => FailureCause::Panicked { message: message(payload) },
+            Self::Panic(payload) => panic_cause(payload),
             Self::Error(message) => FailureCause::Failed { message: message.clone() },
             Self::Timeout => FailureCause::TimedOut,
         }
     }
 
-    /// Ends a call that does not restart its job: resumes a panic, or returns the call's error.
-    pub(super) fn raise(self, path: &Path) -> Error {
+    /// Logs the end of a call that would restart its job if it had a policy, and then ends it.
+    pub(super) fn raise(self, service: &Service, path: &Path) -> Error {
+        Self::log_end(service, path, &self.cause());
+        self.into_error(path)
+    }
+
+    pub(super) fn log_end(service: &Service, path: &Path, cause: &FailureCause) {
+        slog::warn!(service.client().shared().logger(), "a job has failed, and no longer runs on \
+            this instance: a `FailurePolicy` would restart it"; "path" => %path, "why" => %cause);
+    }
+
+    /// Resumes a panic, or returns the error of the call.
+    pub(super) fn into_error(self, path: &Path) -> Error {
         match self {
             Self::Panic(payload) => resume_unwind(payload),
             Self::Error(message) => Error::JobFailed { path: path.clone(), message },
@@ -215,7 +228,10 @@ impl Supervisor {
         path: &Path,
     ) -> Self {
         let logger = service.client().shared().logger();
-        Self { policy, path: path.clone(), meter: Meter::new(recipe, path), logger }
+        let service = Arc::downgrade(&service.inner);
+        let meter = Meter::new(recipe, path);
+        meter.add(&FAILURES, None, 0);
+        Self { policy, path: path.clone(), meter, logger, service }
     }
 
     /// Reports a failure of a job that had run for `ran_for`. Returns the delay of its restart.
@@ -245,6 +261,10 @@ impl Supervisor {
             Subject::Run(due) => (None, Some(due)),
         };
         self.meter.increment(if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES });
+        // A schedule lists its runs itself.
+        if let Some(service) = self.service.upgrade().filter(|_| due.is_none()) {
+            service.reporter.failed(&self.path, partition, failures, service.client.now());
+        }
         let path = self.path.clone();
         let failure = JobFailure { path, partition, due, cause, failures, delay };
         slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
@@ -258,10 +278,10 @@ pub(super) fn delay(failures: u32) -> Duration {
     DELAY_MIN.saturating_mul(factor).min(DELAY_MAX)
 }
 
-fn message(payload: &Payload) -> String {
+pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("a value that is not a string").to_owned()
+    FailureCause::Panicked { message: text.unwrap_or("a value that is not a string").to_owned() }
 }
 
 const FAILURES: Metric =
@@ -272,4 +292,4 @@ const GIVEN_UP: Metric =
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(30);
 /// A job that has run for this long counts as recovered.
-const RECOVERY: Duration = Duration::from_secs(60);
+pub(super) const RECOVERY: Duration = Duration::from_secs(60);

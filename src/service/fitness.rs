@@ -1,7 +1,7 @@
-//! The detection of an instance that cannot write while its cluster can (docs/design/service.md,
-//! "Instances that cannot write").
+//! The detection of an instance that is drained, or cannot write while its cluster can
+//! (docs/design/service.md, "Instances that cannot write").
 //!
-//! The keep-alives of such an instance still commit, so its session does not expire. No safety rule
+//! The keep-alives of either still commit, so its session does not expire. No safety rule
 //! depends on this check: a wrong verdict only moves work.
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::inner::Inner;
+use super::{drain_marker, inner::Inner};
 use crate::{
     client::Client,
     mutant::Mutant,
@@ -34,6 +34,9 @@ struct SharedFitness {
 #[derive(Default)]
 struct FitnessState {
     is_unfit: bool,
+    marker: Marker,
+    /// The task that follows the marker. Only a service with work that can move needs it.
+    follower: Option<Task>,
     /// Whether a write was refused for lack of space since the last check.
     has_met_full_disk: bool,
     /// The number of [`Monitored`] handles.
@@ -41,6 +44,22 @@ struct FitnessState {
     is_monitored: bool,
     /// The task that checks, which ends when it finds no users.
     monitor: Option<Task>,
+}
+
+/// What is known of the znode that drains this instance.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Marker {
+    #[default]
+    Unfollowed,
+    Loading,
+    Absent,
+    Present,
+}
+
+/// Lets the calls that wait for the marker find that the member has stopped.
+struct Follower {
+    fitness: Arc<SharedFitness>,
+    client: Client,
 }
 
 /// A service whose fitness is checked for as long as this exists.
@@ -71,6 +90,51 @@ impl Inner {
     }
 }
 
+impl Monitored {
+    /// Makes the fitness depend on whether an operator has drained this instance.
+    pub(super) fn follow_drain_marker(&self) {
+        let shared = &self.fitness.0;
+        let mut state = shared.state.lock();
+        if state.marker != Marker::Unfollowed {
+            return;
+        }
+        state.marker = Marker::Loading;
+        drop(state);
+        let follower = Follower { fitness: Arc::clone(shared), client: self.client.clone() };
+        let task = self.client.spawn_cancellable(async move {
+            match drain_marker::follow(&follower.client, |exists| follower.report(exists)).await {}
+        });
+        shared.state.lock().follower = Some(task);
+    }
+}
+
+impl Follower {
+    fn report(&self, is_drained: bool) {
+        let mut state = self.fitness.state.lock();
+        if state.marker != Marker::Unfollowed {
+            state.marker = if is_drained { Marker::Present } else { Marker::Absent };
+        }
+        drop(state);
+        self.fitness.changed.notify_all();
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        if self.client.is_stopped() {
+            self.report(false);
+        }
+    }
+}
+
+impl FitnessState {
+    fn obstacle(&self) -> Option<&'static str> {
+        let is_drained = self.marker == Marker::Present;
+        let drained = is_drained.then_some("this instance is drained");
+        drained.or(self.is_unfit.then_some("the disk of this member is full"))
+    }
+}
+
 impl Fitness {
     pub(super) fn report_full_disk(&self) {
         self.0.state.lock().has_met_full_disk = true;
@@ -78,22 +142,31 @@ impl Fitness {
 
     /// Waits until the instance must give up its work.
     pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.until(true)
+        self.until(|state| state.obstacle().is_some())
     }
 
     /// Waits until the instance may take on work.
     pub(super) fn regained(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.until(false)
+        self.until(|state| state.obstacle().is_none() && state.marker != Marker::Loading)
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.0.state.lock().is_unfit
+        self.obstacle().is_some()
     }
 
-    fn until(&self, is_unfit: bool) -> impl Future<Output = ()> + Send + use<> {
+    /// Returns the reason why the instance must not work.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        self.0.state.lock().obstacle()
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.0.state.lock().marker == Marker::Present
+    }
+
+    fn until(&self, holds: fn(&FitnessState) -> bool) -> impl Future<Output = ()> + Send + use<> {
         let shared = Arc::clone(&self.0);
         async move {
-            let is_reached = || (shared.state.lock().is_unfit == is_unfit).then_some(());
+            let is_reached = || holds(&shared.state.lock()).then_some(());
             shared.changed.wait_for(is_reached).await;
         }
     }
@@ -104,21 +177,20 @@ impl Fitness {
         }
     }
 
-    /// Returns the monitor's own handle if it has no users, and so must end.
-    fn retire_monitor(&self) -> Option<Task> {
+    /// Returns the state, with the monitor's own handle, if that has no users and so must end.
+    fn retire_monitor(&self) -> Option<FitnessState> {
         let mut state = self.0.state.lock();
-        if state.users > 0 {
-            return None;
-        }
-        mem::take(&mut *state).monitor
+        (state.users == 0 && state.monitor.is_some()).then(|| mem::take(&mut *state))
     }
 }
 
 impl Drop for Fitness {
     fn drop(&mut self) {
         // The futures of jobs can outlive the service.
-        let monitor = self.0.state.lock().monitor.take();
-        drop(monitor);
+        let mut state = self.0.state.lock();
+        let tasks = [state.monitor.take(), state.follower.take()];
+        drop(state);
+        drop(tasks);
     }
 }
 
@@ -136,7 +208,8 @@ impl Drop for Monitored {
     }
 }
 
-/// Checks the member's status at intervals. It keeps the service alive only between its waits.
+/// Checks the jobs and the member's status at intervals. It keeps the service alive only between
+/// its waits.
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut evidence = Evidence::default();
     loop {
@@ -149,10 +222,12 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
         if service.fitness.retire_monitor().is_some() {
             return;
         }
+        service.reporter.check(&service);
         // A remote client changes members by itself, and a status costs it a request. It asks only
         // after it has found no member with space.
         let was_refused = mem::take(&mut service.fitness.0.state.lock().has_met_full_disk);
-        let is_suspect = was_refused || evidence.full_since.is_some() || service.fitness.is_lost();
+        let is_unfit = service.fitness.0.state.lock().is_unfit;
+        let is_suspect = was_refused || evidence.full_since.is_some() || is_unfit;
         drop(service);
         if client.is_remote() && !is_suspect {
             continue;

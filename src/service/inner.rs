@@ -11,6 +11,7 @@ use super::{
     fitness::Fitness,
     recipes::{Groups, Monitor},
     registry::Registry,
+    reporter::Reporter,
     session::{SessionSlot, Ttl},
     turns::LocalQueue,
     writes::Writes,
@@ -34,6 +35,7 @@ pub(super) struct Inner {
     pub(super) updates: Registry<Mutex<LocalQueue>>,
     pub(super) fitness: Fitness,
     pub(super) groups: Groups,
+    pub(super) reporter: Reporter,
     pub(super) drain: Drain,
     /// The error for new calls, set when the shutdown ends all jobs.
     pub(super) closing: Latch<Error>,
@@ -56,6 +58,7 @@ impl Inner {
             updates: Registry::default(),
             fitness: Fitness::default(),
             groups: Groups::default(),
+            reporter: Reporter::default(),
             drain: Drain::new(),
             closing: Latch::new(),
             jobs: Mutex::new(0),

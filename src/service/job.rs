@@ -15,6 +15,7 @@ use super::{
     fitness::Monitored,
     inner::Inner,
     recipes::{Claim, Request},
+    reporter::Role,
     term::InnerLock,
 };
 use crate::{
@@ -45,6 +46,8 @@ pub(super) struct JobGuard {
     /// The task that gives notice.
     notice: Option<Task>,
     began: Duration,
+    /// The key of the job in the reporter.
+    key: u64,
     /// Set if this is the job of a lock within another job.
     inner_lock: Option<InnerLock>,
 }
@@ -65,24 +68,33 @@ pub(super) struct Call {
 }
 
 impl JobGuard {
-    /// Begins a job. Returns `None` if the lease has already run out.
-    pub(super) fn new(service: &Service, path: &Path, claim: Claim) -> Result<Option<Self>, Error> {
+    /// Begins a job after a wait of `waited`. Returns `None` if the lease has already run out.
+    pub(super) fn new(
+        service: &Service,
+        path: &Path,
+        claim: Claim,
+        role: Role,
+        waited: Duration,
+    ) -> Result<Option<Self>, Error> {
         let Service { inner, layout, .. } = service;
         let ownership = claim.ownership();
         let term = Term::new(ownership, ownership.token(), ownership.fence(), path, inner, *layout);
-        Self::begin(inner, term, Some(claim))
+        Self::begin(inner, term, Some(claim), role, waited)
     }
 
     /// Begins a job with a term of its own under this claim. Returns `None` if the lease has run
     /// out. The result must be dropped before this guard.
     pub(super) fn nested(&self, token: Zxid, fence: Guard) -> Result<Option<Self>, Error> {
-        Self::begin(&self.service, self.term.nested(token, fence, &self.service), None)
+        let term = self.term.nested(token, fence, &self.service);
+        Self::begin(&self.service, term, None, Role::Run, Duration::ZERO)
     }
 
     fn begin(
         service: &Arc<Inner>,
         term: Term,
         claim: Option<Claim>,
+        role: Role,
+        waited: Duration,
     ) -> Result<Option<Self>, Error> {
         if !term.is_held() {
             return Ok(None);
@@ -90,6 +102,7 @@ impl JobGuard {
         service.begin_job()?;
         Ok(Some(Self {
             service: service.monitored(),
+            key: service.reporter.begin(&term, role, waited),
             term,
             claim,
             released: Promise::default(),
@@ -125,7 +138,7 @@ impl JobGuard {
         let future = job.future.as_mut().expect("it is taken only when it is dropped");
         let mut states = self.term.states();
         let output = poll_fn(|cx| {
-            let poll = self.term.catch(|| states.poll_while_held(future.as_mut(), cx));
+            let poll = self.term.catch_poll(|| states.poll_while_held(future.as_mut(), cx));
             poll.unwrap_or(Poll::Ready(None))
         });
         output.await.filter(|_| self.term.is_uninterrupted())
@@ -158,6 +171,7 @@ impl<J> Drop for Job<'_, J> {
 impl Drop for JobGuard {
     fn drop(&mut self) {
         self.term.end();
+        self.service.reporter.end(self.key, &self.service);
         if let Some(claim) = self.claim.take() {
             // The next holder must see the job's writes, including those that it did not await.
             let released = mem::take(&mut self.released);
@@ -205,11 +219,13 @@ impl Call {
         let path = guard.term.path().clone();
         let ran_for = guard.age();
         drop(guard);
-        let supervisor = match self.kind {
-            Kind::Leadership => self.request.service.supervisor("election", &path),
-            Kind::Lock => None,
+        let service = &self.request.service;
+        if self.kind == Kind::Lock {
+            return Err(failure.into_error(&path));
+        }
+        let Some(supervisor) = service.supervisor("election", &path) else {
+            return Err(failure.raise(service, &path));
         };
-        let Some(supervisor) = supervisor else { return Err(failure.raise(&path)) };
         self.delay =
             supervisor.restart(Subject::Leader, failure.cause(), &mut self.streak, ran_for);
         Ok(None)
@@ -253,9 +269,11 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
     Ok(guard)
 }
 
-/// Waits for a claim, and contends only while this instance can write.
+/// Waits for a claim, and contends only while this instance can write and is not drained.
 pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Error> {
     let service = request.service.inner.monitored();
+    service.follow_drain_marker();
+    request.prepare_metrics();
     loop {
         unless(service.closing.wait(), service.fitness.regained()).await?;
         if let Ok(guard) = unless(service.fitness.lost(), request.clone().acquire()).await {

@@ -232,7 +232,8 @@ impl Registration {
 /// has a [fallback](Service::follow_json_or).
 ///
 /// If a new value does not decode, [`latest`](Self::latest) keeps the last one that did, and
-/// [`changed`](Self::changed) and [`error`](Self::error) report the error. A value that is replaced
+/// [`changed`](Self::changed) and [`error`](Self::error) report the error, which is also logged.
+/// A value that is replaced
 /// before it has reached this follower is skipped, and so is one that eight newer values follow
 /// before the next read. Values are decoded by the reader.
 ///
@@ -298,7 +299,10 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
         let decoded = match decode_optional(&path, data) {
             Ok(good) => Decoded { good, fallback, error: None },
             Err(error) if fallback.is_none() => return Err(error),
-            Err(error) => Decoded { good: None, fallback, error: Some(error) },
+            Err(error) => {
+                warn_of(&client, &error);
+                Decoded { good: None, fallback, error: Some(error) }
+            }
         };
         let decoded = Arc::new(Mutex::new(decoded));
         let state = Mutex::new(UnreadState { version, values: VecDeque::new() });
@@ -357,6 +361,7 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
             let result = decode_optional(&self.path, data);
             if age == 0 {
                 decoded.error = result.as_ref().err().cloned();
+                decoded.error.iter().for_each(|error| warn_of(&self.client, error));
             }
             if let Ok(value) = result {
                 decoded.good = value;
@@ -365,6 +370,12 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
         }
         read(&decoded)
     }
+}
+
+/// Logs a value that does not decode, which a caller of `latest` would not notice.
+fn warn_of(client: &Client, error: &Error) {
+    slog::warn!(client.shared().logger(), "a followed value does not decode, and is ignored: \
+        correct it"; "why" => %error.to_string().escape_debug());
 }
 
 impl Unread {

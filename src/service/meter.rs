@@ -59,10 +59,23 @@ impl Meter {
 
     /// Adds 1 to a counter.
     pub(super) fn increment(&self, metric: &Metric) {
+        self.add(metric, None, 1);
+    }
+
+    /// Adds `count` to a counter, which may have a further label. Adding 0 creates its series: an
+    /// alert misses an increase that is also the first sample.
+    pub(super) fn add(
+        &self,
+        metric: &Metric,
+        label: Option<(&'static str, &'static str)>,
+        count: u64,
+    ) {
         #[cfg(feature = "metrics")]
         with_recorder(|recorder| {
             recorder.describe_counter(metric.name.into(), Some(Unit::Count), metric.help.into());
-            recorder.register_counter(&self.key(metric), &METADATA).increment(1);
+            let label = label.map(|(name, value)| Label::new(name, value));
+            let key = self.key(metric).with_extra_labels(Vec::from_iter(label));
+            recorder.register_counter(&key, &METADATA).increment(count);
         });
     }
 

@@ -29,6 +29,7 @@
 //! [`Completion`].
 
 mod drain;
+mod drain_marker;
 mod failure;
 mod fenced;
 mod fitness;
@@ -39,10 +40,14 @@ mod job;
 mod json;
 mod leases;
 mod meter;
+mod name;
+#[doc(hidden)]
+pub mod operating;
 mod operation;
 mod recipes;
 mod registration;
 mod registry;
+mod reporter;
 mod session;
 mod snapshots;
 mod subtrees;
@@ -247,9 +252,9 @@ impl Service {
     /// Shuts down this service and its clones, so that other instances take over.
     ///
     /// Every job first gets [notice](Term::stopping) and 5 s to return. The exception is a job of
-    /// [`lead`](Self::lead) that has never looked at its notice, whose term ends as soon as it holds no
-    /// lock. Meanwhile
-    /// the service works as usual, and a job that takes a lock gets 5 s of its own. After that:
+    /// [`lead`](Self::lead) that has never looked at its notice, whose term ends as soon as it
+    /// holds no lock. Meanwhile the service works as usual, and a job that takes a lock gets 5 s of
+    /// its own. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.

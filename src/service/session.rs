@@ -3,15 +3,20 @@
 use std::{
     fmt,
     pin::Pin,
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use slog::warn;
 
 use crate::{
     client::{Client, Completion, Error, LeaseState, Session, SessionKey},
+    request::Detach,
     task::Notify,
 };
 
@@ -26,6 +31,7 @@ pub(super) enum Ttl {
 
 pub(super) struct SessionSlot {
     ttl: Ttl,
+    has_warned: AtomicBool,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
     pub(super) changed: Notify,
@@ -45,7 +51,8 @@ impl super::Service {
 enum SlotState {
     Empty,
     Opening(Completion<Session>),
-    Open(Session),
+    /// With the TTL that it was granted, which may have been shortened since.
+    Open(Session, Duration),
     /// The last attempt failed. All callers get its error until the next one is due.
     Failed {
         error: Error,
@@ -58,6 +65,7 @@ impl SessionSlot {
     pub(super) fn new(ttl: Ttl) -> Self {
         Self {
             ttl,
+            has_warned: AtomicBool::new(false),
             state: Mutex::new(SlotState::Empty),
             changed: Notify::default(),
             observer: OnceLock::new(),
@@ -66,12 +74,44 @@ impl SessionSlot {
 
     /// Returns the session, or `None` while one is being opened.
     pub(super) fn try_get(&self, client: &Client) -> Option<Result<Session, Error>> {
-        // Declared first, so that it is dropped after the lock: dropping a session calls wakers.
+        // Dropping a session calls wakers, which must not happen under the lock.
         let mut outdated = Vec::new();
+        let result = self.advance(client, &mut outdated);
+        for state in &outdated {
+            match (state, &result) {
+                (SlotState::Open(session, _), _) if session.over() == Some(Detach::Expired) => {
+                    warn!(client.shared().logger(), "the session has expired, so its locks and \
+                        registrations have ended: check the network, and whether this process was \
+                        paused"; "session" => %session.id(), "ttl" => ?session.ttl());
+                }
+                (SlotState::Opening(_), Some(Ok(session))) => self.check_ttl(session),
+                _ => {}
+            }
+        }
+        result
+    }
+
+    /// Warns once if the cluster has not granted the TTL that the application has chosen.
+    fn check_ttl(&self, session: &Session) {
+        let Ttl::Regular(ttl) = self.ttl else { return };
+        let differs = session.ttl().abs_diff(ttl) >= Duration::from_millis(1);
+        if differs && ttl != super::Service::TTL && !self.has_warned.swap(true, Ordering::Relaxed) {
+            warn!(session.client().shared().logger(), "the TTL is outside the cluster's limits, \
+                and was changed: choose another, or use `fast_takeover` for a shorter one";
+                "requested" => ?ttl, "granted" => ?session.ttl());
+        }
+    }
+
+    /// Adds the states that it has replaced to `outdated`.
+    fn advance(
+        &self,
+        client: &Client,
+        outdated: &mut Vec<SlotState>,
+    ) -> Option<Result<Session, Error>> {
         let mut state = self.state.lock();
         loop {
             let next = match &mut *state {
-                SlotState::Open(session) if session.over().is_none() => {
+                SlotState::Open(session, _) if session.over().is_none() => {
                     return Some(Ok(session.clone()));
                 }
                 SlotState::Failed { error, retry_at } if client.now() < *retry_at => {
@@ -86,10 +126,11 @@ impl SessionSlot {
                             if let Some(observer) = self.observer.get() {
                                 observer(session.key());
                             }
+                            let granted = session.ttl();
                             if let Ttl::Short(ttl) = self.ttl {
                                 session.shorten(ttl);
                             }
-                            SlotState::Open(session)
+                            SlotState::Open(session, granted)
                         }
                         Poll::Ready(Err(error)) => {
                             let retry_at = client.now().saturating_add(super::RETRY_DELAY);
@@ -107,16 +148,26 @@ impl SessionSlot {
         }
     }
 
+    /// Returns the session if it is live, and the longest TTL that it has had. Opens none.
+    pub(super) fn current(&self) -> Option<(Session, Duration)> {
+        match &*self.state.lock() {
+            SlotState::Open(session, ttl) if session.over().is_none() => {
+                Some((session.clone(), *ttl))
+            }
+            _ => None,
+        }
+    }
+
     /// Returns whether there is a session whose lease may have run out.
     pub(super) fn is_suspended(&self) -> bool {
         let state = self.state.lock();
-        matches!(&*state, SlotState::Open(session) if session.state() == LeaseState::Suspended)
+        matches!(&*state, SlotState::Open(session, _) if session.state() == LeaseState::Suspended)
     }
 
     /// Lets the current session expire. The next call opens another.
     pub(super) fn abandon(&self) {
         let mut state = self.state.lock();
-        let SlotState::Open(session) = &*state else { return };
+        let SlotState::Open(session, _) = &*state else { return };
         let session = session.clone();
         *state = SlotState::Empty;
         drop(state);
@@ -128,7 +179,7 @@ impl SessionSlot {
         let state = std::mem::replace(&mut *self.state.lock(), SlotState::Closed);
         self.changed.notify_all();
         match state {
-            SlotState::Open(session) if session.over().is_none() => Some(session),
+            SlotState::Open(session, _) if session.over().is_none() => Some(session),
             _ => None,
         }
     }
@@ -137,7 +188,7 @@ impl SessionSlot {
 impl fmt::Debug for SessionSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.state.lock() {
-            SlotState::Open(session) => session.fmt(f),
+            SlotState::Open(session, _) => session.fmt(f),
             SlotState::Closed => f.write_str("closed"),
             _ => f.write_str("none yet"),
         }

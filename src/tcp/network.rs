@@ -112,6 +112,7 @@ impl Network {
         #[cfg(feature = "tls-no-provider")]
         let renewal = local.options.certificates.as_ref().map(|it| {
             crate::tls::Renewal::new(it.certificates().clone(), local.options.logger.clone())
+                .of_port("member", &local.inbox.mailbox)
         });
         Ok(Self {
             #[cfg(feature = "tls-no-provider")]

@@ -130,6 +130,7 @@ impl RemoteConnections {
         self.connections.insert(number, connection);
         self.needs_addresses = true;
         self.connection_events.push((number as u64, ConnectionEvent::Connected(all(who, local))));
+        self.connection_events.push((number as u64, ConnectionEvent::Address(address.to_string())));
     }
 
     /// Reads requests and writes responses, a bounded amount. Returns whether work remains, and the

@@ -121,6 +121,12 @@ impl Certificates {
         self.current.lock().chain.as_ref()?.ends_at()
     }
 
+    /// Returns the validity of the certificate in the chain that expires first.
+    fn validity(&self) -> Option<std::ops::RangeInclusive<SystemTime>> {
+        let chain = self.current.lock().chain.clone()?;
+        chain.certificates.iter().filter_map(subject::validity).min_by_key(|period| *period.end())
+    }
+
     /// Reloads the files if they have changed, and returns whether it did. This blocks, so it must
     /// not be called on the event loop.
     ///

@@ -1,12 +1,17 @@
 //! Reloading certificates at run time, and warning before they expire.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use slog::{Logger, info, warn};
 
 use super::{Certificates, TlsError};
 use crate::{
+    client::mailbox::Mailbox,
     net::{BlockingTask, ServiceWaker},
+    node::CertificateExpiry,
     time::Now,
 };
 
@@ -17,13 +22,45 @@ pub(crate) struct Renewal {
     logger: Logger,
     looks_at: Duration,
     look: Option<BlockingTask<Result<bool, TlsError>>>,
-    warns_at: Duration,
+    /// The name of the port, and the mailbox of its member.
+    port: Option<(&'static str, Arc<Mailbox>)>,
+    /// The warning that was last logged.
+    warning: Option<String>,
 }
 
 impl Renewal {
     pub(crate) fn new(certificates: Certificates, logger: Logger) -> Self {
-        let (looks_at, warns_at) = (Duration::ZERO, Duration::ZERO);
-        Self { certificates, logger, looks_at, look: None, warns_at }
+        Self {
+            certificates,
+            logger,
+            looks_at: Duration::ZERO,
+            look: None,
+            port: None,
+            warning: None,
+        }
+    }
+
+    /// Reports the expiry to the member that has this `mailbox`, as that of its `port`.
+    pub(crate) fn of_port(self, port: &'static str, mailbox: &Arc<Mailbox>) -> Self {
+        Self { port: Some((port, Arc::clone(mailbox))), ..self }
+    }
+
+    fn check_expiry(&mut self, now: Duration) {
+        let Some(period) = self.certificates.validity() else { return };
+        let since_epoch = |time: &SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let ends_at = since_epoch(period.end());
+        // Short-lived certificates are usually renewed with a third of their life left.
+        let notice = SOON.min(ends_at.saturating_sub(since_epoch(period.start())) / 4);
+        let port = self.port.as_ref().map_or("client", |(port, _)| port);
+        let expiry = CertificateExpiry { port, ends_at, is_due_at: ends_at.saturating_sub(notice) };
+        if let Some((_, mailbox)) = &self.port {
+            mailbox.set_certificate(expiry);
+        }
+        let warning = expiry.warning(now);
+        if let Some(warning) = warning.as_ref().filter(|_| warning != self.warning) {
+            warn!(self.logger, "{}", warning);
+        }
+        self.warning = warning;
     }
 
     /// Runs any reload or expiry check that is due, and returns the time of the next reload check.
@@ -34,7 +71,9 @@ impl Renewal {
         service_waker: &ServiceWaker,
     ) -> Duration {
         let logger = &self.logger;
-        match self.look.as_mut().and_then(|look| look.poll(service_waker)) {
+        let reloaded = self.look.as_mut().and_then(|look| look.poll(service_waker));
+        let has_looked = reloaded.is_some() || now >= self.looks_at;
+        match reloaded {
             Some(Ok(true)) => info!(logger, "reloaded the certificates"),
             Some(Err(error)) => {
                 warn!(logger, "failed to reload the certificates, keeping the old ones: fix the \
@@ -48,20 +87,12 @@ impl Renewal {
             let certificates = self.certificates.clone();
             self.look = BlockingTask::start(service_waker, move || certificates.reload()).ok();
         }
-        let wall = SystemTime::UNIX_EPOCH + Duration::from_millis(wall.wall_ms);
-        let left = self.certificates.ends_at().map(|end| end.duration_since(wall));
-        if let (Some(left), true) = (left, now >= self.warns_at) {
-            let left = left.unwrap_or_default();
-            if left < SOON {
-                self.warns_at = now.saturating_add(DAY);
-                warn!(logger, "the certificate ends soon: replace its file with a renewed one";
-                    "days" => left.as_secs() / DAY.as_secs());
-            }
+        if has_looked {
+            self.check_expiry(Duration::from_millis(wall.wall_ms));
         }
         self.looks_at
     }
 }
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(30);
-const DAY: Duration = Duration::from_secs(24 * 3600);
 const SOON: Duration = Duration::from_secs(30 * 24 * 3600);

@@ -262,10 +262,10 @@ impl Server {
         let shared = Arc::new(options.connection.clone());
         let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
-        let renewal = options
-            .secure
-            .as_ref()
-            .map(|it| Renewal::new(it.certificates.clone(), it.logger.clone()));
+        let renewal = options.secure.as_ref().map(|it| {
+            Renewal::new(it.certificates.clone(), it.logger.clone())
+                .of_port("zookeeper", &client.shared().mailbox)
+        });
         Self {
             ports,
             plain_port,

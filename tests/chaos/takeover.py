@@ -130,7 +130,7 @@ def quorate(_: ExitStack, root: Path, program: str) -> Iterator[Setting]:
 
 def zookeeper(stack: ExitStack, root: Path, _: str) -> Iterator[Setting]:
     # The shortest session is two ticks, and the longest is twenty. kazoo's default is 10 s.
-    for port, tick_ms, timeout in [(12181, 2000, 10), (12182, 50, 0.25)]:
+    for port, tick_ms, timeout in [(12181, 2000, 10), (12182, 50, 0.5), (12183, 50, 0.35)]:
         config = root / f"{port}.cfg"
         config.write_text(
             f"tickTime={tick_ms}\ndataDir={root}/{port}\nclientPort={port}\n"

@@ -17,6 +17,7 @@ const ROWS: [&[&str]; 16] = [
         "mutant",
         "invariant",
         "cost",
+        "flow",
         "platform",
         "random",
         "small_file",

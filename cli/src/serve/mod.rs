@@ -1,7 +1,7 @@
 //! The `serve` command: a server for ZooKeeper clients that reads an existing `zoo.cfg` and `myid`.
 
 mod dynamic_config;
-mod http;
+mod endpoints;
 pub(crate) mod server;
 pub(crate) mod zoo_cfg;
 
@@ -46,7 +46,8 @@ impl Serve {
             enforced.map_err(|why| Failure::in_file(file, why))?;
             options = cfg.options;
         }
-        let probes = http.map(|it| http::spawn(&it, &stop)).transpose().map_err(Failure::failed)?;
+        let probes =
+            http.map(|it| endpoints::spawn(&it, &stop)).transpose().map_err(Failure::failed)?;
         let mut dynamic_config = DynamicConfig::new(&options);
         let mut observe = |seen: Option<server::Observation<'_>>| {
             probes.iter().for_each(|probes| probes.observe(seen.map(|(status, _)| status)));

@@ -9,6 +9,7 @@ mod input_output;
 mod jobs;
 mod membership;
 mod monitoring;
+mod operating;
 mod options;
 mod processes;
 mod serve;

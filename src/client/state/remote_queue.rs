@@ -18,6 +18,8 @@ use crate::{
 pub(crate) enum ConnectionEvent {
     /// The connection was established with these identities.
     Connected(Identities),
+    /// Names the address of the client, for an operator.
+    Address(String),
     /// The client has authenticated further identities.
     Authenticated(Identities),
     Message(Box<ClientMessage>),

@@ -64,6 +64,9 @@ impl Dispatcher {
         changes: Delivery,
         endpoint: &mut dyn Endpoint,
     ) {
+        if !matches!(self.routes.watching(watch), None | Some(Watching::Connection(..))) {
+            self.routes.local_load.events += changes.events.len() as u64;
+        }
         let Some(watching) = self.routes.watching(watch) else {
             return;
         };

@@ -77,6 +77,7 @@ impl Host {
             };
             let peers = self.transport.peers().into_iter().flat_map(of_members).collect();
             self.node.set_peers(peers);
+            self.node.set_certificates(self.shared.mailbox.certificates());
         }
         self.probe_names(now.mono);
     }

@@ -23,6 +23,7 @@ use crate::{
     driver::{Link, SystemClock, Traffic, Transport},
     id::NodeId,
     node::{Node, Output, Ready, RequestError, Role, Status, SubmitError, Write},
+    op::OpError,
     task::Clock,
 };
 
@@ -147,6 +148,8 @@ impl Meter {
     fn count(&mut self, output: &Output) {
         let (kind, outcome) = match output {
             Output::Reply { result, .. } => (0, outcome(result)),
+            // A missing znode is an answer, as it is for `exists`.
+            Output::Read { result: Err(RequestError::Op(OpError::NoNode { .. })), .. } => (1, 0),
             Output::Read { result, .. } => (1, outcome(result)),
             Output::Session { result, .. } => (2, outcome(result)),
             Output::Events { events, .. } => {
@@ -197,6 +200,18 @@ impl Meter {
         let lags = node.lags().into_iter().map(|(peer, lag)| (peer, lag * if_leader));
         peers::publish_lags(series, &status.members, lags);
         series.counter("quorate_elections_total", &[], node.counts().elections);
+        for (cause, total) in &node.counts().leader_losses {
+            series.counter("quorate_leader_losses_total", &[("cause", cause)], *total);
+        }
+        let voters = status.members.values().filter(|member| member.voter).count();
+        series.gauge("quorate_voters", &[], voters as u64);
+        for certificate in node.certificates() {
+            let of = [("port", certificate.port)];
+            let ends_at = certificate.ends_at.as_secs();
+            series.gauge("quorate_certificate_expiry_timestamp_seconds", &of, ends_at);
+            let is_due_at = certificate.is_due_at.as_secs();
+            series.gauge("quorate_certificate_renewal_timestamp_seconds", &of, is_due_at);
+        }
         series.counter("quorate_refused_frames_total", &[], status.refused_frames);
     }
 

@@ -131,10 +131,18 @@ pub(super) fn describe() {
     });
 }
 
-const UNHEALTHY_AT_ZERO: [&str; 3] =
-    ["quorate_has_leader", "quorate_disk_free_bytes", "quorate_peer_connected"];
+const UNHEALTHY_AT_ZERO: [&str; 5] = [
+    "quorate_certificate_expiry_timestamp_seconds",
+    "quorate_certificate_renewal_timestamp_seconds",
+    "quorate_has_leader",
+    "quorate_disk_free_bytes",
+    "quorate_peer_connected",
+];
 
-const GAUGES: [(&str, Unit, &str); 16] = [
+const GAUGES: [(&str, Unit, &str); 19] = [
+    ("quorate_voters", Unit::Count, "number of voters in the cluster"),
+    ("quorate_certificate_expiry_timestamp_seconds", Unit::Seconds, "when a certificate expires"),
+    ("quorate_certificate_renewal_timestamp_seconds", Unit::Seconds, "when its renewal is overdue"),
     ("quorate_role", Unit::Count, "1 for the role that the member has, 0 for the others"),
     ("quorate_term", Unit::Count, "the latest term that the member has seen"),
     ("quorate_has_leader", Unit::Count, "1 while a leader is known"),
@@ -153,7 +161,8 @@ const GAUGES: [(&str, Unit, &str); 16] = [
     ("quorate_peer_connected", Unit::Count, "1 while the peer is connected"),
 ];
 
-const COUNTERS: [(&str, Unit, &str); 10] = [
+const COUNTERS: [(&str, Unit, &str); 11] = [
+    ("quorate_leader_losses_total", Unit::Count, "leaders that the member has lost"),
     ("quorate_elections_total", Unit::Count, "terms in which the member has seen a leader"),
     ("quorate_requests_total", Unit::Count, "requests that were answered"),
     ("quorate_refusals_total", Unit::Count, "requests that were refused on submission"),

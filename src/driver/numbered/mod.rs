@@ -25,6 +25,8 @@ use crate::{
 
 /// The tag of the log record of a bootstrap.
 pub const BOOTSTRAP_TAG: &str = bootstrap_check::BOOTSTRAP_TAG;
+/// The tag of the log record that gives the cause of an election.
+pub const ELECTION_TAG: &str = crate::node::ELECTION_TAG;
 
 /// Ids that are equal modulo this number belong to one server.
 pub const MODULUS: NonZeroU64 = NonZeroU64::new(1_000_000_000_000).expect("it is not 0");

@@ -21,7 +21,8 @@ pub struct Health {
     /// behind the leader's. One that replaces a voter also votes. See [`Status::check_ready`].
     pub ready: Result<(), String>,
     /// Problems that need an operator but do not affect the probes, such as another cluster with
-    /// the same name, or voters that differ from the founders. Each is also logged.
+    /// the same name, voters that differ from the founders, or a certificate that expires soon.
+    /// Each is also logged, if it lasts.
     pub warnings: Vec<String>,
     cause: Option<Unhealthy>,
 }

@@ -286,7 +286,7 @@ impl Shared {
     }
 
     fn warnings(&self, status: &Status) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = status.certificate_warnings.clone();
         if !status.strangers.is_empty() {
             warnings.push(format!(
                 "another cluster with the same name contacts this member through {}: rename one of \

@@ -97,6 +97,7 @@ impl Channels {
                 let silence = now.saturating_sub(mem::replace(&mut connection.heard_at, now));
                 let channel = connection.channel.get_or_insert_with(|| {
                     self.events.push((token, ConnectionEvent::Connected(identities)));
+                    self.events.push((token, ConnectionEvent::Address(format!("worker {from}"))));
                     Channel::new(token, connection.bytes_max, silence)
                 });
                 channel.receive(ack, segment, now);

@@ -10,6 +10,7 @@ use std::{
 
 use foldhash::fast::FixedState;
 
+use super::loads::ip_address;
 use crate::{
     client::{
         Changes, Error, NodeGone,
@@ -26,8 +27,8 @@ use crate::{
     op::{EventKind, Filter, Identities, OpError},
     path::Path,
     request::{
-        Attachment, Caller, Detach, Endpoint, Output, Read, Request, RequestError, SubmitError,
-        Ticket, Watch, WatchId,
+        Attachment, Caller, ClientKind, ClientLoad, Detach, Endpoint, Load, Output, Read, Request,
+        RequestError, SubmitError, Ticket, Watch, WatchId,
     },
 };
 
@@ -38,6 +39,8 @@ pub(super) struct Gateways {
     queue: VecDeque<ConnectionId>,
     /// Those of them whose last request in flight has just been answered.
     idle: Vec<ConnectionId>,
+    /// The sum of the clients that have left.
+    pub(super) closed_load: Load,
 }
 
 #[derive(Debug)]
@@ -53,6 +56,8 @@ struct OpenGateway {
 #[derive(Debug, Default)]
 struct Client {
     attachment: Option<Attachment>,
+    address: String,
+    load: Load,
     /// Whether the client is waiting for its first attachment.
     is_opening: bool,
     /// The attach request in flight, kept for retries.
@@ -176,6 +181,9 @@ impl Gateways {
 
     /// Delivers the response to a request.
     fn answer(&mut self, id: ConnectionId, output: Output, node: &mut Node, routes: &mut Routes) {
+        if let Some(client) = self.client(id) {
+            client.load.count_response(&output);
+        }
         let answer = match output {
             Output::Reply { zxid, result, .. } => {
                 let outcome =
@@ -276,6 +284,18 @@ impl Gateways {
         }
     }
 
+    pub(super) fn loads(&self) -> impl Iterator<Item = ClientLoad> {
+        self.open.iter().flat_map(|(&queue, gateway)| {
+            gateway.clients.iter().map(move |(&number, client)| ClientLoad {
+                kind: ClientKind::Gateway,
+                connection: (queue, number),
+                address: client.address.clone(),
+                sessions: client.session().into_iter().collect(),
+                load: client.load,
+            })
+        })
+    }
+
     /// Returns whether the client is still connected.
     pub(super) fn has(&self, id: ConnectionId) -> bool {
         self.open.get(&id.queue).is_some_and(|it| it.clients.contains_key(&id.number))
@@ -352,6 +372,7 @@ impl Gateways {
         };
         if matches!(request, GatewayRequest::Leave) {
             if let Some(client) = gateway.clients.remove(&id.number) {
+                self.closed_load += client.load;
                 client.leave(id, routes);
             }
             return;
@@ -365,6 +386,7 @@ impl Gateways {
             }
             return;
         }
+        client.count(&request);
         node.set_source(id.source());
         let submitted = client.submit(request, node, &mut routes.sessions);
         node.set_source(Source::Local);
@@ -414,6 +436,19 @@ impl OpenGateway {
 impl Client {
     fn session(&self) -> Option<SessionId> {
         self.attachment.map(|attachment| attachment.session)
+    }
+
+    fn count(&mut self, request: &GatewayRequest) {
+        match request {
+            GatewayRequest::Open { identities, .. } => {
+                self.address = ip_address(identities);
+                self.load.count_write(0);
+            }
+            GatewayRequest::Attach { identities, .. } => self.address = ip_address(identities),
+            GatewayRequest::Txn(txn) => self.load.count_write(txn.bytes()),
+            GatewayRequest::Read(..) => self.load.reads += 1,
+            GatewayRequest::Close | GatewayRequest::KeepAlive | GatewayRequest::Leave => {}
+        }
     }
 
     /// Returns whether `request` need not wait although the node is crowded, because it is small

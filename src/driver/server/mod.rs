@@ -6,6 +6,7 @@
 
 mod channels;
 mod gateways;
+mod loads;
 mod remote;
 
 use std::{mem, time::Duration};
@@ -115,6 +116,7 @@ impl Server {
     /// Passes the queued messages to the gateways and the transport.
     pub(super) fn hand_over(&mut self, node: &mut Node, routes: &mut Routes) {
         self.gateways.hand_over(node, routes);
+        self.report_loads(node, routes);
         self.remote.hand_over();
     }
 

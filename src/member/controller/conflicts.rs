@@ -56,7 +56,9 @@ impl Controller {
                     Some(Conflict { address: address.clone(), lineage: peer.lineage });
             }
         }
-        report.warnings.extend(self.founder_warnings(status));
+        report.voters_differ = self.voters_warning(status);
+        report.warnings.extend(report.voters_differ.clone());
+        report.warnings.extend(self.founder_warnings());
         // A balancer is probed rarely, and may lead to one instance several times in a row.
         let shared = self.check.shared_names(now, DNS_CACHE_MAX);
         report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
@@ -90,22 +92,27 @@ impl Controller {
         })
     }
 
-    /// Describes the differences between the configured founders and the actual voters.
-    fn founder_warnings(&self, status: &Status) -> Vec<String> {
+    /// Describes the difference between the configured founders and the actual voters.
+    fn voters_warning(&self, status: &Status) -> Option<String> {
         let founders = &self.settings.founders;
-        let mut warnings = Vec::new();
-        if founders.is_empty() {
-            return warnings;
-        }
-        let voters = status.members.iter().filter(|it| it.1.voter);
+        let voters = status.members.iter().filter(|(_, member)| member.voter);
         let voters = voters.map(|(id, _)| self.directory.name(&[*id])).collect();
-        if voters != *founders {
-            warnings.push(format!(
+        (!founders.is_empty() && voters != *founders).then(|| {
+            format!(
                 "the voters ({}) differ from the configured founders ({}): if this persists, start \
                  an instance at each founder address, and list each instance once",
                 list(&voters),
                 list(founders)
-            ));
+            )
+        })
+    }
+
+    /// Describes the members that have other founders.
+    fn founder_warnings(&self) -> Vec<String> {
+        let founders = &self.settings.founders;
+        let mut warnings = Vec::new();
+        if founders.is_empty() {
+            return warnings;
         }
         let contacts = self.peers.contacts().map(|it| &it.introduction);
         let members =

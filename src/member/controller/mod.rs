@@ -126,6 +126,8 @@ pub(super) struct Report {
     pub(super) waiting: Option<String>,
     /// Problems that need an operator, but do not stop this instance.
     pub(super) warnings: Vec<String>,
+    /// The one of them that also applies while the cluster changes its voters, as after a restore.
+    pub(super) voters_differ: Option<String>,
     /// A configured peer whose history is unrelated to this cluster's.
     pub(super) conflict: Option<Conflict>,
     /// Whether the node must not complete the bootstrap that it has begun.

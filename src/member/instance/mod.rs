@@ -47,6 +47,8 @@ pub(crate) struct Instance {
     rescue_file: RescueFile,
     /// The last report that was logged and passed to the node.
     published: Report,
+    /// The time at which to log that the voters still differ from the founders.
+    warn_of_voters_at: Option<Duration>,
     /// The version of the directory that is in the `MEMBERS` file.
     saved_version: u64,
     /// After an error on an auxiliary file, the time of the next attempt.
@@ -93,6 +95,7 @@ impl Instance {
             calls: Calls::default(),
             rescue_file: RescueFile::default(),
             published: Report::default(),
+            warn_of_voters_at: None,
             saved_version: 0,
             retry_files_at: Duration::ZERO,
         }
@@ -158,7 +161,7 @@ impl Instance {
         let actions = controller.turn(status, links, now);
         let report = controller.report().clone();
         drop(controller);
-        self.publish(report);
+        self.publish(report, now);
 
         for action in actions {
             match action {
@@ -230,12 +233,21 @@ impl Instance {
     }
 
     /// Logs the changes in the report, and passes it on to the handles and the node.
-    fn publish(&mut self, report: Report) {
+    fn publish(&mut self, report: Report, now: Duration) {
         if report.waiting != self.published.waiting {
             report.waiting.iter().for_each(|reason| info!(self.logger, "{}", reason));
             *self.waiting.lock() = report.waiting.clone().unwrap_or_default();
         }
-        for warning in report.warnings.iter().filter(|it| !self.published.warnings.contains(it)) {
+        if report.voters_differ != self.published.voters_differ {
+            // The cluster takes up to this long for each step that needs no operator.
+            self.warn_of_voters_at = Some(now.saturating_add(super::reconcile::UNLISTED));
+        }
+        let have_lasted = self.warn_of_voters_at.take_if(|time| *time <= now).is_some();
+        let is_due = |warning: &&String| {
+            let is_of_voters = report.voters_differ.as_ref() == Some(warning);
+            if is_of_voters { have_lasted } else { !self.published.warnings.contains(warning) }
+        };
+        for warning in report.warnings.iter().filter(is_due) {
             warn!(self.logger, "{}", warning);
         }
         if report.warnings != self.published.warnings {

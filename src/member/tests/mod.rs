@@ -282,9 +282,12 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     assert_eq!(&read.0[..], b"1");
     assert_eq!(node.stop(), None);
 
+    let log = crate::net::log_capture::LogCapture::default();
+    let warnings = slog::Drain::fuse(slog::LevelFilter(log.clone(), slog::Level::Warning));
     let start = |n: usize| {
         let builder = Member::builder("restored").data(world.data.path().join(n.to_string()));
         builder
+            .logger(slog::Logger::root(warnings.clone(), slog::o!()))
             .listen(&at[n])
             .founders(&at)
             .configure(patient)
@@ -296,6 +299,11 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     until("three vote", || (members(&all[0]) == (3, 3)).then_some(()));
     let read = all[2].client().get(&path, Consistency::Linearizable).wait().expect("it is there");
     assert_eq!(&read.0[..], b"1");
+    let log = log.text();
+    assert!(
+        log.lines().all(|line| line.contains("unauthenticated")),
+        "nothing needs an operator: {log}"
+    );
 }
 
 /// A member that was removed during a partition rejoins, and its process keeps running.

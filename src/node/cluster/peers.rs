@@ -9,6 +9,7 @@ use crate::{
     command::{Batch, Command, CommandError},
     consensus::Rejected,
     id::{Incarnation, NodeId},
+    node::reporting::elections::Cause,
     node::{
         Ended, Misuse, Node, replication::leader::Leadership, requests::rounds::RoundRequest,
         snapshot::transfer::SnapshotId,
@@ -190,6 +191,7 @@ impl Node {
             // Messages sent to its previous boot may have been lost.
             self.consensus.unreachable(from);
             // A leader that restarts comes back as a follower.
+            self.note_sign(from, Cause::Restarted);
             self.consensus.suspect(from);
             self.integrity.digests.forget(from);
         }
@@ -300,6 +302,7 @@ impl Node {
                 return Ok(());
             }
         }
+        self.note_raft_message(&message);
         let promise = self.consensus.promise(from, &message);
         let result = self.consensus.step(from, message);
         self.check_consensus();

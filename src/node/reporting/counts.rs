@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     id::NodeId,
-    node::{Node, SubmitError},
+    node::{Node, SubmitError, reporting::elections::Cause},
 };
 
 #[derive(Debug)]
@@ -15,9 +15,15 @@ pub(crate) struct Counts {
     led_term: u64,
     /// The number of rejected requests, by reason.
     pub(crate) refused: BTreeMap<&'static str, u64>,
+    /// The number of leaders that were lost, by cause.
+    pub(crate) leader_losses: BTreeMap<&'static str, u64>,
 }
 
 impl Counts {
+    pub(in crate::node) fn lost_leader(&mut self, cause: Cause) {
+        *self.leader_losses.entry(cause.label()).or_default() += 1;
+    }
+
     /// Records that `term` has a leader.
     pub(in crate::node) fn led(&mut self, term: u64) {
         if term > self.led_term {
@@ -38,11 +44,16 @@ impl Default for Counts {
     /// starts at 1.
     fn default() -> Self {
         let refused = REASONS.iter().map(|reason| (*reason, 0)).collect();
-        Self { elections: 0, led_term: 0, refused }
+        let leader_losses = Cause::ALL.iter().map(|cause| (cause.label(), 0)).collect();
+        Self { elections: 0, led_term: 0, refused, leader_losses }
     }
 }
 
 impl Node {
+    pub(crate) fn certificates(&self) -> &[crate::node::CertificateExpiry] {
+        &self.certificates
+    }
+
     pub(crate) fn counts(&self) -> &Counts {
         &self.counts
     }

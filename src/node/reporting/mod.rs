@@ -2,8 +2,10 @@
 
 #[cfg(feature = "sim")]
 pub(super) mod basic_status;
+pub(super) mod certificates;
 #[cfg(feature = "metrics")]
 pub(super) mod counts;
+pub(super) mod elections;
 pub(super) mod mistakes;
 pub(super) mod readiness;
 pub(super) mod status;

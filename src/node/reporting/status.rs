@@ -1,6 +1,9 @@
 //! The status of a node, and the reasons why it can stop.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use thiserror::Error;
 
@@ -11,7 +14,7 @@ use crate::{
     node::{
         Mistake, Node,
         cluster::releases::Upgrade,
-        reporting::{readiness::Lag, waiting::Waiting},
+        reporting::{elections::Election, readiness::Lag, waiting::Waiting},
     },
     release::Release,
 };
@@ -62,7 +65,8 @@ pub struct Status {
     /// Members of another cluster with the same name that contact this member as their peer. They
     /// are rejected. Rename one of the clusters, or give their members distinct addresses.
     pub strangers: BTreeSet<NodeId>,
-    /// The problems that a `Member` has noticed, as in its `Health::warnings`.
+    /// The problems that a `Member` has noticed, and certificates that expire soon, as in
+    /// `Health::warnings`.
     pub warnings: Vec<String>,
     /// The mistakes that the node has detected in the application's loop.
     pub mistakes: Vec<Mistake>,
@@ -101,6 +105,11 @@ pub struct Status {
     pub release: Release,
     /// The pending upgrade, if this member supports later rules than those of `release`.
     pub upgrade: Option<Upgrade>,
+    /// The latest losses of a leader, oldest first. Only for the command line.
+    #[doc(hidden)]
+    pub elections: Vec<Election>,
+    /// Those of the warnings that concern certificates.
+    pub(crate) certificate_warnings: Vec<String>,
     pub(crate) lag: Option<Lag>,
     /// The learners that the policy for servers promotes by itself.
     pub(crate) promotable: BTreeSet<NodeId>,
@@ -407,6 +416,9 @@ impl Node {
         let unrelated = self.unrelated_peers().map(|(id, _)| id);
         let (znodes, ephemerals) = self.namespace.znodes();
         let counters = self.consensus.counters().iter();
+        let now = Duration::from_millis(self.clock.now.wall_ms);
+        let certificate_warnings: Vec<String> =
+            self.certificates.iter().filter_map(|certificate| certificate.warning(now)).collect();
         Status {
             id: self.config.id,
             incarnation: self.identity.own,
@@ -422,7 +434,9 @@ impl Node {
             predecessors: self.namespace.ancestry().predecessors.to_vec(),
             configured: self.configured_members(),
             applicants: self.applicants(),
-            warnings: self.configured.warnings.clone(),
+            warnings: [&self.configured.warnings[..], &certificate_warnings].concat(),
+            certificate_warnings,
+            elections: self.elections.recent.iter().cloned().collect(),
             mistakes: self.mistakes(),
             members: self.membership.members.clone(),
             peers: self.peers.clone(),

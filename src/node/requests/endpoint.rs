@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use crate::{
+    flow::Source,
     id::{Secret, SessionId, Zxid},
     namespace::View,
     node::{Node, requests::watches::Lane},
     op::EventList,
-    request::{Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{Endpoint, Load, Read, Request, SubmitError, Ticket, Watch, WatchId},
     time::as_micros,
 };
 
 impl Endpoint for Node {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.count_local(|load| load.count_request(&request));
         let taken = Self::submit(self, request);
         self.counted(taken)
     }
@@ -27,6 +29,7 @@ impl Endpoint for Node {
     }
 
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+        self.count_local(|load| load.reads += 1);
         let taken = Self::read(self, read);
         self.counted(taken)
     }
@@ -107,6 +110,17 @@ impl Endpoint for Node {
 }
 
 impl Node {
+    /// Returns the requests of the handles in this process.
+    pub(crate) fn local_load(&self) -> Load {
+        self.local_load
+    }
+
+    fn count_local(&mut self, count: impl FnOnce(&mut Load)) {
+        if self.source == Source::Local {
+            count(&mut self.local_load);
+        }
+    }
+
     /// Returns the number of events that were delivered in shared lists since the last call.
     #[cfg(feature = "metrics")]
     pub(crate) fn take_shared_event_count(&mut self) -> u64 {

@@ -44,6 +44,7 @@ impl Node {
         if (leader, term) == (self.following.leader, self.following.term) {
             return;
         }
+        self.report_leader(leader, term);
         self.following.has_resigned = self.leadership.is_some() && term == self.following.term;
         (self.following.leader, self.following.term) = (leader, term);
         self.reads.rounds.repeat();
@@ -61,11 +62,6 @@ impl Node {
             self.pending.leader_changed();
             #[cfg(feature = "metrics")]
             self.counts.led(term);
-        }
-        let logger = &self.config.logger;
-        match leader.map(NodeId::as_u64) {
-            Some(leader) => slog::info!(logger, "following"; "leader" => leader, "term" => term),
-            None => slog::info!(logger, "no leader is known"; "term" => term),
         }
     }
 
@@ -119,7 +115,8 @@ impl Node {
         }
     }
 
-    /// Asks the leader to allow short sessions, until it has, if this member is configured for them.
+    /// Asks the leader to allow short sessions, until it has, if this member is configured for
+    /// them.
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
         let is_due = self.config.fast_takeover.is_some()
             && !self.namespace.allows_short_sessions()

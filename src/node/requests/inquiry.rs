@@ -12,8 +12,8 @@ use crate::{
     config::{Limits, Parameters},
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
-        DiskUse, Divergence, Image, MemberEntry, Mismatch, Node, Peer, Role, Status, Upgrade,
-        Waiting, reporting::readiness::Lag,
+        DiskUse, Divergence, Election, Image, MemberEntry, Mismatch, Node, Peer, Role, Status,
+        Upgrade, Waiting, reporting::readiness::Lag,
     },
     proto,
     release::Release,
@@ -33,6 +33,7 @@ impl Node {
                 let image = self.image();
                 Chunks::new(std::iter::once(image.head()).chain(image.into_chunks()))
             }
+            AdminRequest::Loads => unreachable!("the server knows the clients, and answers itself"),
             AdminRequest::TransferLeader(to) => {
                 self.transfer_leader(to)?;
                 Chunks::new(std::iter::empty())
@@ -120,6 +121,7 @@ fn to_record(it: Status) -> proto::StatusRecord {
         held_back_by: it.upgrade.map_or(Vec::new(), |it| numbers(&it.held_back_by)),
         peers: peers.collect(),
         lag_entries: it.lag.map(|lag| lag.entries),
+        elections: it.elections.into_iter().map(election_to_record).collect(),
         lag_limit_ms: it.lag.map_or(0, |lag| as_micros(lag.limit) / 1_000),
     }
 }
@@ -160,6 +162,8 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         applicants: nodes(&it.applicants),
         warnings: it.warnings.clone(),
         mistakes: Vec::new(),
+        certificate_warnings: Vec::new(),
+        elections: it.elections.into_iter().filter_map(election_from_record).collect(),
         promotable: BTreeSet::new(),
         awaits_promotion: false,
         removed_applicants: BTreeSet::new(),
@@ -196,6 +200,30 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         lag: it
             .lag_entries
             .map(|entries| Lag { entries, limit: Duration::from_millis(it.lag_limit_ms) }),
+    })
+}
+
+fn election_to_record(election: Election) -> proto::ElectionRecord {
+    proto::ElectionRecord {
+        term: election.term,
+        previous: election.previous.as_u64(),
+        successor: election.successor.map_or(0, |(leader, _)| leader.as_u64()),
+        outage_us: election.successor.map_or(0, |(_, outage)| as_micros(outage)),
+        at_ms: election.at_ms,
+        cause: election.cause,
+        why: election.why,
+    }
+}
+
+fn election_from_record(record: proto::ElectionRecord) -> Option<Election> {
+    let outage = Duration::from_micros(record.outage_us);
+    Some(Election {
+        term: record.term,
+        previous: NodeId::new(record.previous)?,
+        successor: NodeId::new(record.successor).map(|leader| (leader, outage)),
+        at_ms: record.at_ms,
+        cause: record.cause,
+        why: record.why,
     })
 }
 

@@ -278,6 +278,10 @@ impl Node {
             watches: Watches::default(),
             #[cfg(feature = "metrics")]
             counts: crate::node::reporting::counts::Counts::default(),
+            elections: Default::default(),
+            certificates: Vec::new(),
+            #[cfg(feature = "driver")]
+            local_load: crate::request::Load::default(),
             ended: None,
             violation: None,
             #[cfg(test)]

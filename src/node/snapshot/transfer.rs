@@ -106,20 +106,41 @@ impl Image {
     /// # Errors
     ///
     /// Fails if `reader` does, and with `InvalidData` if the input is not a complete backup.
-    pub fn read_backup(mut reader: impl Read) -> io::Result<Vec<Bytes>> {
+    pub fn read_backup(reader: impl Read) -> io::Result<Vec<Bytes>> {
+        let mut chunks = Vec::new();
+        Self::decode_backup(reader, |chunk| chunks.push(chunk))?;
+        Ok(chunks)
+    }
+
+    /// Verifies a backup as [`read_backup`](Self::read_backup) does, and describes it. Only for the
+    /// command line.
+    #[doc(hidden)]
+    pub fn summarize_backup(reader: impl Read) -> io::Result<BackupSummary> {
+        let namespace = Self::decode_backup(reader, drop)?;
+        let (znodes, ephemerals) = namespace.znodes();
+        Ok(BackupSummary {
+            zxid: namespace.zxid(),
+            lineage: namespace.lineage(),
+            release: namespace.release(),
+            znodes,
+            ephemerals,
+            tree_bytes: namespace.tree_bytes(),
+        })
+    }
+
+    fn decode_backup(mut reader: impl Read, mut keep: impl FnMut(Bytes)) -> io::Result<Namespace> {
         let invalid = |error| {
             io::Error::new(io::ErrorKind::InvalidData, format!("not a valid backup: {error}"))
         };
         let mut decoder = Decoder::of_backup();
-        let mut chunks = Vec::new();
         loop {
             let mut chunk = Vec::with_capacity(IMAGE_CHUNK_BYTES);
             if reader.by_ref().take(IMAGE_CHUNK_BYTES as u64).read_to_end(&mut chunk)? == 0 {
-                return decoder.finish().map(|_| chunks).map_err(invalid);
+                return decoder.finish().map(|(namespace, ..)| namespace).map_err(invalid);
             }
             let chunk = Bytes::from(chunk);
             decoder.feed(chunk.clone()).map_err(invalid)?;
-            chunks.push(chunk);
+            keep(chunk);
         }
     }
 
@@ -174,6 +195,23 @@ impl Image {
     pub fn checksum(&self) -> u32 {
         self.chunks().fold(0, |crc, chunk| crc32c::crc32c_append(crc, &chunk))
     }
+}
+
+/// The state in a backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BackupSummary {
+    /// The last transaction.
+    pub zxid: Zxid,
+    /// The lineage of the cluster from which it was taken.
+    pub lineage: Lineage,
+    /// The rules under which it was written.
+    pub release: crate::release::Release,
+    /// The number of znodes.
+    pub znodes: usize,
+    /// The number of ephemeral znodes, which a restore deletes.
+    pub ephemerals: u64,
+    /// The size of all paths and values.
+    pub tree_bytes: u64,
 }
 
 /// A frozen state, and the metadata that a snapshot of it needs.

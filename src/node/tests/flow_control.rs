@@ -185,7 +185,10 @@ fn a_bare_node_hands_out_the_events_of_many_watches_over_several_drains_before_t
     (0..100).for_each(|_| drop(cluster.node(at).watch(watch.clone()).unwrap()));
     let ticket = cluster.submit(at, plain(Op::DeleteTree { path: path("/a") }.into()));
     let delivered = |cluster: &Cluster| {
-        let is_whole = |output: &&Output| matches!(output, Output::Events { events, .. } if events.len() == 2_001);
+        let is_whole = |output: &&Output| match output {
+            Output::Events { events, .. } => events.len() == 2_001,
+            _ => false,
+        };
         cluster.outputs[&at].iter().filter(is_whole).count()
     };
     cluster.drain(at);

@@ -36,7 +36,8 @@ impl PendingAdminRequest {
     /// Returns whether a member without a leader can answer. `images` says whether it may provide
     /// an image.
     fn needs_no_leader(&self, images: bool) -> bool {
-        self.what == AdminRequest::Status || self.what == AdminRequest::Image && images
+        matches!(self.what, AdminRequest::Status | AdminRequest::Loads)
+            || self.what == AdminRequest::Image && images
     }
 }
 
@@ -69,16 +70,18 @@ impl Link {
             match request.what {
                 _ if !request.sent => {}
                 AdminRequest::TransferLeader(_) if self.member_version < 2 => {
-                    unsupported.push(number);
+                    unsupported.push((number, Release::V0_3));
+                }
+                AdminRequest::Loads if self.member_version < 4 => {
+                    unsupported.push((number, Release::V0_5));
                 }
                 what => {
                     self.out.push_back(ClientMessage { number, what: ClientPayload::Admin(what) });
                 }
             }
         }
-        for number in unsupported {
-            let error =
-                SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by: [].into() };
+        for (number, needed) in unsupported {
+            let error = SubmitError::NeedsRelease { needed, held_back_by: [].into() };
             self.refuse_admin_request(number, error);
         }
     }

@@ -118,6 +118,7 @@ impl ClientPayload {
             Self::More => Record::More(true),
             Self::Admin(AdminRequest::Status) => Record::Inquiry(1),
             Self::Admin(AdminRequest::Image) => Record::Inquiry(2),
+            Self::Admin(AdminRequest::Loads) => Record::Inquiry(3),
             Self::Admin(AdminRequest::TransferLeader(to)) => member(*to, 5),
         }
     }
@@ -147,6 +148,7 @@ impl ClientPayload {
             Record::More(_) => Self::More,
             Record::Inquiry(1) => Self::Admin(AdminRequest::Status),
             Record::Inquiry(2) => Self::Admin(AdminRequest::Image),
+            Record::Inquiry(3) => Self::Admin(AdminRequest::Loads),
             Record::Member(proto::MemberAsk { node, change: 5 }) => {
                 Self::Admin(AdminRequest::TransferLeader(NodeId::new(node)?))
             }

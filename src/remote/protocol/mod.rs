@@ -5,6 +5,7 @@
 
 mod client_message;
 mod failure;
+mod loads;
 mod server_message;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -22,6 +22,7 @@ use crate::{
     },
     path::Path,
     request::{Consistency, Watch},
+    service::operating::{BARRIER_MARKER, Part},
     service::{Operation, Service, meter::Meter, parse_path, writes::Origin},
     task::unless,
 };
@@ -92,10 +93,10 @@ struct Round {
 impl Participant {
     fn new(service: Service, path: Path, size: u32) -> Result<Self, Error> {
         check_range("number of participants", size, SIZE_MAX)?;
-        let waiting = path.join("waiting")?;
+        let waiting = path.join(Part::Waiting.name())?;
         let definition = Definition {
             path,
-            marker: "quorate:barrier ",
+            marker: BARRIER_MARKER,
             size: Some(size),
             is_container: false,
             is_shared: false,

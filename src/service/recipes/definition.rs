@@ -155,15 +155,15 @@ fn restart_grace(container: &Path) -> Result<[Op; 2], Error> {
 
 /// The stored limit of a semaphore, or number of partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Size {
-    pub(super) value: u32,
+pub(in crate::service) struct Size {
+    pub(in crate::service) value: u32,
     /// Whether it was set explicitly, and so overrides the number in the source of each program.
     pub(super) is_set: bool,
 }
 
 impl Size {
     /// Parses the text that follows `marker`.
-    pub(super) fn parse(marker: &str, data: &[u8]) -> Option<Self> {
+    pub(in crate::service) fn parse(marker: &str, data: &[u8]) -> Option<Self> {
         let text = str::from_utf8(data).ok()?.strip_prefix(marker)?;
         let explicit = text.strip_suffix(" set");
         Some(Self { value: explicit.unwrap_or(text).parse().ok()?, is_set: explicit.is_some() })

@@ -9,6 +9,7 @@ use crate::{
     service::{
         Followed, Service, Term, WhileHeld,
         job::{Call, Kind},
+        reporter,
         snapshots::Znodes,
         with_path,
     },
@@ -33,7 +34,7 @@ impl Service {
     ///
     /// An instance that cannot write while the cluster can, because its disk is full, stops
     /// campaigning until it recovers. Its job gets [notice](Term::stopping) after 2 s, and loses
-    /// the leadership 5 s later.
+    /// the leadership 5 s later. One that an operator has drained gets its notice at once.
     ///
     /// Work that the job has handed off, such as a spawned task or a request to another system, is
     /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.
@@ -167,6 +168,10 @@ impl Service {
     }
 
     pub(super) fn candidacy(&self, path: impl AsRef<str>, data: Bytes) -> Request {
-        Request { data, ..self.queue(path, Role::Candidate) }
+        Request {
+            data,
+            role: Some(reporter::Role::Leadership),
+            ..self.queue(path, Role::Candidate)
+        }
     }
 }

@@ -24,15 +24,18 @@ pub use self::{
     counter::Counter,
     ids::Ids,
     lock::Lock,
-    partitions::{Assignment, Group, PartitionFailure, Partitioning},
-    schedule::Schedule,
+    partitions::{
+        Assignment, Group, PartitionFailure, Partitioning, is_group_member, partition_count,
+    },
+    schedule::{Schedule, upcoming_times},
 };
-pub(super) use self::{partitions::Groups, semaphore::Monitor};
+pub(super) use self::{definition::Size, partitions::Groups, semaphore::Monitor};
 use super::{
     Service,
     inner::Inner,
     job::JobGuard,
     meter::{Counted, Meter, Metric},
+    reporter,
     writes::Origin,
 };
 use crate::{
@@ -70,16 +73,25 @@ pub(super) struct Request {
     recipe: Result<Arc<dyn Recipe>, Error>,
     data: Bytes,
     timeout: Option<Duration>,
+    /// `None` for a lock or permits.
+    role: Option<reporter::Role>,
 }
 
 impl Request {
     fn new(service: &Service, recipe: Result<impl Recipe + 'static, Error>) -> Self {
         let recipe = recipe.map(|recipe| Arc::new(recipe) as Arc<dyn Recipe>);
-        Self { service: service.clone(), recipe, data: Bytes::new(), timeout: None }
+        Self { service: service.clone(), recipe, data: Bytes::new(), timeout: None, role: None }
     }
 
     pub(super) fn path(&self) -> Option<&Path> {
         self.recipe.as_ref().ok().map(|recipe| recipe.path())
+    }
+
+    /// Creates the series that alerts need of a job that runs for long.
+    pub(super) fn prepare_metrics(&self) {
+        if let Some((role, path)) = self.role.zip(self.path()) {
+            role.prepare_losses(path);
+        }
     }
 
     /// Waits for a claim, in as many sessions as that takes.
@@ -90,6 +102,7 @@ impl Request {
         let meter = recipe.label().map(|label| Meter::new(label, recipe.path()));
         let _waiter = meter.as_ref().map(|meter| meter.count(&WAITERS));
         let start = service.client.now();
+        let role = self.role.unwrap_or(reporter::Role::Lock(recipe.label().unwrap_or("lock")));
         let acquire = async {
             loop {
                 let attempt = async {
@@ -99,9 +112,13 @@ impl Request {
                 match unless(service.closing.wait(), attempt).await? {
                     Ok(mut claim) => {
                         claim.holder = meter.as_ref().map(|meter| meter.count(&HOLDERS));
-                        if let Some(guard) = JobGuard::new(&self.service, recipe.path(), claim)? {
+                        let waited = service.client.now().saturating_sub(start);
+                        let path = recipe.path();
+                        if let Some(guard) =
+                            JobGuard::new(&self.service, path, claim, role, waited)?
+                        {
                             if let Some(meter) = &meter {
-                                meter.record(&WAIT, service.client.now().saturating_sub(start));
+                                meter.record(&WAIT, waited);
                             }
                             return Ok(guard);
                         }

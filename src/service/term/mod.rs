@@ -1,13 +1,14 @@
 //! A job's view of the lock or leadership that it runs under.
 
+mod observed;
 mod shutdown;
 mod verdict;
 
 use std::{
     fmt,
     sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering},
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -16,7 +17,7 @@ use futures_lite::future::or;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-pub(super) use self::shutdown::InnerLock;
+pub(super) use self::{observed::Loss, shutdown::InnerLock};
 use self::{shutdown::Shutdown, verdict::Verdict};
 use super::{
     inner::{Inner, Latch},
@@ -78,6 +79,10 @@ struct TermState {
     stopping: Latch<()>,
     /// Whether the job has ever been told to stop, or that the term is not held.
     was_told: AtomicBool,
+    /// Set when the claim is first seen not to be held. It is `None` if that was intended.
+    loss: OnceLock<Option<Loss>>,
+    /// Counts the beginning and the end of each poll of an async job.
+    polls: AtomicU64,
 }
 
 impl Term {
@@ -104,6 +109,8 @@ impl Term {
             verdict: Mutex::new(Verdict::Open),
             ended: Latch::new(),
             was_told: AtomicBool::new(false),
+            loss: OnceLock::new(),
+            polls: AtomicU64::new(0),
         }))
     }
 
@@ -135,8 +142,8 @@ impl Term {
     ///
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
     /// the job gets notice: at a [shutdown](super::Service::close), before a
-    /// [partition](super::Service::partitions) moves, and when an instance that cannot write gives
-    /// up its work. A job that has seen it true counts as interrupted.
+    /// [partition](super::Service::partitions) moves, and when an instance is drained or cannot
+    /// write. A job that has seen it true counts as interrupted.
     ///
     /// A shutdown gives a job of [`lead`](super::Service::lead) notice only if that has called this
     /// method or [`stopping`](Self::stopping) before.
@@ -182,7 +189,7 @@ impl Term {
     pub fn fail(&self, error: impl fmt::Display) {
         let message = error.to_string();
         if !(self.is_uninterrupted() && self.end_with_error(&message)) {
-            slog::info!(self.client().shared().logger(), "a job has failed after its interruption";
+            slog::info!(self.logger(), "a job has failed after its interruption";
                 "path" => %self.0.path, "error" => %message.escape_debug());
             self.end();
         }
@@ -299,6 +306,7 @@ impl Observable for Arc<TermState> {
     fn state(&self, _: &Client) -> LeaseState {
         // Read first, so that no deadline from after the end of the term is reported.
         let lease = self.ownership.lease_state();
+        self.note_lease(lease);
         let is_over = self.ended.get().is_some()
             || self.closing.get().is_some()
             || self.draining.get().is_some() && self.shutdown.lock().is_cut_off();

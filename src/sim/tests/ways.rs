@@ -89,10 +89,12 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     let views = views.iter_mut().filter_map(|view| Some(view.try_take()?.ok()?.zxid()));
     let watches = watches.iter_mut().filter_map(|call| Some(call.try_take()?.ok()?.view().zxid()));
     let images = images.iter_mut().filter_map(|image| Some(image.try_take()?.ok()?.zxid()));
-    let oldest = views.chain(watches).chain(images).min();
-    assert!(oldest.unwrap().as_u64() > 0);
+    // The new process may be asked before it has applied its log.
+    for seen in [Vec::from_iter(views), Vec::from_iter(watches), Vec::from_iter(images)] {
+        assert!(seen.is_sorted() && seen.last().unwrap().as_u64() > 0, "{seen:?}");
+    }
     zxids.extend(reads.iter_mut().filter_map(|read| Some(read.try_take()?.ok()?.zxid)));
-    assert!(zxids[0].as_u64() > 0 && zxids.is_sorted(), "{zxids:?}");
+    assert!(zxids.is_sorted() && zxids.last().unwrap().as_u64() > 0, "{zxids:?}");
 }
 
 #[test]

@@ -33,8 +33,9 @@ async fn shutdown_lets_jobs_on_the_same_thread_end_and_hands_over() {
     let member = cluster.member(0);
     let job = hold_lock(member.service()).await;
     let shutdown = member.shutdown();
-    assert_eq!(member.put("/late", "").await, Err(Error::ServiceClosed));
+    assert_eq!(member.put("/during-the-notice", "").await, Ok(()));
     shutdown.await.unwrap();
+    assert!(member.put("/late", "").await.is_err());
     assert!(job.is_finished());
     // If the job had not been polled, the session would be left to expire.
     timeout(DEADLINE, hold_lock(cluster.member(1).service())).await.unwrap();

@@ -7,7 +7,7 @@ use std::{
     ffi::OsString,
     future::pending,
     os::unix::process::ExitStatusExt as _,
-    pin::pin,
+    pin::{Pin, pin},
     process::{ExitCode, ExitStatus},
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
@@ -20,7 +20,7 @@ use quorate::{
     Consistency, Error, Path, Service, Zxid,
     client::{Client, Completion, LeaseState},
     node::RequestError,
-    recipes::State,
+    service::Term,
 };
 
 use super::{
@@ -73,6 +73,9 @@ struct Run {
     /// Time after the command has exited until its remaining processes are killed
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "10s")]
     grace: Duration,
+    /// Name of this instance in `quorate jobs`, `evict` and `drain` [default: the host name]
+    #[arg(long, value_name = "NAME", env = "QUORATE_NAME")]
+    name: Option<String>,
     /// Command to run; it receives the fencing token in the environment variable QUORATE_TOKEN
     #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
     command: Vec<OsString>,
@@ -85,7 +88,7 @@ impl Lock {
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
         waiter.check_quorum(&client)?;
-        let service = Service::with_ttl(client, self.run.ttl);
+        let service = self.run.service(client)?;
         let exit = self.run_in(&service, &mut waiter);
         if let Ok(Exit::Lost) = exit {
             // The cluster is probably unreachable. If it is not, the exit waits for the close.
@@ -110,8 +113,7 @@ impl Lock {
             None if self.write => service.write_lock(&self.path),
             None => service.lock(&self.path),
         };
-        let time_left = waiter.time_left();
-        if let Some(left) = time_left {
+        if let Some(left) = waiter.time_left() {
             lock = lock.timeout(left);
         }
         let granted = Cell::new(None);
@@ -120,17 +122,7 @@ impl Lock {
             granted.set(Some(term));
             pending::<Infallible>()
         }));
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
-        let term = waiter.poll_for(time_left, || {
-            match holder.as_mut().poll(&mut Context::from_waker(&waker)) {
-                Poll::Pending => granted.take().map(Ok),
-                Poll::Ready(Err(Error::NotAcquired { .. })) => Some(Err(Failure::not_held(
-                    format!("timed out waiting for lock {}", self.path),
-                ))),
-                Poll::Ready(Err(Error::LockLost)) => Some(Err(Failure::not_held(LOST_EARLY))),
-                Poll::Ready(Err(error)) => Some(Err(error.into())),
-            }
-        })?;
+        let term = waiter.acquire(holder.as_mut(), &granted)?;
         self.run.hold(service.client(), term.ttl(), term.token(), || term.state(), waiter)
     }
 }
@@ -141,6 +133,8 @@ impl Lead {
         let client = cluster.client()?;
         console::detach().map_err(Failure::failed)?;
         let mut signals = Signals::install().map_err(Failure::failed)?;
+        // An invalid name would otherwise be retried.
+        self.run.service(client.clone())?;
         let mut last_reason = String::new();
         while !signals.is_stopping() {
             let reason = match self.term(&client, &mut signals) {
@@ -163,24 +157,45 @@ impl Lead {
 
     fn term(&self, client: &Client, signals: &mut Signals) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
-        let session = waiter.complete(client.open_session(self.run.ttl))?;
-        let mut campaign = session.campaign(&self.path, host_name());
-        let elected = waiter.poll(move || Some(campaign.try_take()?.map_err(Failure::from)));
-        let exit = elected.and_then(|guard| {
-            print::note(format_args!("elected leader with fencing token {}", guard.token()));
-            let state = || match guard.state() {
-                State::Held { until, .. } => LeaseState::Held { until },
-                State::Suspended { .. } => LeaseState::Suspended,
-                _ => LeaseState::Lost,
-            };
-            self.run.hold(client, session.ttl(), guard.token(), state, &mut waiter)
-        });
-        wait_for_close(session.close());
+        waiter.check_quorum(client)?;
+        let service = self.run.service(client.clone())?;
+        let exit = self.lead(&service, &mut waiter);
+        wait_for_close(service.close());
         exit
+    }
+
+    fn lead(&self, service: &Service, waiter: &mut Waiter<'_>) -> Result<Exit, Failure> {
+        let granted = Cell::new(None);
+        // It leads until it is dropped.
+        let mut leader = pin!(service.lead_with(&self.path, host_name(), |term| {
+            granted.set(Some(term));
+            pending::<Infallible>()
+        }));
+        let term = waiter.acquire(leader.as_mut(), &granted)?;
+        print::note(format_args!("elected leader with fencing token {}", term.token()));
+        // After notice the command ends as it does before an expiry. The claim outlasts its term,
+        // because the future is not polled again.
+        let last_deadline = Cell::new(None);
+        let state = || match (term.state(), last_deadline.get()) {
+            (LeaseState::Held { until }, None) if term.is_stopping() => {
+                let until = until.min(service.client().now() + term.ttl() / 4);
+                last_deadline.set(Some(until));
+                LeaseState::Held { until }
+            }
+            (LeaseState::Held { .. }, Some(until)) => LeaseState::Held { until },
+            (state, _) => state,
+        };
+        self.run.hold(service.client(), term.ttl(), term.token(), state, waiter)
     }
 }
 
 impl Run {
+    fn service(&self, client: Client) -> Result<Service, Failure> {
+        let service = Service::with_ttl(client, self.ttl);
+        self.name.iter().try_for_each(|name| service.set_name(name)).map_err(Failure::usage)?;
+        Ok(service)
+    }
+
     /// Runs the command while the lock is held. Returns when none of its processes is left.
     ///
     /// `ttl` is the timeout that the cluster has granted, which may differ from `--ttl`.
@@ -236,14 +251,29 @@ impl<'a> Waiter<'a> {
             Err(Error::Request(RequestError::TimedOut)) => {
                 Some(Err(Error::from(RequestError::NoLeader).into()))
             }
+            Err(error) if error.op().is_some() => Some(Ok(())),
             Err(error) => Some(Err(error.into())),
         })?;
         self.response_time = RESPONSE_TIME_MIN;
         Ok(())
     }
 
-    fn complete<T>(&mut self, mut request: Completion<T>) -> Result<T, Failure> {
-        self.poll(|| Some(request.try_take()?.map_err(Failure::from)))
+    /// Polls `holder` until its job has passed its term to `granted`.
+    fn acquire(
+        &mut self,
+        mut holder: Pin<&mut impl Future<Output = Result<Infallible, Error>>>,
+        granted: &Cell<Option<Term>>,
+    ) -> Result<Term, Failure> {
+        let path = self.path;
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        self.poll(|| match holder.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Pending => granted.take().map(Ok),
+            Poll::Ready(Err(Error::NotAcquired { .. })) => {
+                Some(Err(Failure::not_held(format!("timed out waiting for lock {path}"))))
+            }
+            Poll::Ready(Err(Error::LockLost)) => Some(Err(Failure::not_held(LOST_EARLY))),
+            Poll::Ready(Err(error)) => Some(Err(error.into())),
+        })
     }
 
     fn poll<T>(&mut self, step: impl FnMut() -> Option<Result<T, Failure>>) -> Result<T, Failure> {

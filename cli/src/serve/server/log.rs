@@ -1,9 +1,10 @@
-//! Prints the member's warnings, errors and bootstrap to standard error.
+//! Prints the member's warnings, errors, bootstrap and elections to standard error.
 
 use std::fmt::{self, Write as _};
 
 use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
+use super::ids;
 use crate::console;
 
 /// Returns a logger that never blocks the member's event loop, once the console is detached.
@@ -21,7 +22,7 @@ impl Drain for ConsoleDrain {
         let level = match record.level() {
             Level::Critical | Level::Error => "error",
             Level::Warning => "warning",
-            _ if record.tag() == super::ids::BOOTSTRAP_TAG => "note",
+            _ if [ids::BOOTSTRAP_TAG, ids::ELECTION_TAG].contains(&record.tag()) => "note",
             _ => return Ok(()),
         };
         let mut line = Line(format!("{level}: {}", record.msg()));

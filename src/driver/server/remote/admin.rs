@@ -1,18 +1,21 @@
 //! Admin requests of remote clients, whose responses are sent in chunks on demand.
 
+use bytes::Bytes;
+
 use super::RemoteServer;
 use crate::{
     dispatch::ids::ConnectionId,
+    driver::server::loads::SESSIONS_MAX,
     node::Node,
     op::{OpError, Rights},
     path::Path,
     remote::ServerPayload,
-    request::AdminRequest,
+    request::{AdminRequest, Caller, ClientKind, ClientLoad, SubmitError},
 };
 
 impl RemoteServer {
-    /// Handles an admin request. All but the status require a superuser: an image contains all data
-    /// regardless of ACLs.
+    /// Handles an admin request. An image requires a superuser, because it contains all data
+    /// regardless of ACLs, and so does a transfer. The load names the addresses of other clients.
     pub(super) fn admin_request(
         &mut self,
         id: ConnectionId,
@@ -21,9 +24,25 @@ impl RemoteServer {
         node: &mut Node,
     ) {
         let Some(client) = self.client(id) else { return };
-        if what != AdminRequest::Status && !client.who.is_super() {
+        let is_allowed = match what {
+            AdminRequest::Status => true,
+            AdminRequest::Loads => {
+                let view = node.view_of(&Caller::Plain(client.who.clone()));
+                view.is_ok_and(|view| view.allows(&Path::root(), Rights::ADMIN))
+            }
+            AdminRequest::Image | AdminRequest::TransferLeader(_) => client.who.is_super(),
+        };
+        if !is_allowed {
             let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };
             return self.fail(id, number, error, node);
+        }
+        if what == AdminRequest::Loads {
+            // A client gets one report in a turn, however often it asks.
+            if let Some(earlier) = self.load_requests.insert(id, number) {
+                let why = "a later request for the load has replaced this one".to_owned();
+                self.send(id, earlier, ServerPayload::Refused(SubmitError::Refused { why }));
+            }
+            return;
         }
         match node.admin_request(what) {
             Ok(chunks) => {
@@ -32,6 +51,25 @@ impl RemoteServer {
             }
             Err(error) => self.send(id, number, ServerPayload::Refused(error)),
         }
+    }
+
+    pub(in crate::driver::server) fn loads(&self) -> impl Iterator<Item = ClientLoad> {
+        self.clients.iter().map(|(id, client)| ClientLoad {
+            kind: ClientKind::Remote,
+            connection: (id.queue, id.number),
+            address: client.address.clone(),
+            sessions: client.sessions.keys().copied().take(SESSIONS_MAX).collect(),
+            load: client.load,
+        })
+    }
+
+    pub(in crate::driver::server) fn send_report(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        data: Bytes,
+    ) {
+        self.send(id, number, ServerPayload::Chunk { data, last: true });
     }
 
     /// Sends the next chunk. Returns `false` if request `number` has no chunked response.

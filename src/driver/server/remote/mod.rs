@@ -34,7 +34,7 @@ use crate::{
     path::Path,
     remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, ZnodeEntry},
     request::{
-        Attachment, Caller, Chunks, Detach, Endpoint, Output, Read, ReadOutcome, Request,
+        Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
         RequestError, SubmitError, Watch, WatchEnd, WatchId,
     },
 };
@@ -44,6 +44,10 @@ pub(super) struct RemoteServer {
     remote_queues: BTreeMap<u64, OpenQueue>,
     clients: HashMap<ConnectionId, RemoteClient, FixedState>,
     announcer: Announcer,
+    /// The sum of the clients that have disconnected.
+    pub(super) closed_load: Load,
+    /// The number of each client's latest request for the load of all clients.
+    pub(super) load_requests: BTreeMap<ConnectionId, u64>,
 }
 
 #[derive(Debug)]
@@ -58,6 +62,8 @@ struct OpenQueue {
 #[derive(Debug, Default)]
 struct RemoteClient {
     who: Identities,
+    address: String,
+    load: Load,
     /// The number of its requests that the node has accepted and not answered.
     unanswered: usize,
     sessions: BTreeMap<SessionId, RemoteSession>,
@@ -111,6 +117,11 @@ impl RemoteServer {
                     self.clients.insert(id, RemoteClient { who, ..RemoteClient::default() });
                     self.greet(id, node);
                 }
+                ConnectionEvent::Address(address) => {
+                    if let Some(client) = self.clients.get_mut(&id) {
+                        client.address = address;
+                    }
+                }
                 ConnectionEvent::Authenticated(who) => {
                     if let Some(client) = self.clients.get_mut(&id) {
                         client.who = who;
@@ -152,6 +163,9 @@ impl RemoteServer {
 
     /// Passes an output on to its client.
     pub(super) fn receive(&mut self, id: ConnectionId, routed: Routed) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.load.count_routed(&routed);
+        }
         match routed {
             Routed::Answer(number, output) => self.answer(id, number, output),
             Routed::Refused(number, error) => {
@@ -274,6 +288,11 @@ impl RemoteServer {
         routes: &mut Routes,
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
+        match &what {
+            ClientPayload::Request(request) => client.load.count_request(request),
+            ClientPayload::Read(_) | ClientPayload::Watch { .. } => client.load.reads += 1,
+            _ => {}
+        }
         let taken = match what {
             ClientPayload::Request(request) => client.request(number, request, node),
             ClientPayload::Read(Read { caller, op, consistency }) => {
@@ -393,6 +412,7 @@ impl RemoteServer {
             bytes += path.as_str().len() + content.data.len();
             nodes.push(ZnodeEntry { path, content });
         };
+        client.load.read_bytes += bytes as u64;
         if last {
             client.contents.remove(&number);
             if let Some(&watch) = client.watches.get(&number) {
@@ -405,6 +425,7 @@ impl RemoteServer {
     /// Removes a disconnected client. Its sessions stay open, but get no more keep-alives.
     fn gone(&mut self, id: ConnectionId, node: &mut Node, routes: &mut Routes) {
         let Some(client) = self.clients.remove(&id) else { return };
+        self.closed_load += client.load;
         for session in client.sessions.into_keys() {
             routes.sessions.release(session, id);
         }

@@ -191,8 +191,8 @@ impl SessionQueue {
         if next.was_paused { next.acknowledging(self.acked) } else { next.command.clone() }
     }
 
-    /// Marks all commands as unsent, because the first has found the window of replies full. Returns
-    /// whether the client has acknowledged more replies since.
+    /// Marks all commands as unsent, because the first has found the window of replies full.
+    /// Returns whether the client has acknowledged more replies since.
     pub(super) fn pause(&mut self) -> bool {
         let in_flight = self.in_flight;
         self.restart();

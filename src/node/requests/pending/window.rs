@@ -11,8 +11,8 @@ use crate::flow::{Throughput, WINDOW_BYTES_MIN};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 
-/// Keeps short the queues on links, disks and the leader, and that of the entries to apply. The rest
-/// of a burst waits on its own member, where keep-alives and other flows pass it.
+/// Keeps short the queues on links, disks and the leader, and that of the entries to apply. The
+/// rest of a burst waits on its own member, where keep-alives and other flows pass it.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     /// The bytes that have been sent.

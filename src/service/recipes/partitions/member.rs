@@ -1,7 +1,7 @@
 //! One instance's membership in a group, in which it runs the partitions that the plan gives it.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry, btree_set::Difference},
     future::pending,
     panic::resume_unwind,
     pin::pin,
@@ -35,7 +35,9 @@ use crate::{
         inner::Latch,
         job::{JobGuard, acquire_while_fit},
         meter::Meter,
+        operating::PARTITIONS_MARKER,
         recipes::{Attempt, Claim, Recipe, Request, check_range, definition::Definition},
+        reporter::Role,
         snapshots::Znodes,
     },
     task::unless,
@@ -95,7 +97,14 @@ impl GroupMember {
         let mut tasks = Tasks { running: FuturesUnordered::new(), assigned: BTreeMap::new() };
         let mut exit = loop {
             match unless(service.drain.begun.wait(), self.take_part(&mut tasks, &mut task)).await {
-                Ok(Ok(())) => tasks.revoke(|_| true),
+                Ok(Ok(())) => {
+                    self.log_moves(&tasks, &BTreeSet::new());
+                    tasks.revoke(|_| true);
+                    // A drained instance has not failed, so it returns without probation.
+                    if service.fitness.is_drained() {
+                        self.presence.leave(&self.service);
+                    }
+                }
                 Ok(Err(exit)) => {
                     self.presence.fail();
                     break exit;
@@ -127,7 +136,7 @@ impl GroupMember {
     where
         F: Future<Output = Result<(), Exit<T>>>,
     {
-        let request = self.request(self.clone());
+        let request = self.request(self.clone(), Role::Membership);
         let membership = unless(tasks.first_exit(), acquire_while_fit(&request)).await?;
         let membership = membership.map_err(Exit::Failed)?;
         let fence = membership.term().fence();
@@ -138,12 +147,14 @@ impl GroupMember {
             let next_plan = unless(tasks.first_exit(), next_plan).await?.map_err(Exit::Failed)?;
             let Some(data) = next_plan else { return Ok(()) };
             let share = share_of(&data.unwrap_or_default(), fence.path.name());
+            self.log_moves(tasks, &share);
             tasks.revoke(|partition| !share.contains(&partition));
             for partition in share {
                 if let Entry::Vacant(entry) = tasks.assigned.entry(partition) {
                     let path = self.paths.owners.join(&partition.to_string());
                     let path = path.map_err(|error| Exit::Failed(error.into()))?;
-                    let request = self.request(Owner { path, membership: fence.clone() });
+                    let request =
+                        self.request(Owner { path, membership: fence.clone() }, Role::Partition);
                     let revoked = entry.insert(Latch::new()).clone();
                     tasks.running.push(task(request, partition, revoked));
                 }
@@ -168,8 +179,28 @@ impl GroupMember {
         unless(must_leave, duties).await.unwrap_or(Ok(()))
     }
 
-    fn request(&self, recipe: impl Recipe + 'static) -> Request {
-        Request { data: self.options.address.clone(), ..Request::new(&self.service, Ok(recipe)) }
+    /// Logs the difference between the current tasks and a new `share`.
+    fn log_moves<F>(&self, tasks: &Tasks<F>, share: &BTreeSet<u32>) {
+        let before: BTreeSet<u32> = tasks.assigned.keys().copied().collect();
+        let list = |partitions: Difference<'_, u32>| {
+            let mut words: Vec<String> =
+                partitions.take(LOGGED_MAX + 1).map(u32::to_string).collect();
+            words.iter_mut().skip(LOGGED_MAX).for_each(|word| "...".clone_into(word));
+            words.join(",")
+        };
+        if before != *share {
+            slog::info!(self.service.client().shared().logger(), "partitions are moving";
+                "path" => %self.paths.root, "arriving" => list(share.difference(&before)),
+                "leaving" => list(before.difference(share)), "assigned" => share.len());
+        }
+    }
+
+    fn request(&self, recipe: impl Recipe + 'static, role: Role) -> Request {
+        Request {
+            data: self.options.address.clone(),
+            role: Some(role),
+            ..Request::new(&self.service, Ok(recipe))
+        }
     }
 
     async fn join(&self, attempt: &Attempt) -> Result<Claim, Error> {
@@ -177,7 +208,7 @@ impl GroupMember {
         let count = self.options.count;
         let definition = Definition {
             path: root,
-            marker: "quorate:partitions",
+            marker: PARTITIONS_MARKER,
             size: None,
             is_container: false,
             is_shared: false,
@@ -246,3 +277,6 @@ impl Drop for LeaveOnDrop<'_> {
         }
     }
 }
+
+/// The most partitions that a log record lists.
+const LOGGED_MAX: usize = 32;

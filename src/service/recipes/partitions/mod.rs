@@ -29,6 +29,7 @@ use super::{
 use crate::{
     client::Error,
     path::Path,
+    service::operating::Part,
     service::{FailurePolicy, Operation, Service, Term, job::JobGuard, parse_path, writer::Writer},
 };
 
@@ -114,8 +115,8 @@ impl Service {
     ///
     /// # Panics
     ///
-    /// Panics if a job does, after the other jobs have had their notice and returned, unless there is
-    /// a [failure policy](Self::with_failure_policy).
+    /// Panics if a job does, after the other jobs have had their notice and returned, unless there
+    /// is a [failure policy](Self::with_failure_policy).
     pub fn partitions_blocking<T: Send>(
         &self,
         path: impl AsRef<str>,
@@ -332,8 +333,9 @@ struct Paths {
 impl Paths {
     fn new(root: impl AsRef<str>) -> Result<Self, Error> {
         let root = parse_path(root)?;
-        let (members, plan, owners) =
-            (root.join("members")?, root.join("plan")?, root.join("owners")?);
+        let members = root.join(Part::Members.name())?;
+        let plan = root.join("plan")?;
+        let owners = root.join(Part::Owners.name())?;
         Ok(Self { root, members, plan, owners })
     }
 }
@@ -341,6 +343,16 @@ impl Paths {
 fn parse_count(owners: &Path, data: &[u8]) -> Result<Size, Error> {
     let count = Size::parse(COUNT_MARKER, data).filter(|count| count.value <= COUNT_MAX);
     count.ok_or_else(|| conflict(owners, data, "a number of partitions"))
+}
+
+/// Reads the number of partitions from the data of [`Part::Owners`].
+pub fn partition_count(data: &[u8]) -> Option<u32> {
+    parse_count(&Path::root(), data).ok().map(|count| count.value)
+}
+
+/// Returns whether a child of [`Part::Members`] stands for a member.
+pub fn is_group_member(name: &str) -> bool {
+    roster::is_member(name)
 }
 
 const COUNT_MARKER: &str = "quorate:count ";

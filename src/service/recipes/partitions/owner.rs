@@ -13,10 +13,11 @@ use crate::{
     request::Consistency,
     service::{
         FailureCause, Followed,
-        failure::{Failure, Payload, Streak, Subject},
+        failure::{Failure, Payload, Streak, Subject, panic_cause},
         inner::Latch,
         job::{JobGuard, check_released},
         meter::Metric,
+        operating::PARTITIONS_MARKER,
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
         registration::deleted,
     },
@@ -59,7 +60,7 @@ impl Recipe for Owner {
                     .await?
                     .is_some_and(|it| it.owner.is_none())
                 {
-                    return Err(foreign(&self.path, b"quorate:partitions"));
+                    return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
                 }
                 let _ =
                     unless(client.sleep(RECHECK_INTERVAL), deleted(client, &self.path, &followed))
@@ -158,8 +159,18 @@ impl Task<'_> {
     fn raise<T>(&self, failure: Option<Failure>) -> Result<(), Exit<T>> {
         match failure {
             None => Ok(()),
-            Some(Failure::Panic(payload)) => Err(Exit::Panicked(payload)),
-            Some(failure) => Err(Exit::Failed(failure.raise(&self.member.paths.root))),
+            // The other jobs get their notice before the panic is resumed.
+            Some(Failure::Panic(payload)) => {
+                Failure::log_end(
+                    &self.member.service,
+                    &self.member.paths.root,
+                    &panic_cause(&payload),
+                );
+                Err(Exit::Panicked(payload))
+            }
+            Some(failure) => {
+                Err(Exit::Failed(failure.raise(&self.member.service, &self.member.paths.root)))
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::{str, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::system_time;
+use super::{history::RunReport, system_time};
 use crate::{
     client::{Client, LeaseState},
     mutant::Mutant,
@@ -88,10 +88,12 @@ impl Attempt {
         client: &Client,
         leadership: &Arc<JobGuard>,
         run: Term,
+        report: &Arc<RunReport>,
     ) -> Option<Task> {
         let timeout = client.sleep(self.supervisor.policy.run_timeout?);
         let attempt = self.clone();
         let leadership = Arc::downgrade(leadership);
+        let report = Arc::downgrade(report);
         let host = client.clone();
         Some(client.spawn_cancellable(async move {
             timeout.await;
@@ -99,6 +101,9 @@ impl Attempt {
             let Some(cause) = (!host.is_stopped()).then(|| run.time_out()).flatten() else {
                 return;
             };
+            if let Some(report) = report.upgrade() {
+                report.fail(cause.clone());
+            }
             // The term has ended, so the job cannot learn of a later deadline.
             let promised = match leadership.term().ownership().lease_state() {
                 LeaseState::Held { until } if !Mutant::TimeoutBreaksLease.active() => until,
@@ -110,6 +115,7 @@ impl Attempt {
             host.spawn(async move {
                 delay.await;
                 let term = leadership.term();
+                term.expect_deletion();
                 let delete = Op::Delete { path: term.fence().path, version: None };
                 // If this fails, the claim has ended already, or ends with the guard.
                 let _ = term.txn(delete.into()).await;

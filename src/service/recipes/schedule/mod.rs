@@ -6,6 +6,7 @@
 mod attempts;
 mod candidates;
 mod clock;
+mod history;
 mod leader;
 mod record;
 
@@ -18,9 +19,14 @@ use std::{
 
 use bytes::Bytes;
 
-use self::{candidates::Candidates, clock::Clock, leader::Leader};
+pub use self::record::upcoming_times;
+use self::{
+    candidates::Candidates,
+    clock::Clock,
+    leader::{Controls, Leader},
+};
 use futures_lite::future::or;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::try_join};
 
 use super::{check_range, definition::Definition};
 use crate::{
@@ -32,7 +38,9 @@ use crate::{
         failure::Supervisor,
         job::{JobGuard, acquire_while_fit, run_while_held},
         meter::Meter,
+        operating::{SCHEDULE_MARKER, SchedulePaths},
         parse_path,
+        reporter::Role,
     },
     task::{guarded, unless},
 };
@@ -56,6 +64,9 @@ impl Service {
     /// A [shutdown](Self::close) starts no new run, and gives the current one
     /// [notice](Term::stopping) and 5 s. So does an instance that cannot write. A job that has seen
     /// its notice counts as interrupted, even if it then finishes its work.
+    ///
+    /// An operator can [pause the schedule or request a run](crate::manual::on_call#schedules).
+    /// Such a run has the time of the request, and gets one attempt.
     ///
     /// # Changing the times
     ///
@@ -238,14 +249,10 @@ struct Scheduler {
     service: Service,
     schedule: Schedule,
     path: Path,
-    /// The znode with the last recorded due time, as 8 bytes in big-endian order.
-    last: Path,
-    /// The znode with the rest of the record.
-    notes: Path,
+    paths: SchedulePaths,
     /// The znode with the attempts at the next due time.
     attempts: Path,
     latest_attempt: Path,
-    election: Path,
     meter: Meter,
     /// `None` if a job that fails ends the call.
     supervisor: Option<Supervisor>,
@@ -269,9 +276,7 @@ impl Scheduler {
             attempts,
             service: service.clone(),
             schedule,
-            last: path.join("last")?,
-            notes: path.join("quorate-times")?,
-            election: path.join("leader")?,
+            paths: SchedulePaths::of(&path)?,
             meter: Meter::new("schedule", &path),
             path,
         })
@@ -286,10 +291,11 @@ impl Scheduler {
         loop {
             inner.drain.begun.get().map_or(Ok(()), Err)?;
             let ended = match unless(inner.drain.begun.wait(), self.campaign()).await? {
-                Ok((candidates, guard)) => {
+                Ok((candidates, controls, guard)) => {
                     let guard = Arc::new(guard);
                     let lead = async {
-                        let leader = Leader::new(&self, &mut clock, &candidates, &guard).await?;
+                        let leader =
+                            Leader::new(&self, &mut clock, &candidates, &controls, &guard).await?;
                         leader.lead(&mut job).await
                     };
                     run_while_held(guard.term().states(), lead).await.unwrap_or(Ok(()))
@@ -313,15 +319,18 @@ impl Scheduler {
     }
 
     /// Waits for the leadership, and tells other leaders the time meanwhile.
-    async fn campaign(&self) -> Result<(Candidates, JobGuard), Error> {
+    async fn campaign(&self) -> Result<(Candidates, Controls, JobGuard), Error> {
         self.definition().ensure(&self.service.inner).await?;
-        let candidates = Candidates::load(&self.service, &self.election).await?;
-        let candidacy = self.service.candidacy(&self.election, candidates.data());
+        let election = &self.paths.election;
+        let loads = try_join(Candidates::load(&self.service, election), Controls::load(self));
+        let (candidates, controls) = loads.await?;
+        let mut candidacy = self.service.candidacy(election, candidates.data());
+        candidacy.role = Some(Role::Scheduler);
         let guard = unless(candidates.answer(&self.schedule), acquire_while_fit(&candidacy)).await;
-        Ok((candidates, guard.unwrap_or(Err(Error::PlaceLost))?))
+        Ok((candidates, controls, guard.unwrap_or(Err(Error::PlaceLost))?))
     }
 
-    /// Waits until a shutdown begins, or this instance cannot write.
+    /// Waits until a shutdown begins, or this instance is drained or cannot write.
     fn must_resign(&self) -> impl Future<Output = ()> + Send + use<> {
         let draining = self.service.inner.drain.begun.clone();
         let unfit = self.service.inner.fitness.lost();
@@ -331,11 +340,11 @@ impl Scheduler {
     fn definition(&self) -> Definition {
         Definition {
             path: self.path.clone(),
-            marker: "quorate:schedule",
+            marker: SCHEDULE_MARKER,
             size: None,
             is_container: false,
             is_shared: false,
-            parts: vec![(self.last.clone(), encode(unix_ms(self.service.system_time())))],
+            parts: vec![(self.paths.last.clone(), encode(unix_ms(self.service.system_time())))],
         }
     }
 }

@@ -152,6 +152,12 @@ impl Record {
         self.changed_at = None;
     }
 
+    /// Skips the times up to `time`, which an operator has paused.
+    pub(super) fn skip_until(&mut self, schedule: &Schedule, time: u64) {
+        self.skip_to(time);
+        self.plan(schedule);
+    }
+
     /// Marks the time `due` as done.
     pub(super) fn complete(&mut self, schedule: &Schedule, due: u64) {
         assert!(due > self.last, "due times only advance");
@@ -286,6 +292,13 @@ impl Notes {
             upcoming: upcoming.iter().copied().take(UPCOMING_MAX).collect(),
         })
     }
+}
+
+/// Returns the due times that remain to be run, from the data of a schedule's `last` and `notes`.
+/// There are none if an operator or release 0.3 has written `last`.
+pub fn upcoming_times(last: &[u8], notes: &[u8]) -> Vec<u64> {
+    let notes = Notes::parse(notes).filter(|notes| notes.last.to_be_bytes() == last);
+    notes.map(|notes| notes.upcoming.into()).unwrap_or_default()
 }
 
 const MARKER: &str = "quorate:times ";

@@ -26,6 +26,7 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::Consistency,
+    service::operating::{self, SEMAPHORE_MARKER},
     service::{Operation, RETRY_DELAY, Service, parse_path, writer::Writer},
     task::unless,
 };
@@ -125,7 +126,10 @@ impl Semaphore {
         check_range("semaphore limit", limit, i32::MAX as u32)?;
         check_range("number of permits", count, limit.min(COUNT_MAX))?;
         let (marker, mutex, permits) = match layout {
-            Layout::Curator => ("quorate:semaphore ", path.join("locks")?, path.join("leases")?),
+            Layout::Curator => {
+                let part = |part: operating::Part| path.join(part.name());
+                (SEMAPHORE_MARKER, part(operating::Part::Locks)?, part(operating::Part::Leases)?)
+            }
             Layout::Kazoo => ("", parse_path(format!("{path}-__lock__"))?, path.clone()),
         };
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);

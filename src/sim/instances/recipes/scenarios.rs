@@ -101,7 +101,8 @@ impl Run {
         Ok(())
     }
 
-    /// The cluster is restored from a backup. All work resumes, but no at-most-once run is repeated.
+    /// The cluster is restored from a backup. All work resumes, but no at-most-once run is
+    /// repeated.
     fn restored_backup(&mut self) -> Result<(), String> {
         self.bill()?;
         let (backup, taken_at) = self.take_backup()?;

@@ -10,7 +10,8 @@ use crate::{
     zookeeper::proto::{Request, SetDataRequest, WatchRequest, WatchedRequest},
 };
 
-/// Each call fails if a client loses its connection, or hears nothing for two thirds of its timeout.
+/// Each call fails if a client loses its connection, or hears nothing for two thirds of its
+/// timeout.
 pub(in crate::sim::swarm) struct Crowd {
     /// Provides the time.
     client: Client,

@@ -1,6 +1,7 @@
 //! The rules that docs/jobs.md states for every kind of job, on simulated members.
 
 mod failures;
+mod operating;
 mod table;
 mod takeover;
 mod thresholds;

@@ -1,5 +1,6 @@
 //! One period in which an instance leads a schedule (docs/design/recipes.md, "Schedule").
 
+mod controls;
 mod retries;
 mod turns;
 
@@ -11,14 +12,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::try_join3;
+use futures_util::future::try_join4;
 
+pub(super) use self::controls::Controls;
 use super::{
     Scheduler, as_millis,
     attempts::{Attempt, Count},
     candidates::Candidates,
     clock::{self, Clock, Readings},
     encode,
+    history::History,
     record::Record,
     system_time,
 };
@@ -30,8 +33,8 @@ use crate::{
     op::{Check, CreateMode, Field, Guard, Op, Outcome, Relation, Stat, Txn},
     path::Path,
     service::{
-        Term, failure::Failure, job::JobGuard, meter::Metric, recipes::definition::conflict,
-        writes::Origin,
+        FailureCause, Term, failure::Failure, job::JobGuard, meter::Metric,
+        operating::SchedulePaths, recipes::definition::conflict, writes::Origin,
     },
     task::unless,
 };
@@ -40,7 +43,9 @@ pub(super) struct Leader<'a> {
     scheduler: &'a Scheduler,
     clock: &'a mut Clock,
     candidates: &'a Candidates,
+    controls: &'a Controls,
     guard: &'a Arc<JobGuard>,
+    history: Arc<History>,
     record: Record,
     /// The values of the record's znodes.
     stored_last: u64,
@@ -60,6 +65,20 @@ pub(super) struct Leader<'a> {
     tenure_from: Duration,
 }
 
+/// The next thing to do.
+enum Next {
+    Due(u64),
+    /// An operator has requested a run, with this znode.
+    Requested(Stat),
+}
+
+/// The reason for a run, with its time.
+#[derive(Clone, Copy)]
+enum Occasion {
+    Due(u64),
+    Requested(u64),
+}
+
 /// The end of one attempt.
 enum Ended {
     Complete,
@@ -73,16 +92,23 @@ impl<'a> Leader<'a> {
         scheduler: &'a Scheduler,
         clock: &'a mut Clock,
         candidates: &'a Candidates,
+        controls: &'a Controls,
         guard: &'a Arc<JobGuard>,
     ) -> Result<Self, Error> {
         let inner = &scheduler.service.inner;
         let read = |path: &Path| inner.read(path.clone());
+        let paths = &scheduler.paths;
+        let runs = read(&paths.runs);
+        // The list is only for the operator, so its ACL must not stop the schedule.
+        let runs =
+            async { Ok(runs.await.ok().flatten().map(|(data, _)| data).unwrap_or_default()) };
         let reads =
-            try_join3(read(&scheduler.last), read(&scheduler.notes), read(&scheduler.attempts));
-        let (last, notes, attempts) = reads.await?;
+            try_join4(read(&paths.last), read(&paths.notes), read(&scheduler.attempts), runs);
+        let (last, notes, attempts, runs) = reads.await?;
+        let leadership = guard.term().clone();
         let (data, stat) = last.ok_or(Error::PlaceLost)?;
         let bytes = data[..].try_into();
-        let bytes = bytes.map_err(|_| conflict(&scheduler.last, &data, "a time of 8 bytes"))?;
+        let bytes = bytes.map_err(|_| conflict(&paths.last, &data, "a time of 8 bytes"))?;
         let stored_last = u64::from_be_bytes(bytes);
         clock.has_begun_record |= stat.version == 0;
         let has_latest_attempt = attempts.as_ref().is_some_and(|(_, stat)| stat.children > 0);
@@ -91,7 +117,9 @@ impl<'a> Leader<'a> {
             scheduler,
             clock,
             candidates,
+            controls,
             guard,
+            history: History::new(paths.runs.clone(), &runs, leadership, scheduler.meter.clone()),
             record: Record::new(stored_last, &stat, stored_notes.as_deref().unwrap_or_default()),
             stored_last,
             stored_notes,
@@ -120,10 +148,14 @@ impl<'a> Leader<'a> {
         }
         unless(scheduler.must_resign(), self.set_clock(true)).await.unwrap_or(Ok(()))?;
         while self.token.is_some() {
-            let Ok(due) = unless(scheduler.must_resign(), self.wait_until_due()).await else {
+            let Ok(next) = unless(scheduler.must_resign(), self.wait_until_due()).await else {
                 break;
             };
-            if !self.run(due?, job).await? {
+            let goes_on = match next? {
+                Next::Due(due) => self.run(due, job).await?,
+                Next::Requested(request) => self.run_requested(request, job).await?,
+            };
+            if !goes_on {
                 break;
             }
             if unless(scheduler.must_resign(), self.hands_over()).await.unwrap_or(Ok(true))? {
@@ -133,24 +165,39 @@ impl<'a> Leader<'a> {
         Ok(())
     }
 
-    async fn wait_until_due(&mut self) -> Result<u64, Error> {
-        let Scheduler { service, schedule, .. } = self.scheduler;
+    async fn wait_until_due(&mut self) -> Result<Next, Error> {
+        let schedule = &self.scheduler.schedule;
         let mut due = None;
         loop {
             if self.must_compare_clocks() {
                 self.set_clock(false).await?;
                 due = None;
             }
+            if let Some(request) = self.find_request().await? {
+                return Ok(Next::Requested(request));
+            }
+            if self.check_pause().await? {
+                due = None;
+                self.sleep(SLEEP_MAX).await?;
+                continue;
+            }
             let now = self.clock.now();
             let oldest = now.saturating_sub(as_millis(schedule.max_delay));
             let next = due.map_or_else(|| self.record.next_due(schedule, oldest), Ok)?;
             if next <= now {
-                return Ok(next);
+                return Ok(Next::Due(next));
             }
             due = Some(next);
             // The wall clock may be adjusted during a long sleep.
-            service.sleep(Duration::from_millis(next - now).min(SLEEP_MAX)).await?;
+            self.sleep(Duration::from_millis(next - now).min(SLEEP_MAX)).await?;
         }
+    }
+
+    /// Sleeps, unless an operator intervenes.
+    async fn sleep(&self, duration: Duration) -> Result<(), Error> {
+        let (Ok(result) | Err(result)) =
+            unless(self.controls.changed(), self.scheduler.service.sleep(duration)).await;
+        result
     }
 
     /// Runs and records one time. Returns whether this instance can go on.
@@ -185,6 +232,7 @@ impl<'a> Leader<'a> {
             Some(used) if used.count.started > 0 && used.is_last() => {
                 // In this order, a crash repeats the report instead of losing it.
                 used.give_up();
+                self.history.begin(due, self.clock.now(), false).fail(FailureCause::GivenUp);
                 return self.complete(due).await.map(|()| true);
             }
             Some(previous) => Some(self.begin_attempt(previous).await?),
@@ -192,13 +240,17 @@ impl<'a> Leader<'a> {
         };
         let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
         if lateness <= schedule.max_delay.saturating_add(slack) {
-            match (self.run_job(due, lateness, attempt.as_ref(), job).await?, attempt) {
+            self.scheduler.meter.record(&LATENESS, lateness);
+            match (self.run_job(Occasion::Due(due), attempt.as_ref(), job).await?, attempt) {
                 (Ended::Complete, _) => {}
                 (Ended::Interrupted, attempt) => {
                     return self.withdraw(attempt.as_ref()).await.map(|()| false);
                 }
-                (Ended::Failed(failure), None) => return Err(failure.raise(&self.scheduler.path)),
-                // The host has reported it, and keeps the claim for as long as the job may rely on it.
+                (Ended::Failed(failure), None) => {
+                    return Err(failure.raise(service, &self.scheduler.path));
+                }
+                // The host has reported it, and keeps the claim for as long as the job may rely on
+                // it.
                 (Ended::Failed(Failure::Timeout), Some(_)) => return Ok(false),
                 (Ended::Failed(failure), Some(attempt)) => {
                     let cause = failure.cause();
@@ -228,18 +280,19 @@ impl<'a> Leader<'a> {
 
     /// Runs the job in a term of its own.
     async fn run_job<J: Future<Output = ()>>(
-        &self,
-        due: u64,
-        lateness: Duration,
+        &mut self,
+        occasion: Occasion,
         attempt: Option<&Attempt>,
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<Ended, Error> {
         let service = &self.scheduler.service;
-        // An at-most-once time is recorded already, so no other leader would run it.
-        if !self.scheduler.schedule.is_at_most_once && service.inner.drain.begun.get().is_some() {
+        let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
+        let is_requested = matches!(occasion, Occasion::Requested(_));
+        // A request or an at-most-once time is recorded already, so no other leader would run it.
+        let is_recorded = is_requested || self.scheduler.schedule.is_at_most_once;
+        if !is_recorded && service.inner.drain.begun.get().is_some() {
             return Ok(Ended::Interrupted);
         }
-        self.scheduler.meter.record(&LATENESS, lateness);
         let to = self.renewed.as_u64();
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
@@ -247,13 +300,20 @@ impl<'a> Leader<'a> {
         let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
         run.stop_on(self.scheduler.must_resign(), JOB_GRACE);
         let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
+        let report = Arc::new(self.history.begin(due, self.clock.now(), is_requested));
         let _timeout = attempt.and_then(|attempt| {
-            attempt.enforce_timeout(service.client(), self.guard, run.term().clone())
+            attempt.enforce_timeout(service.client(), self.guard, run.term().clone(), &report)
         });
         let output = run.run(|| job(system_time(due), term.clone())).await;
         Ok(match (run.term().take_failure(), output) {
-            (Some(failure), _) => Ended::Failed(failure),
-            (None, Some(())) => Ended::Complete,
+            (Some(failure), _) => {
+                report.fail(failure.cause());
+                Ended::Failed(failure)
+            }
+            (None, Some(())) => {
+                report.complete();
+                Ended::Complete
+            }
             (None, None) => Ended::Interrupted,
         })
     }
@@ -297,7 +357,7 @@ impl<'a> Leader<'a> {
         if let Some(ahead) = self.record.last.checked_sub(now).filter(|ahead| *ahead > AHEAD_MAX_MS)
         {
             return Err(Error::Conflict {
-                path: self.scheduler.last.clone(),
+                path: self.scheduler.paths.last.clone(),
                 found: format!("a last run {} s in the future", ahead / 1_000),
                 expected: "the clocks of all instances to agree within an hour".into(),
             });
@@ -364,7 +424,12 @@ impl<'a> Leader<'a> {
 
     /// Stores the record, unless an operator has changed it.
     async fn save(&mut self) -> Result<(), Error> {
-        let Scheduler { last, notes, .. } = self.scheduler;
+        self.save_with(None).await
+    }
+
+    /// Like [`save`](Self::save), and deletes a znode of the operator that has this stat.
+    async fn save_with(&mut self, consumed: Option<(&Path, &Stat)>) -> Result<(), Error> {
+        let SchedulePaths { last, notes, .. } = &self.scheduler.paths;
         let data = self.record.notes();
         let write_notes = put(notes, data.clone(), self.stored_notes.is_some());
         let write_last =
@@ -376,6 +441,8 @@ impl<'a> Leader<'a> {
         let attempts = self.stored_attempts.filter(is_done).map(|_| Count::default());
         let reset = attempts.map(|count| put(&self.scheduler.attempts, count.encode(), true));
         let txn = reset.into_iter().fold(txn, Txn::then);
+        let txn =
+            consumed.into_iter().fold(txn, |txn, (path, stat)| controls::consume(txn, path, stat));
         self.write(txn.guard(Guard { path: last.clone(), check })).await?;
         self.stored_attempts = attempts.or(self.stored_attempts);
         self.stored_last = self.record.last;

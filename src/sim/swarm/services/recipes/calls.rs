@@ -49,6 +49,7 @@ impl Call {
             Recipe::Create => self.create().await,
             Recipe::Schedule => self.schedule().await,
             Recipe::Partitions => self.partitions().await,
+            Recipe::Operator => self.operate().await,
         }
     }
 
@@ -218,13 +219,13 @@ impl Call {
         true
     }
 
-    fn begin(&self, resource: Resource, weight: u32, term: Term) -> Arc<Holder> {
+    pub(super) fn begin(&self, resource: Resource, weight: u32, term: Term) -> Arc<Holder> {
         let holder = Holder::new(self.node, resource, weight, term, self.service.client().clone());
         self.model.lock().acquire(holder)
     }
 
     /// Takes some time, and sometimes blocks the thread meanwhile.
-    async fn work(&self) {
+    pub(super) async fn work(&self) {
         let time = self.up_to(WORK_MAX);
         if self.below(4) == 0 {
             *self.blocked_until.lock() = self.service.now() + time;
@@ -233,14 +234,14 @@ impl Call {
         let _ = self.service.sleep(time).await;
     }
 
-    fn below(&self, bound: u64) -> u64 {
+    pub(super) fn below(&self, bound: u64) -> u64 {
         self.rng.lock().below(bound)
     }
 
-    fn up_to(&self, longest: Duration) -> Duration {
+    pub(super) fn up_to(&self, longest: Duration) -> Duration {
         self.rng.lock().between(Duration::ZERO, longest)
     }
 }
 
 const WORK_MAX: Duration = Duration::from_millis(500);
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 
 mod calls;
 mod model;
+mod operator;
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -32,6 +33,8 @@ pub(super) enum Recipe {
     Create,
     Schedule,
     Partitions,
+    /// An eviction, a drain or a request for a run.
+    Operator,
 }
 
 /// The recipes that a run uses.
@@ -76,11 +79,13 @@ struct User {
 impl RecipeUser {
     pub(super) fn new(at: &mut Instance<'_>, options: Options, model: Arc<Mutex<Model>>) -> Self {
         let mut rng = Rng::new(at.rng.next());
+        let service = options.service(at.client, &mut rng);
+        service.set_name(at.node.to_string()).expect("a number is a valid name");
         Self {
             node: at.node,
             options,
             model,
-            user: User::new(options.service(at.client, &mut rng)),
+            user: User::new(service),
             rng,
             next_action: Duration::ZERO,
             tasks: Tasks::default(),
@@ -160,6 +165,7 @@ impl RecipeUser {
             let Err(error) = result.await else { return };
             let is_allowed = match &error {
                 Error::ServiceClosed | Error::LockLost if *is_closed.lock() => true,
+                Error::LockLost if call.model.lock().has_evicted => true,
                 // The wall clock has jumped.
                 Error::Conflict { path, .. } => !is_reliable && path.name() == "last",
                 error => !is_reliable && error.is_transient(),
@@ -179,7 +185,7 @@ impl User {
 
 impl Recipe {
     fn may_never_return(self) -> bool {
-        matches!(self, Self::Barrier | Self::Schedule | Self::Partitions)
+        matches!(self, Self::Barrier | Self::Schedule | Self::Partitions | Self::Operator)
     }
 
     fn calls_max(self) -> usize {
@@ -187,7 +193,7 @@ impl Recipe {
     }
 }
 
-const WEIGHTED: [Recipe; 12] = [
+const WEIGHTED: [Recipe; 13] = [
     Recipe::Semaphore,
     Recipe::Semaphore,
     Recipe::ReadWrite,
@@ -200,4 +206,5 @@ const WEIGHTED: [Recipe; 12] = [
     Recipe::Create,
     Recipe::Schedule,
     Recipe::Partitions,
+    Recipe::Operator,
 ];

@@ -31,6 +31,9 @@ pub(in crate::sim::swarm::services) struct Model {
     barriers: Vec<Barrier>,
     /// The earliest due time of the at-least-once schedule that has not been run to its end.
     next_due: Option<SystemTime>,
+    pub(super) has_evicted: bool,
+    /// The number of requests for a run that no run has followed.
+    pub(super) open_requests: u64,
 }
 
 /// Something that only a limited number of jobs may hold.
@@ -39,7 +42,11 @@ pub(super) enum Resource {
     Semaphore(Layout),
     ReadWrite,
     Leader,
-    Schedule { is_at_most_once: bool },
+    Schedule {
+        is_at_most_once: bool,
+    },
+    /// The schedule of which an operator requests runs.
+    RequestedSchedule,
     Partition(u32),
 }
 
@@ -47,7 +54,7 @@ pub(super) enum Resource {
 pub(super) struct Holder {
     pub(super) term: Term,
     node: NodeId,
-    resource: Resource,
+    pub(super) resource: Resource,
     weight: u32,
     client: Client,
     /// The deadline that the term reported at the start, on the clock of `client`.
@@ -170,7 +177,7 @@ impl Model {
         self.next_due = self.next_due.max(Some(next));
     }
 
-    fn running(&self) -> impl Iterator<Item = Arc<Holder>> {
+    pub(super) fn running(&self) -> impl Iterator<Item = Arc<Holder>> {
         self.holders.iter().filter_map(Weak::upgrade)
     }
 }
@@ -180,7 +187,9 @@ impl Resource {
         match self {
             Self::Semaphore(_) => 2,
             Self::ReadWrite => 1_000,
-            Self::Leader | Self::Schedule { .. } | Self::Partition(_) => 1,
+            Self::Leader | Self::Schedule { .. } | Self::RequestedSchedule | Self::Partition(_) => {
+                1
+            }
         }
     }
 }

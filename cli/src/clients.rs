@@ -1,0 +1,225 @@
+//! The `clients` command, which shows who causes the load.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use quorate::{
+    NodeId,
+    client::{ClientKind, ClientLoad, Load},
+};
+use serde_json::json;
+
+use crate::{
+    cluster::{Cluster, time},
+    ended::Failure,
+    fleet::{Fleet, Loads},
+    format, print,
+    survey::Instances,
+};
+
+#[derive(Args)]
+pub(crate) struct Clients {
+    /// Time over which the rates are measured
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "2s")]
+    interval: Duration,
+    /// Number of clients to list, busiest first
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    top: usize,
+}
+
+/// The load of one client between two samples.
+pub(crate) struct Rate {
+    pub(crate) member: NodeId,
+    pub(crate) client: ClientLoad,
+    /// Per second.
+    pub(crate) load: Load,
+}
+
+impl Clients {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        if self.interval < INTERVAL_MIN {
+            return Err(Failure::usage(format!("--interval must be at least {INTERVAL_MIN:?}")));
+        }
+        let mut fleet = Fleet::new(cluster, cluster.client()?);
+        let mut before = fleet.loads()?;
+        let start = Instant::now();
+        if before.values().all(Result::is_err) {
+            let failure = before.pop_first().and_then(|(_, loads)| loads.err());
+            return Err(failure.unwrap_or(Failure::failed("this server has not joined a cluster")));
+        }
+        thread::sleep(self.interval);
+        let elapsed = start.elapsed();
+        let after = fleet.loads()?;
+        for (member, loads) in &after {
+            if let Some(failure) =
+                loads.as_ref().err().or(before.get(member).and_then(|loads| loads.as_ref().err()))
+            {
+                print::note(format_args!(
+                    "warning: the clients of member {member} are missing: {failure}"
+                ));
+            }
+        }
+        // The load matters most when the cluster is too busy to answer a read.
+        let instances =
+            Instances::read(&fleet.client, quorate::Consistency::Local).unwrap_or_default();
+        let mut rates = rates(&before, &after, elapsed);
+        rates.truncate(self.top);
+        if cluster.json {
+            return rates
+                .iter()
+                .try_for_each(|rate| print::say(&print::json(&rate.json(&instances))));
+        }
+        let rows: Vec<_> = rates.iter().map(|rate| rate.cells(&instances)).collect();
+        print::table(&Rate::HEADS, &rows)
+    }
+}
+
+/// Returns the rates of the active clients of the members that have answered twice, busiest first.
+pub(crate) fn rates(before: &Loads, after: &Loads, elapsed: Duration) -> Vec<Rate> {
+    let mut rates = Vec::new();
+    for (&member, after) in after {
+        let (Some(Ok(before)), Ok(after)) = (before.get(&member), after) else { continue };
+        let key = |client: &ClientLoad| (client.kind, client.connection);
+        let mut earlier: BTreeMap<_, Load> =
+            before.clients.iter().map(|client| (key(client), client.load)).collect();
+        let (closed, open): (Vec<_>, Vec<_>) =
+            after.clients.iter().partition(|client| client.kind == ClientKind::Closed);
+        let mut add = |client: &ClientLoad, load| {
+            rates.push(Rate { member, client: client.clone(), load: per_second(load, elapsed) });
+        };
+        for client in open {
+            add(client, minus(client.load, earlier.remove(&key(client)).unwrap_or_default()));
+        }
+        // What remains are the earlier sum, and the connections that have joined it since.
+        for client in closed {
+            let load = earlier.values().fold(client.load, |load, earlier| minus(load, *earlier));
+            add(client, load);
+        }
+    }
+    rates.retain(|rate| rate.load != Load::default());
+    // A request costs about as much as a kilobyte.
+    let weight = |load: Load| {
+        load.messages().saturating_add(load.read_bytes.saturating_add(load.written_bytes) >> 10)
+    };
+    rates.sort_by_key(|rate| Reverse(weight(rate.load)));
+    rates
+}
+
+fn minus(later: Load, earlier: Load) -> Load {
+    Load {
+        reads: later.reads.saturating_sub(earlier.reads),
+        writes: later.writes.saturating_sub(earlier.writes),
+        written_bytes: later.written_bytes.saturating_sub(earlier.written_bytes),
+        read_bytes: later.read_bytes.saturating_sub(earlier.read_bytes),
+        events: later.events.saturating_sub(earlier.events),
+    }
+}
+
+fn per_second(load: Load, elapsed: Duration) -> Load {
+    let rate = |total: u64| (total as f64 / elapsed.as_secs_f64()).round() as u64;
+    Load {
+        reads: rate(load.reads),
+        writes: rate(load.writes),
+        written_bytes: rate(load.written_bytes),
+        read_bytes: rate(load.read_bytes),
+        events: rate(load.events),
+    }
+}
+
+pub(crate) fn kind_name(kind: ClientKind) -> &'static str {
+    match kind {
+        ClientKind::Local => "member",
+        ClientKind::Remote => "remote",
+        ClientKind::Gateway => "zookeeper",
+        ClientKind::Closed => "closed",
+    }
+}
+
+impl Rate {
+    pub(crate) const HEADS: [&str; 9] =
+        ["CLIENT", "KIND", "ADDRESS", "READS/S", "WRITES/S", "EVENTS/S", "IN/S", "OUT/S", "MEMBER"];
+
+    pub(crate) fn cells(&self, instances: &Instances) -> Vec<String> {
+        let ClientLoad { kind, address, sessions, .. } = &self.client;
+        let named = sessions.iter().find(|session| instances.record(**session).is_some());
+        let name = match (named, sessions.first()) {
+            (Some(session), _) => instances.label(Some(*session)),
+            (None, Some(session)) => format!("session {session}"),
+            (None, None) if *kind == ClientKind::Closed => {
+                "connections that have closed".to_owned()
+            }
+            (None, None) => "no session".to_owned(),
+        };
+        vec![
+            name,
+            kind_name(*kind).to_owned(),
+            format::text(address, 64),
+            self.load.reads.to_string(),
+            self.load.writes.to_string(),
+            self.events().map_or("-".to_owned(), |events| events.to_string()),
+            format::bytes(self.load.written_bytes),
+            format::bytes(self.load.read_bytes),
+            self.member.to_string(),
+        ]
+    }
+
+    /// The ZooKeeper port gets each change once, and matches the watches of its clients itself.
+    fn events(&self) -> Option<u64> {
+        (self.client.kind != ClientKind::Gateway).then_some(self.load.events)
+    }
+
+    fn json(&self, instances: &Instances) -> serde_json::Value {
+        let ClientLoad { kind, address, sessions, .. } = &self.client;
+        let record = sessions.iter().find_map(|session| instances.record(*session));
+        json!({
+            "member": self.member.to_string(),
+            "kind": kind_name(*kind),
+            "address": address,
+            "sessions": sessions.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "name": record.map(|record| &record.name),
+            "host": record.map(|record| &record.host),
+            "pid": record.map(|record| record.pid),
+            "reads_per_second": self.load.reads,
+            "writes_per_second": self.load.writes,
+            "events_per_second": self.events(),
+            "written_bytes_per_second": self.load.written_bytes,
+            "read_bytes_per_second": self.load.read_bytes,
+        })
+    }
+}
+
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use quorate::client::ClientLoads;
+
+    use super::*;
+
+    fn sample(clients: &[(ClientKind, u64, u64)]) -> Loads {
+        let client = |&(kind, number, reads): &(ClientKind, u64, u64)| ClientLoad {
+            kind,
+            connection: (1, number),
+            address: String::new(),
+            sessions: Vec::new(),
+            load: Load { reads, ..Load::default() },
+        };
+        let member = NodeId::new(1).unwrap();
+        [(member, Ok(ClientLoads { member, clients: clients.iter().map(client).collect() }))].into()
+    }
+
+    #[test]
+    fn a_connection_that_closes_counts_only_with_its_requests_in_the_interval() {
+        use ClientKind::{Closed, Remote};
+        let before = sample(&[(Remote, 1, 5_000), (Remote, 2, 9_000), (Closed, 0, 100)]);
+        let after = sample(&[(Remote, 1, 5_020), (Remote, 3, 60), (Closed, 0, 9_140)]);
+        let rates = rates(&before, &after, Duration::from_secs(2));
+        let found = rates.iter().map(|rate| (rate.client.connection.1, rate.load.reads));
+        assert_eq!(found.collect::<Vec<_>>(), [(3, 30), (0, 20), (1, 10)]);
+    }
+}

@@ -1,0 +1,95 @@
+//! The recent elections, from the accounts of all members.
+
+use std::collections::BTreeMap;
+
+use quorate::{NodeId, node::Election};
+use serde_json::{Value, json};
+
+use crate::{fleet::Statuses, format};
+
+/// The loss of one leader, with the account of each member that has seen it.
+pub(crate) struct Merged<'a> {
+    /// Never empty. The most telling one is first.
+    accounts: Vec<(NodeId, Election)>,
+    statuses: &'a Statuses,
+}
+
+/// Returns the elections, oldest first.
+pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
+    let mut by_term: BTreeMap<u64, BTreeMap<NodeId, Election>> = BTreeMap::new();
+    for status in statuses.all() {
+        for election in &status.elections {
+            by_term.entry(election.term).or_default().insert(status.id, election.clone());
+        }
+    }
+    let merged = by_term.into_values().map(|accounts| {
+        let mut accounts = Vec::from_iter(accounts);
+        accounts.sort_by_key(|(_, election)| (election.cause == "replaced", election.at_ms));
+        Merged { accounts, statuses }
+    });
+    merged.collect()
+}
+
+impl Merged<'_> {
+    /// The ids of `Member`s mean nothing to an operator.
+    fn name(&self, member: NodeId) -> String {
+        let address = self.statuses.address(member).map(|address| format::text(address, 64));
+        address.unwrap_or_else(|| format!("member {member}"))
+    }
+
+    fn first(&self) -> &Election {
+        &self.accounts[0].1
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        let Election { at_ms, previous, term, .. } = self.first();
+        let outcome = match self.accounts.iter().find_map(|(_, election)| election.successor) {
+            Some((leader, outage)) => {
+                let again = if leader == *previous { " again" } else { "" };
+                // A member reads its clock once in each tick.
+                let delay =
+                    (!outage.is_zero()).then(|| format!("after {}", format::duration(outage)));
+                format!(
+                    "{} led{again} {}",
+                    self.name(leader),
+                    delay.as_deref().unwrap_or("at once")
+                )
+            }
+            None => "no leader has followed".to_owned(),
+        };
+        let previous = self.name(*previous);
+        format!("{}: leader {previous} of term {term} was lost; {outcome}", format::time(*at_ms))
+    }
+
+    /// Returns each distinct reason, with the members that give it.
+    pub(crate) fn reasons(&self) -> Vec<String> {
+        let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
+        for (member, election) in &self.accounts {
+            match reasons.iter_mut().find(|(why, _)| *why == election.why) {
+                Some((_, members)) => members.push(self.name(*member)),
+                None => reasons.push((&election.why, vec![self.name(*member)])),
+            }
+        }
+        let line = |(why, members): (&str, Vec<String>)| format!("{}: {why}", members.join(", "));
+        reasons.into_iter().map(line).collect()
+    }
+
+    pub(crate) fn json(&self) -> Value {
+        let account = |(member, election): &(NodeId, Election)| {
+            json!({
+                "member": member.to_string(),
+                "at_ms": election.at_ms,
+                "cause": election.cause,
+                "why": election.why,
+                "successor": election.successor.map(|(leader, _)| leader.to_string()),
+                "outage_ms": election.successor.map(|(_, outage)| format::millis(outage)),
+            })
+        };
+        json!({
+            "term": self.first().term,
+            "leader": self.first().previous.to_string(),
+            "cause": self.first().cause,
+            "accounts": self.accounts.iter().map(account).collect::<Vec<_>>(),
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! The `evict` command, which takes claims from a holder that hangs.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use clap::{ArgGroup, Args};
+use quorate::{
+    Path, SessionId,
+    client::ClientKind,
+    service::operating::{Eviction, evict},
+};
+use serde_json::json;
+
+use crate::{
+    cluster::{Cluster, path, time},
+    ended::Failure,
+    fleet::Fleet,
+    format, print, progress,
+    survey::{Claim, Instances, Job, Kind, Survey},
+};
+
+#[derive(Args)]
+#[command(group(ArgGroup::new("target").required(true).multiple(true).args(["path", "instance"])))]
+pub(crate) struct Evict {
+    /// The job to take from its holder [default: all jobs of --instance]
+    #[arg(value_parser = path)]
+    path: Option<Path>,
+    /// The instance to evict, also from the queues in which it waits: NAME, NAME:PID or a session
+    /// id
+    #[arg(long, value_name = "NAME")]
+    instance: Option<String>,
+    /// The TTL of a holder that has not published its own, such as one of release 0.4
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    delay: Option<Duration>,
+    /// Evict a holder that may be a ZooKeeper client. It may never notice, and keep working
+    #[arg(long)]
+    force: bool,
+}
+
+impl Evict {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let mut fleet = Fleet::new(cluster, cluster.client()?);
+        let survey = Survey::settled(&mut fleet, self.path.as_ref().unwrap_or(&Path::root()))?;
+        print::warn_of_unreadable(survey.unreadable);
+        let jobs = match &self.path {
+            Some(path) => vec![survey.job(path).ok_or_else(|| Failure::no_job(path))?],
+            None => survey.jobs.iter().collect(),
+        };
+        let sessions = self.select(&jobs, &survey.instances)?;
+        let ttls: Result<Vec<Duration>, Failure> =
+            sessions.iter().map(|session| self.ttl(*session, &survey.instances)).collect();
+        let ttl = ttls?.into_iter().max().expect("a selection is not empty");
+        let evictions: Vec<Eviction> =
+            jobs.iter().flat_map(|job| self.evictions(job, &sessions)).collect();
+        let holder = survey.instances.label(sessions.first().copied());
+        print::note(format_args!(
+            "evicting {holder}: its fenced writes fail from now on, and others take over once its \
+             lease of {ttl:?} has run out"
+        ));
+        let describe = || "waiting for the lease to run out".to_owned();
+        let evicted = progress::report(describe, || evict(&fleet.client, evictions, ttl).wait())?;
+        if evicted == 0 {
+            return Err(Failure::failed(format!("{holder} has released its claims meanwhile")));
+        }
+        let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
+        let result =
+            json!({ "sessions": sessions, "evicted": evicted, "ttl_ms": format::millis(ttl) });
+        print::result(
+            cluster.json,
+            &result,
+            &format!("evicted {}", format::count(evicted, "claim")),
+        )
+    }
+
+    /// Returns the sessions to evict, which belong to one process.
+    fn select(&self, jobs: &[&Job], instances: &Instances) -> Result<BTreeSet<SessionId>, Failure> {
+        let session_of = |claim: &Claim| claim.session.filter(|_| !claim.is_placeholder());
+        let sessions: BTreeSet<SessionId> = match &self.instance {
+            Some(selector) => {
+                let sessions = jobs.iter().flat_map(|job| job.claims()).filter_map(session_of);
+                sessions.filter(|session| instances.matches(*session, selector)).collect()
+            }
+            None => jobs.iter().flat_map(|job| &job.holders).filter_map(session_of).collect(),
+        };
+        let selector = |session: &SessionId| match instances.record(*session) {
+            Some(record) => format::shell_word(&format!("{}:{}", record.name, record.pid)),
+            None => session.to_string(),
+        };
+        let hosts: BTreeSet<_> = sessions
+            .iter()
+            .map(|session| instances.record(*session).map(|record| &record.host))
+            .collect();
+        let mut selectors: BTreeSet<String> = sessions.iter().map(selector).collect();
+        if selectors.len() < hosts.len() {
+            selectors = sessions.iter().map(ToString::to_string).collect();
+        }
+        match (selectors.len(), &self.instance) {
+            (1, _) => Ok(sessions),
+            (0, Some(instance)) => Err(Failure::failed(format!(
+                "no instance {instance:?} holds or waits for such a job: `quorate jobs` lists them"
+            ))),
+            (0, None) => Err(Failure::failed("the job has no holder that can be evicted")),
+            (count, _) => Err(Failure::usage(format!(
+                "this applies to {count} processes: choose one with --instance {}",
+                Vec::from_iter(selectors.into_iter().take(SELECTORS_SHOWN)).join(" or ")
+            ))),
+        }
+    }
+
+    /// Returns the time for which the owner of `session` may rely on a claim that has ended.
+    fn ttl(&self, session: SessionId, instances: &Instances) -> Result<Duration, Failure> {
+        if let Some(record) = instances.record(session) {
+            return Ok(record.ttl.max(self.delay.unwrap_or_default()));
+        }
+        let holder = instances.label(Some(session));
+        let connection = instances.connection(session).map(|(kind, _)| kind);
+        if !matches!(connection, Some(ClientKind::Local | ClientKind::Remote)) && !self.force {
+            return Err(Failure::failed(format!(
+                "{holder} may not notice an eviction, as ZooKeeper's clients do not: stop its \
+                 process instead, or pass --force and its session timeout as --delay"
+            )));
+        }
+        self.delay.ok_or_else(|| {
+            Failure::usage(format!(
+                "the TTL of {holder} is unknown: pass it as --delay, such as 10s"
+            ))
+        })
+    }
+
+    fn evictions(&self, job: &Job, sessions: &BTreeSet<SessionId>) -> Vec<Eviction> {
+        if matches!(job.kind, Kind::Barrier { .. }) {
+            return Vec::new();
+        }
+        let is_selected =
+            |claim: &&Claim| claim.session.is_some_and(|session| sessions.contains(&session));
+        let waiters = job.waiters.iter().filter(|_| self.instance.is_some());
+        let replace = |claim: &Claim| match claim.partition {
+            Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
+            None => Eviction::Place(claim.path.clone(), claim.czxid),
+        };
+        // The plan would otherwise give the partitions back to the same member.
+        let members = job.members.iter().filter(is_selected);
+        let members = members.map(|claim| Eviction::Membership(claim.path.clone(), claim.czxid));
+        members.chain(job.holders.iter().chain(waiters).filter(is_selected).map(replace)).collect()
+    }
+}
+
+const SELECTORS_SHOWN: usize = 8;

@@ -1,0 +1,76 @@
+//! Jobs as JSON. Ids and tokens are strings, because many parsers round large numbers.
+
+use quorate::service::operating::Run;
+use serde_json::{Value, json};
+
+use crate::{
+    clients::kind_name,
+    format,
+    survey::{Claim, Job, Kind, Problem, Survey},
+};
+
+pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
+    let claims =
+        |claims: &[Claim]| claims.iter().map(|found| claim(found, survey)).collect::<Vec<_>>();
+    let problem =
+        |problem: &Problem| json!({ "problem": problem.kind.name(), "detail": problem.detail });
+    let mut line = json!({
+        "path": job.path.as_str(),
+        "kind": job.kind.name(),
+        "at_ms": survey.now_ms,
+        "holders": claims(&job.holders),
+        "waiters": claims(&job.waiters),
+        "problems": job.problems.iter().map(problem).collect::<Vec<_>>(),
+    });
+    match &job.kind {
+        Kind::Lock | Kind::ReadWriteLock | Kind::Election => {}
+        Kind::Semaphore { limit } => line["limit"] = json!(limit),
+        Kind::Barrier { size } => line["size"] = json!(size),
+        Kind::Partitions { count } => {
+            line["count"] = json!(count);
+            line["members"] = json!(claims(&job.members));
+        }
+        Kind::Schedule(schedule) => {
+            line["paused"] = json!(schedule.paused_ms.is_some());
+            line["requested"] = json!(schedule.is_requested);
+            line["next_due_ms"] = json!(schedule.upcoming.first());
+            line["runs"] = schedule.runs.iter().map(run).collect();
+        }
+    }
+    line
+}
+
+fn claim(claim: &Claim, survey: &Survey) -> Value {
+    let record = survey.instances.record_of(claim);
+    let connection = claim.session.and_then(|session| survey.instances.connection(session));
+    json!({
+        "znode": claim.path.as_str(),
+        "session": claim.session.map(|session| session.to_string()),
+        "czxid": claim.czxid.as_u64().to_string(),
+        "name": record.map(|record| &record.name),
+        "host": record.map(|record| &record.host),
+        "pid": record.map(|record| record.pid),
+        "drained": record.is_some_and(|record| survey.drained.contains(&record.name)),
+        "client": connection.map(|(kind, _)| kind_name(kind)),
+        "address": connection.map(|(_, address)| address),
+        "data": claim.data,
+        "since_ms": Some(claim.since_ms).filter(|since| *since > 0),
+        "since_is_exact": claim.is_exact,
+        "partition": claim.partition,
+        "running_ms": claim.running.map(format::millis),
+        "stalled_ms": claim.stalled.map(format::millis),
+        "evicted": claim.is_placeholder(),
+    })
+}
+
+fn run(run: &Run) -> Value {
+    json!({
+        "due_ms": run.due_ms,
+        "started_ms": run.started_ms,
+        "duration_ms": format::millis(run.duration),
+        "outcome": run.outcome.name(),
+        "requested": run.is_requested,
+        "instance": run.instance,
+        "error": Some(&run.message).filter(|message| !message.is_empty()),
+    })
+}

@@ -1,0 +1,87 @@
+//! The `jobs` command, which shows what runs where.
+
+pub(crate) mod json;
+pub(crate) mod text;
+
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    thread,
+};
+
+use clap::Args;
+use quorate::Path;
+
+use crate::{
+    cluster::{Cluster, path},
+    ended::Failure,
+    fleet::Fleet,
+    format, print, progress,
+    survey::{REFRESH_INTERVAL, Survey, Surveyor},
+};
+
+#[derive(Args)]
+pub(crate) struct Jobs {
+    /// A job to show with its queue and recent runs, or the subtree whose jobs to list
+    #[arg(value_parser = path, default_value = "/")]
+    path: Path,
+    /// Refresh every 2 s, until interrupted
+    #[arg(long, short)]
+    watch: bool,
+    /// List only the jobs that are vacant, stalled, overdue, failed or paused
+    #[arg(long)]
+    problems: bool,
+}
+
+impl Jobs {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let mut fleet = Fleet::new(cluster, cluster.client()?);
+        let mut surveyor = Surveyor::new(self.path.clone());
+        let first =
+            progress::report(|| "scanning the tree".to_owned(), || surveyor.survey(&mut fleet))?;
+        if !self.watch {
+            return self.print(&first, cluster);
+        }
+        let mut survey = Ok(first);
+        loop {
+            if io::stdout().is_terminal() && !cluster.json {
+                let _ = write!(io::stdout(), "{CLEAR_SCREEN}");
+            }
+            if !cluster.json {
+                print::say(&format::time(format::now_ms()))?;
+            }
+            match survey {
+                Ok(survey) => self.print(&survey, cluster)?,
+                Err(failure) => print::note(format_args!("error: {failure}; retrying")),
+            }
+            thread::sleep(REFRESH_INTERVAL);
+            survey = surveyor.survey(&mut fleet);
+        }
+    }
+
+    fn print(&self, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
+        let jobs = survey.jobs.iter().filter(|job| !self.problems || !job.problems.is_empty());
+        let jobs: Vec<_> = jobs.collect();
+        print::warn_of_unreadable(survey.unreadable);
+        if cluster.json {
+            return jobs
+                .iter()
+                .try_for_each(|job| print::say(&print::json(&json::job(job, survey))));
+        }
+        if jobs.is_empty() {
+            let what = if self.problems { "no job has a problem" } else { "there is no job" };
+            print::say(&format!("{what} at or below {}", self.path))?;
+        } else {
+            text::table(&jobs, survey)?;
+        }
+        if let Some(job) = jobs.iter().find(|job| job.path == self.path) {
+            text::details(job, survey)?;
+        }
+        if survey.drained.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = survey.drained.iter().map(|name| format::text(name, 128)).collect();
+        print::say(&format!("drained: {}", names.join(", ")))
+    }
+}
+
+const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[2J";

@@ -1,0 +1,139 @@
+//! Jobs as tables.
+
+use quorate::service::operating::Run;
+
+use crate::{
+    ended::Failure,
+    format, print,
+    survey::{Claim, Job, Kind, Survey},
+};
+
+pub(crate) fn table(jobs: &[&Job], survey: &Survey) -> Result<(), Failure> {
+    let rows: Vec<_> = jobs.iter().flat_map(|job| rows(job, survey)).collect();
+    print::table(&["PATH", "KIND", "HOLDER", "HELD", "WAITING", "NOTE"], &rows)
+}
+
+/// Returns one row for each holder, and one for each problem after the first.
+fn rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
+    let row = |holder: String, held: String, note: String| {
+        vec![String::new(), String::new(), holder, held, String::new(), note]
+    };
+    let holders = job.holders_by_session();
+    let mut rows: Vec<_> = holders
+        .values()
+        .take(HOLDERS_MAX)
+        .map(|claims| {
+            let oldest = oldest(claims);
+            row(
+                survey.instances.label_of(oldest),
+                oldest.age_text(survey.now_ms),
+                share(job, claims),
+            )
+        })
+        .collect();
+    if holders.len() > HOLDERS_MAX {
+        rows.push(row(
+            format!("and {} more", holders.len() - HOLDERS_MAX),
+            String::new(),
+            String::new(),
+        ));
+    }
+    if rows.is_empty() {
+        let nobody = if job.can_move() { "NOBODY" } else { "-" };
+        rows.push(row(nobody.to_owned(), String::new(), String::new()));
+    }
+    let first = &mut rows[0];
+    first[0] = format::text(job.path.as_str(), PATH_CHARS);
+    first[1] = job.kind.name().to_owned();
+    if !matches!(job.kind, Kind::Partitions { .. }) {
+        first[4] = job.waiters.len().to_string();
+    }
+    let notes = [first[5].clone()].into_iter().chain(job.remarks(survey.now_ms));
+    first[5] = notes.filter(|note| !note.is_empty()).collect::<Vec<_>>().join(", ");
+    for problem in &job.problems {
+        let note = format!("{} {}", problem.kind.name().to_uppercase(), problem.detail);
+        match &mut rows[..] {
+            [only] if only[5].is_empty() => only[5] = note,
+            _ => rows.push(row(String::new(), String::new(), note)),
+        }
+    }
+    rows
+}
+
+pub(crate) fn oldest<'a>(claims: &[&'a Claim]) -> &'a Claim {
+    claims.iter().min_by_key(|claim| claim.since_ms).expect("a holder has a claim")
+}
+
+/// Describes the part of a job that one holder has.
+pub(crate) fn share(job: &Job, claims: &[&Claim]) -> String {
+    match job.kind {
+        Kind::Partitions { count } => {
+            let partitions = format::ranges(claims.iter().filter_map(|claim| claim.partition));
+            format!("{} of {count}: {partitions}", claims.len())
+        }
+        Kind::Semaphore { .. } if claims.len() > 1 => format::count(claims.len(), "permit"),
+        Kind::ReadWriteLock => mode(claims[0]).to_owned(),
+        _ => String::new(),
+    }
+}
+
+fn mode(claim: &Claim) -> &'static str {
+    let contender = quorate::service::operating::Contender::parse(claim.path.name());
+    if contender.is_some_and(|contender| contender.is_reader) { "read" } else { "write" }
+}
+
+/// Prints the queue or the members of a job, and its recent runs.
+pub(crate) fn details(job: &Job, survey: &Survey) -> Result<(), Failure> {
+    let queue = queue(job, survey);
+    if !queue.is_empty() {
+        print::say("")?;
+        print::table(&QUEUE_HEADS, &queue)?;
+    }
+    let Kind::Schedule(schedule) = &job.kind else { return Ok(()) };
+    print::say("")?;
+    if schedule.runs.is_empty() {
+        return print::say("no run is recorded yet");
+    }
+    print::table(&RUN_HEADS, &schedule.runs.iter().rev().map(run_cells).collect::<Vec<_>>())
+}
+
+/// Returns the holders and waiters in order, or the members of a group.
+pub(crate) fn queue(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
+    let row = |state: String, claim: &Claim| {
+        let mode = if matches!(job.kind, Kind::ReadWriteLock) {
+            format!(" ({})", mode(claim))
+        } else {
+            String::new()
+        };
+        let session = claim.session.map_or("-".to_owned(), |session| session.to_string());
+        vec![
+            state + &mode,
+            survey.instances.label_of(claim),
+            claim.age_text(survey.now_ms),
+            session,
+        ]
+    };
+    let holders = job.holders.iter().filter(|claim| claim.partition.is_none());
+    let waiters = job.waiters.iter().zip(1..);
+    holders
+        .map(|claim| row("holds".to_owned(), claim))
+        .chain(waiters.map(|(claim, place)| row(format!("waits {place}"), claim)))
+        .chain(job.members.iter().map(|claim| row("member".to_owned(), claim)))
+        .collect()
+}
+
+pub(crate) fn run_cells(run: &Run) -> Vec<String> {
+    vec![
+        format::time(run.due_ms) + if run.is_requested { " (requested)" } else { "" },
+        format::time(run.started_ms),
+        format::duration(run.duration),
+        format::text(&run.instance, 48),
+        run.outcome.name().replace('_', " "),
+        format::text(&run.message, 200),
+    ]
+}
+
+pub(crate) const QUEUE_HEADS: [&str; 4] = ["STATE", "INSTANCE", "FOR", "SESSION"];
+pub(crate) const RUN_HEADS: [&str; 6] = ["DUE", "STARTED", "TOOK", "INSTANCE", "OUTCOME", "ERROR"];
+const HOLDERS_MAX: usize = 16;
+const PATH_CHARS: usize = 100;

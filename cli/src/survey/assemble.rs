@@ -1,0 +1,177 @@
+//! Turns the znodes of a scan into jobs, with the reads that confirm each kind.
+
+use std::str;
+
+use quorate::{
+    Client, Consistency, Error, Path, Stat,
+    client::Completion,
+    service::operating::{
+        Contender, Part, QueueKind, RESUME, Recipe, Run, SchedulePaths, is_group_member,
+        partition_count, upcoming_times,
+    },
+};
+
+use super::{
+    Claim, Instances, Job, Kind, ScheduleState,
+    index::{Index, is_hidden, kazoo_mutex},
+};
+
+type Znode = Option<(Vec<u8>, Stat)>;
+
+pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error> {
+    let candidates = Vec::from_iter(std::mem::take(&mut index.candidates));
+    let mut jobs = Vec::new();
+    for (path, znode) in candidates.iter().zip(read_all(client, &candidates)?) {
+        let data = znode.map(|(data, _)| data).unwrap_or_default();
+        jobs.extend(described(client, path, &data, &mut index)?);
+    }
+    // Curator's own semaphores do not describe themselves.
+    let has_permits = |(parent, claims): &(&Path, &Vec<Claim>)| {
+        Part::parse(parent.name()) == Some(Part::Leases)
+            && claims.iter().any(|claim| claim.path.name().contains("-lease-"))
+    };
+    let semaphores: Vec<Path> =
+        index.claims.iter().filter(has_permits).filter_map(|(parent, _)| parent.parent()).collect();
+    for path in semaphores {
+        jobs.push(curator_semaphore(&path, None, &mut index)?);
+    }
+    jobs.extend(index.claims.into_iter().filter_map(|(path, claims)| lock(path, claims)));
+    // The last candidate of an election is in no queue while it waits to restart.
+    for path in index.failed {
+        if jobs.iter().all(|job| job.path != path) {
+            jobs.push(Job::new(path, Kind::Election));
+        }
+    }
+    Ok(jobs)
+}
+
+/// Returns the job that `data` describes, if any.
+fn described(
+    client: &Client,
+    path: &Path,
+    data: &[u8],
+    index: &mut Index,
+) -> Result<Option<Job>, Error> {
+    let part = |part: Part| path.join(part.name());
+    let job = |kind| Job::new(path.clone(), kind);
+    Ok(Some(match Recipe::parse(data) {
+        Some(Recipe::Schedule) => {
+            let paths = SchedulePaths::of(path)?;
+            let (holders, waiters) = split_queue(index.take(&paths.election));
+            Job { holders, waiters, ..job(Kind::Schedule(schedule(client, paths)?)) }
+        }
+        Some(Recipe::Partitions) => {
+            let owners = part(Part::Owners)?;
+            let stored = read_all(client, std::slice::from_ref(&owners))?.pop().flatten();
+            let count = stored.and_then(|(data, _)| partition_count(&data)).unwrap_or(0);
+            let mut holders = index.take(&owners);
+            holders.iter_mut().for_each(|claim| claim.partition = claim.path.name().parse().ok());
+            holders.retain(|claim| claim.partition.is_some());
+            holders.sort_by_key(|claim| claim.partition);
+            let mut members = index.take(&part(Part::Members)?);
+            members.retain(|claim| is_group_member(claim.path.name()));
+            Job { holders, members, ..job(Kind::Partitions { count }) }
+        }
+        Some(Recipe::Semaphore(limit)) => curator_semaphore(path, Some(limit), index)?,
+        Some(Recipe::Barrier(size)) => {
+            let mut waiters = index.take(&part(Part::Waiting)?);
+            waiters.sort_by_key(|claim| claim.czxid);
+            Job { waiters, ..job(Kind::Barrier { size }) }
+        }
+        None => {
+            let limit = str::from_utf8(data).ok().and_then(|text| text.parse().ok());
+            let Some(limit) = limit else { return Ok(None) };
+            semaphore(path, Some(limit), index.take(path), index.take(&kazoo_mutex(path)))
+        }
+    }))
+}
+
+fn curator_semaphore(path: &Path, limit: Option<u32>, index: &mut Index) -> Result<Job, Error> {
+    let permits = index.take(&path.join(Part::Leases.name())?);
+    Ok(semaphore(path, limit, permits, index.take(&path.join(Part::Locks.name())?)))
+}
+
+fn semaphore(path: &Path, limit: Option<u32>, mut holders: Vec<Claim>, places: Vec<Claim>) -> Job {
+    holders.sort_by_key(|claim| claim.czxid);
+    let waiters = sort_queue(places).into_iter().map(|(_, claim)| claim).collect();
+    Job { holders, waiters, ..Job::new(path.clone(), Kind::Semaphore { limit }) }
+}
+
+fn lock(path: Path, claims: Vec<Claim>) -> Option<Job> {
+    let kinds = claims.iter().filter_map(|claim| Contender::parse(claim.path.name()));
+    let kind = match kinds.map(|contender| contender.kind).max()? {
+        QueueKind::Lock => Kind::Lock,
+        QueueKind::Election => Kind::Election,
+        QueueKind::ReadWriteLock => Kind::ReadWriteLock,
+    };
+    let (holders, waiters) = split_queue(claims);
+    Some(Job { holders, waiters, ..Job::new(path, kind) })
+}
+
+fn sort_queue(claims: Vec<Claim>) -> Vec<(Contender, Claim)> {
+    let parse = |claim: Claim| Some((Contender::parse(claim.path.name())?, claim));
+    let mut queue: Vec<_> = claims.into_iter().filter_map(parse).collect();
+    queue.sort_by_key(|(contender, _)| (contender.number, contender.is_reader));
+    queue
+}
+
+/// Returns the holders and the waiters of a queue.
+fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
+    let queue = sort_queue(claims);
+    let readers = queue.iter().take_while(|(contender, _)| contender.is_reader).count();
+    let mut holders: Vec<Claim> = queue.into_iter().map(|(_, claim)| claim).collect();
+    let waiters = holders.split_off(readers.max(1).min(holders.len()));
+    // The znode of a holder was created when it began to wait.
+    holders.iter_mut().for_each(|claim| claim.is_exact = claim.is_placeholder());
+    (holders, waiters)
+}
+
+fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Error> {
+    let SchedulePaths { last, notes, runs, paused, request, .. } = paths;
+    let znodes = read_all(client, &[last, notes, runs, paused, request])?;
+    let data = |index: usize| znodes[index].as_ref().map_or(&[][..], |(data, _)| data);
+    let pause = znodes[3].as_ref().filter(|(data, _)| data != RESUME);
+    Ok(ScheduleState {
+        upcoming: upcoming_times(data(0), data(1)),
+        runs: Run::parse_all(data(2)),
+        paused_ms: pause.map(|(_, stat)| stat.mtime_ms),
+        is_requested: znodes[4].is_some(),
+    })
+}
+
+/// Reads the data of the holders that have no record, which often names them.
+pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances) {
+    let holders = jobs.iter_mut().filter(|job| !matches!(job.kind, Kind::Schedule(_)));
+    let holders = holders.flat_map(|job| &mut job.holders);
+    let unnamed: Vec<&mut Claim> =
+        holders.filter(|claim| instances.record_of(claim).is_none()).take(DATA_READS_MAX).collect();
+    let paths: Vec<Path> = unnamed.iter().map(|claim| claim.path.clone()).collect();
+    for (claim, znode) in unnamed.into_iter().zip(read_all(client, &paths).unwrap_or_default()) {
+        let data = znode.filter(|(data, stat)| stat.czxid == claim.czxid && !data.is_empty());
+        claim.data = data
+            .map(|(data, _)| String::from_utf8_lossy(&data).chars().take(DATA_CHARS_MAX).collect());
+    }
+}
+
+/// Reads znodes, several at a time. One that is missing or hidden is `None`.
+fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Error> {
+    let mut znodes = Vec::new();
+    for paths in paths.chunks(READS_MAX) {
+        let reads: Vec<_> = paths.iter().map(|path| client.get(path, Consistency::Local)).collect();
+        for result in reads.into_iter().map(Completion::wait) {
+            znodes.push(match result {
+                Ok((data, stat)) => Some((data[..data.len().min(DATA_BYTES_MAX)].to_vec(), stat)),
+                Err(error) if is_hidden(&error) => None,
+                Err(error) => return Err(error),
+            });
+        }
+    }
+    Ok(znodes)
+}
+
+const READS_MAX: usize = 64;
+/// Beyond this, holders without a record are shown by their sessions alone.
+const DATA_READS_MAX: usize = 1_024;
+const DATA_CHARS_MAX: usize = 200;
+/// No znode of a recipe is larger.
+const DATA_BYTES_MAX: usize = 16 << 10;

@@ -1,0 +1,159 @@
+//! The znodes of a scan that may belong to recipes. It goes by names and stats alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::{
+    Client, Consistency, Error, List, OpError, Path, Stat,
+    service::operating::{Contender, Part, RecentFailure, is_placeholder},
+    tree::Child,
+};
+
+use super::Claim;
+
+pub(super) struct Index {
+    /// The possible claims, by their parent.
+    pub(super) claims: BTreeMap<Path, Vec<Claim>>,
+    /// The znodes whose data may describe a recipe.
+    pub(super) candidates: BTreeSet<Path>,
+    /// The checksums of the paths whose jobs have failed, and the znodes that have one of them.
+    failed_checksums: BTreeSet<u32>,
+    pub(super) failed: Vec<Path>,
+    pub(super) znodes: u64,
+    pub(super) unreadable: u64,
+}
+
+impl Index {
+    pub(super) fn new(failed_checksums: BTreeSet<u32>) -> Self {
+        Self {
+            claims: BTreeMap::new(),
+            candidates: BTreeSet::new(),
+            failed_checksums,
+            failed: Vec::new(),
+            znodes: 0,
+            unreadable: 0,
+        }
+    }
+
+    /// Adds the subtrees at `roots`, which must not overlap.
+    pub(super) fn scan(&mut self, client: &Client, roots: &[Path]) -> Result<(), Error> {
+        let roots = BTreeSet::from_iter(roots);
+        for roots in Vec::from_iter(roots).chunks(IN_FLIGHT_MAX) {
+            let start = |root: &&Path| {
+                let list = List::of((*root).clone()).recursive().with_stat();
+                (
+                    client.exists(root, Consistency::Linearizable),
+                    client.scan(list, Consistency::Linearizable),
+                )
+            };
+            let requests: Vec<_> = roots.iter().map(start).collect();
+            for (root, (stat, scan)) in roots.iter().zip(requests) {
+                match stat.wait().and_then(|stat| Ok((stat, scan.wait()?))) {
+                    Ok((stat, scan)) => self.add_subtree(root, stat, scan)?,
+                    Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {}
+                    Err(error) if is_hidden(&error) => self.unreadable += 1,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_subtree(
+        &mut self,
+        root: &Path,
+        stat: Option<Stat>,
+        scan: impl Iterator<Item = Result<Child, Error>>,
+    ) -> Result<(), Error> {
+        // The size of the data of each ancestor of the current znode.
+        let mut sizes = vec![stat.map_or(0, |stat| stat.data_length)];
+        self.check_failed(root);
+        for child in scan {
+            let child = child?;
+            self.znodes += 1;
+            sizes.truncate(child.name.split('/').count());
+            let parent_bytes = sizes.last().copied().unwrap_or(0);
+            sizes.push(child.stat.map_or(0, |stat| stat.data_length));
+            match child.stat {
+                Some(stat) => self.add(child.path(root)?, &stat, parent_bytes),
+                None => self.unreadable += 1,
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, path: Path, stat: &Stat, parent_bytes: u64) {
+        self.check_failed(&path);
+        let name = path.name();
+        let parent = || path.parent().expect("a child has a parent");
+        if Part::parse(name).is_some() && MARKER_BYTES.contains(&parent_bytes) {
+            self.candidates.insert(parent());
+        }
+        let is_ephemeral = stat.owner.is_some();
+        let is_contender = Contender::parse(name).is_some();
+        let is_kazoo_permit = is_ephemeral
+            && !is_contender
+            && NUMBER_BYTES.contains(&parent_bytes)
+            && (is_placeholder(name) || is_uuid(name));
+        if is_kazoo_permit {
+            self.candidates.insert(parent());
+        }
+        let is_in_part = is_ephemeral && Part::parse(parent().name()).is_some();
+        if is_contender || is_kazoo_permit || is_in_part {
+            self.claims.entry(parent()).or_default().push(Claim::new(path.clone(), stat));
+        }
+    }
+
+    fn check_failed(&mut self, path: &Path) {
+        let checksums = &self.failed_checksums;
+        if !checksums.is_empty() && checksums.contains(&RecentFailure::checksum_of(path)) {
+            self.failed.push(path.clone());
+        }
+    }
+
+    /// Takes the possible claims below `parent`.
+    pub(super) fn take(&mut self, parent: &Path) -> Vec<Claim> {
+        self.claims.remove(parent).unwrap_or_default()
+    }
+}
+
+/// Returns the children of `parent` with their stats and data, or none if it is missing or hidden.
+pub(super) fn children(
+    client: &Client,
+    parent: Path,
+    consistency: Consistency,
+) -> Result<Vec<Child>, Error> {
+    match client.scan(List::of(parent).with_stat().with_data(), consistency).wait() {
+        Err(error) if is_hidden(&error) => Ok(Vec::new()),
+        scan => scan?.collect(),
+    }
+}
+
+/// Returns whether a read has failed because the znode is missing, or an ACL hides it.
+pub(super) fn is_hidden(error: &Error) -> bool {
+    matches!(error.op(), Some(OpError::NoNode { .. } | OpError::NoAuth { .. }))
+}
+
+/// Returns the mutex of a semaphore in kazoo's layout, or `path` if it cannot have one.
+pub(super) fn kazoo_mutex(path: &Path) -> Path {
+    let mutex = Path::new(&format!("{path}-__lock__")).ok().filter(|_| !path.is_root());
+    mutex.unwrap_or_else(|| path.clone())
+}
+
+/// Returns the paths that have no ancestor among `paths`.
+pub(super) fn outermost(paths: impl Iterator<Item = Path>) -> Vec<Path> {
+    let all: BTreeSet<Path> = paths.collect();
+    let is_nested = |path: &Path| {
+        std::iter::successors(path.parent(), Path::parent).any(|ancestor| all.contains(&ancestor))
+    };
+    all.iter().filter(|path| !is_nested(path)).cloned().collect()
+}
+
+fn is_uuid(name: &str) -> bool {
+    name.as_bytes().get(..32).is_some_and(|start| start.iter().all(u8::is_ascii_hexdigit))
+}
+
+/// The most requests in flight. Each scan among them may keep a snapshot on the member.
+pub(super) const IN_FLIGHT_MAX: usize = 16;
+/// The sizes of the data with which a recipe describes itself, and of the limit that kazoo stores.
+const MARKER_BYTES: std::ops::RangeInclusive<u64> = 16..=32;
+const NUMBER_BYTES: std::ops::RangeInclusive<u64> = 1..=10;

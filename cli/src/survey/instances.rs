@@ -1,0 +1,153 @@
+//! What is known about the owners of sessions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use quorate::{
+    Client, Consistency, Error, SessionId,
+    client::ClientKind,
+    service::operating::{RecentFailure, SessionRecord, session_records},
+};
+
+use super::{Claim, index};
+use crate::{fleet::Loads, format};
+
+#[derive(Default)]
+pub(crate) struct Instances {
+    /// Each record, with the time at which it was written.
+    records: BTreeMap<SessionId, (SessionRecord, u64)>,
+    connections: BTreeMap<SessionId, (ClientKind, String)>,
+}
+
+/// The recent failures of jobs with their current ages, by the checksum of their path.
+pub(super) type Failures = BTreeMap<u32, Vec<(SessionId, RecentFailure)>>;
+
+impl Instances {
+    pub(crate) fn read(client: &Client, consistency: Consistency) -> Result<Self, Error> {
+        let children = index::children(client, session_records(), consistency)?;
+        let records = children.into_iter().filter_map(|child| {
+            let stat = child.stat?;
+            let session = SessionId::new(stat.owner?.as_u64())?;
+            // Any client can create a znode there, but only with its own session.
+            let is_own = SessionRecord::path(session).name() == child.name;
+            let record = SessionRecord::parse(&child.data.filter(|_| is_own)?)?;
+            Some((session, (record, stat.mtime_ms)))
+        });
+        Ok(Self { records: records.collect(), connections: BTreeMap::new() })
+    }
+
+    pub(super) fn add_connections(&mut self, loads: &Loads) {
+        for client in loads.values().flatten().flat_map(|loads| &loads.clients) {
+            for session in &client.sessions {
+                self.connections.insert(*session, (client.kind, client.address.clone()));
+            }
+        }
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = (SessionId, &SessionRecord)> {
+        self.records.iter().map(|(session, (record, _))| (*session, record))
+    }
+
+    pub(crate) fn record(&self, session: SessionId) -> Option<&SessionRecord> {
+        self.records.get(&session).map(|(record, _)| record)
+    }
+
+    pub(crate) fn record_of(&self, claim: &Claim) -> Option<&SessionRecord> {
+        self.record(claim.session?)
+    }
+
+    /// Returns how a session is connected, and its address. It is asked only for want of a record.
+    pub(crate) fn connection(&self, session: SessionId) -> Option<(ClientKind, &str)> {
+        self.connections.get(&session).map(|(kind, address)| (*kind, address.as_str()))
+    }
+
+    /// Returns the best name for the owner of a session. It is safe on a terminal.
+    pub(crate) fn label(&self, session: Option<SessionId>) -> String {
+        let Some(session) = session else { return "a persistent znode".to_owned() };
+        if let Some(SessionRecord { name, host, pid, .. }) = self.record(session) {
+            let host = (name != host).then(|| format::text(host, NAME_CHARS) + ", ");
+            return format!(
+                "{} ({}pid {pid})",
+                format::text(name, NAME_CHARS),
+                host.unwrap_or_default()
+            );
+        }
+        match self.connection(session) {
+            Some((ClientKind::Gateway, address)) => {
+                format!("ZooKeeper client {} {session}", format::text(address, NAME_CHARS))
+            }
+            Some((ClientKind::Remote, address)) => {
+                format!("{} {session}", format::text(address, NAME_CHARS))
+            }
+            _ => format!("session {session}"),
+        }
+    }
+
+    /// Returns the best name for the owner of a claim.
+    pub(crate) fn label_of(&self, claim: &Claim) -> String {
+        if claim.is_placeholder() {
+            return "(being evicted)".to_owned();
+        }
+        let data =
+            claim.data.as_ref().map(|data| format!(" \"{}\"", format::text(data, NAME_CHARS)));
+        self.label(claim.session) + &data.unwrap_or_default()
+    }
+
+    /// Returns whether `selector` is the name, `name:pid` or the id of a session.
+    pub(crate) fn matches(&self, session: SessionId, selector: &str) -> bool {
+        let is_named = |record: &SessionRecord| {
+            selector == record.name || selector == format!("{}:{}", record.name, record.pid)
+        };
+        selector == session.to_string() || self.record(session).is_some_and(is_named)
+    }
+
+    /// Adds what the record of a holder says about its claim.
+    pub(super) fn describe(&self, claim: &mut Claim, now_ms: u64) {
+        let Some((record, written_ms)) =
+            claim.session.and_then(|session| self.records.get(&session))
+        else {
+            return;
+        };
+        let aged = |age: &Duration| age.saturating_add(since(*written_ms, now_ms));
+        claim.running = record.running.get(&claim.czxid).map(aged);
+        claim.stalled = record.stalled.get(&claim.czxid).map(aged);
+        if claim.is_exact {
+            return;
+        }
+        let held = record.held.get(&claim.czxid);
+        if let Some(age) = held {
+            claim.since_ms = written_ms.saturating_sub(format::millis(*age));
+        }
+        // A claim that has not waited has no entry.
+        claim.is_exact = held.is_some() || !record.is_truncated;
+    }
+
+    pub(super) fn recent_failures(&self, now_ms: u64) -> Failures {
+        let mut failures = Failures::new();
+        for (session, (record, written_ms)) in &self.records {
+            for failure in &record.failures {
+                let age = failure.age.saturating_add(since(*written_ms, now_ms));
+                if age < FAILURE_AGE_MAX {
+                    let entry = (*session, RecentFailure { age, ..*failure });
+                    failures.entry(failure.checksum).or_default().push(entry);
+                }
+            }
+        }
+        failures
+    }
+
+    pub(super) fn failed_checksums(&self) -> BTreeSet<u32> {
+        self.recent_failures(format::now_ms()).into_keys().collect()
+    }
+}
+
+/// Returns the time since `then_ms`, which is 0 in a cluster without a wall clock.
+fn since(then_ms: u64, now_ms: u64) -> Duration {
+    Duration::from_millis(if then_ms == 0 { 0 } else { now_ms.saturating_sub(then_ms) })
+}
+
+const NAME_CHARS: usize = 48;
+/// Twice the longest delay of a restart, so that a job that keeps failing is always shown.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);

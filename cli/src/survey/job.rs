@@ -1,0 +1,187 @@
+//! One recipe, with its holders and waiters.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorate::{
+    Path, SessionId, Stat, Zxid,
+    service::operating::{Run, is_placeholder},
+};
+
+use super::{Problem, index::kazoo_mutex};
+use crate::format;
+
+pub(crate) struct Job {
+    pub(crate) path: Path,
+    pub(crate) kind: Kind,
+    /// In the order of the queue, or of the partitions.
+    pub(crate) holders: Vec<Claim>,
+    /// In the order in which they are served.
+    pub(crate) waiters: Vec<Claim>,
+    /// The members of a group.
+    pub(crate) members: Vec<Claim>,
+    pub(crate) problems: Vec<Problem>,
+}
+
+pub(crate) enum Kind {
+    Lock,
+    ReadWriteLock,
+    Election,
+    /// Curator does not store the limit.
+    Semaphore {
+        limit: Option<u32>,
+    },
+    Barrier {
+        size: u32,
+    },
+    Partitions {
+        count: u32,
+    },
+    Schedule(ScheduleState),
+}
+
+pub(crate) struct ScheduleState {
+    /// The due times that remain to be run, as far as the leader has listed them.
+    pub(crate) upcoming: Vec<u64>,
+    /// Oldest first.
+    pub(crate) runs: Vec<Run>,
+    /// The time at which it was paused.
+    pub(crate) paused_ms: Option<u64>,
+    pub(crate) is_requested: bool,
+}
+
+/// A znode that stands for a holder, a waiter or a member.
+pub(crate) struct Claim {
+    pub(crate) path: Path,
+    /// `None` if the znode is not ephemeral.
+    pub(crate) session: Option<SessionId>,
+    pub(crate) czxid: Zxid,
+    /// The time since which it holds or waits, or 0 if the cluster has no wall clock.
+    pub(crate) since_ms: u64,
+    /// Whether that is known, instead of being the earliest possible time.
+    pub(crate) is_exact: bool,
+    pub(crate) partition: Option<u32>,
+    /// The age of a scheduled run that has lasted for over a second.
+    pub(crate) running: Option<Duration>,
+    pub(crate) stalled: Option<Duration>,
+    /// The data of the znode, if nothing else names its owner.
+    pub(crate) data: Option<String>,
+}
+
+impl Job {
+    pub(super) fn new(path: Path, kind: Kind) -> Self {
+        Self {
+            path,
+            kind,
+            holders: Vec::new(),
+            waiters: Vec::new(),
+            members: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &Claim> {
+        self.holders.iter().chain(&self.waiters).chain(&self.members)
+    }
+
+    /// Returns the claims of each holder.
+    pub(crate) fn holders_by_session(&self) -> BTreeMap<Option<SessionId>, Vec<&Claim>> {
+        let mut sessions: BTreeMap<_, Vec<&Claim>> = BTreeMap::new();
+        for claim in &self.holders {
+            sessions.entry(claim.session).or_default().push(claim);
+        }
+        sessions
+    }
+
+    /// Returns whether a drained instance gives it up.
+    pub(crate) fn can_move(&self) -> bool {
+        matches!(self.kind, Kind::Election | Kind::Partitions { .. } | Kind::Schedule(_))
+    }
+
+    /// Returns what is worth knowing about it, apart from its holders and problems.
+    pub(crate) fn remarks(&self, now_ms: u64) -> Vec<String> {
+        let mut remarks = Vec::new();
+        let first = self.holders.first();
+        match &self.kind {
+            Kind::Lock | Kind::Election => {
+                let holder = first.filter(|claim| !claim.is_placeholder());
+                remarks.extend(holder.map(|claim| format!("token {}", claim.czxid.as_u64())));
+            }
+            Kind::ReadWriteLock | Kind::Partitions { .. } | Kind::Semaphore { limit: None } => {}
+            Kind::Semaphore { limit: Some(limit) } => {
+                remarks.push(format!("{} of {limit} permits taken", self.holders.len()));
+            }
+            Kind::Barrier { size } => {
+                remarks.push(format!("{} of {size} have arrived", self.waiters.len()));
+            }
+            Kind::Schedule(schedule) => {
+                let running = first.and_then(|claim| claim.running);
+                remarks.extend(running.map(|age| format!("running for {}", format::duration(age))));
+                remarks.extend(schedule.is_requested.then(|| "a run is requested".to_owned()));
+                let next = schedule.upcoming.iter().find(|due| **due > now_ms);
+                let next = next.filter(|_| schedule.paused_ms.is_none());
+                remarks.extend(next.map(|due| format!("next {}", format::relative(*due, now_ms))));
+            }
+        }
+        let longest = self.waiters.iter().filter_map(|claim| claim.age(now_ms)).max();
+        let longest = longest.filter(|_| !self.can_move());
+        remarks.extend(longest.map(|wait| format!("longest wait {}", format::duration(wait))));
+        remarks
+    }
+
+    pub(super) fn subtrees(&self) -> impl Iterator<Item = Path> {
+        let mutex = matches!(self.kind, Kind::Semaphore { .. }).then(|| kazoo_mutex(&self.path));
+        [self.path.clone()].into_iter().chain(mutex)
+    }
+}
+
+impl Kind {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::ReadWriteLock => "rw-lock",
+            Self::Election => "election",
+            Self::Semaphore { .. } => "semaphore",
+            Self::Barrier { .. } => "barrier",
+            Self::Partitions { .. } => "partitions",
+            Self::Schedule(_) => "schedule",
+        }
+    }
+}
+
+impl Claim {
+    pub(super) fn new(path: Path, stat: &Stat) -> Self {
+        Self {
+            path,
+            session: stat.owner.and_then(|owner| SessionId::new(owner.as_u64())),
+            czxid: stat.czxid,
+            since_ms: stat.ctime_ms,
+            is_exact: true,
+            partition: None,
+            running: None,
+            stalled: None,
+            data: None,
+        }
+    }
+
+    pub(crate) fn age(&self, now_ms: u64) -> Option<Duration> {
+        (self.since_ms > 0).then(|| Duration::from_millis(now_ms.saturating_sub(self.since_ms)))
+    }
+
+    /// Formats the age, with `<=` if it is an upper bound.
+    pub(crate) fn age_text(&self, now_ms: u64) -> String {
+        let bound = if self.is_exact { "" } else { "<=" };
+        let seconds = |age: Duration| {
+            if age.as_secs() == 0 {
+                "<1s".to_owned()
+            } else {
+                format!("{bound}{}", format::duration(age))
+            }
+        };
+        self.age(now_ms).map_or("?".to_owned(), seconds)
+    }
+
+    /// Returns whether it stands in for a claim that is being evicted.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        is_placeholder(self.path.name())
+    }
+}

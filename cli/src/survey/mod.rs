@@ -1,0 +1,149 @@
+//! The state of all jobs, as the tree shows it (docs/design/operating.md, "Discovery").
+
+mod assemble;
+mod index;
+mod instances;
+mod job;
+mod problems;
+
+use std::{
+    collections::BTreeMap,
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::{Consistency, Path, service::operating::drain_markers};
+
+use self::index::Index;
+pub(crate) use self::{
+    instances::Instances,
+    job::{Claim, Job, Kind, ScheduleState},
+    problems::{Problem, ProblemKind},
+};
+use crate::{ended::Failure, fleet::Fleet, format};
+
+pub(crate) struct Survey {
+    /// The time at which it was taken, in milliseconds since the Unix epoch.
+    pub(crate) now_ms: u64,
+    /// Sorted by path.
+    pub(crate) jobs: Vec<Job>,
+    pub(crate) instances: Instances,
+    /// The names that are drained.
+    pub(crate) drained: Vec<String>,
+    /// The number of znodes whose subtrees an ACL hides.
+    pub(crate) unreadable: u64,
+}
+
+/// Takes repeated surveys of one subtree.
+pub(crate) struct Surveyor {
+    root: Path,
+    last_scan: Option<Scan>,
+    /// The subtrees of the jobs that the last scan has found.
+    known: Vec<Path>,
+    /// The time at which each election has last had a candidate. Without one it leaves no trace.
+    elections: BTreeMap<Path, Instant>,
+}
+
+struct Scan {
+    ended_at: Instant,
+    duration: Duration,
+    znodes: u64,
+    unreadable: u64,
+}
+
+impl Survey {
+    /// Takes a survey on which a command can act. A new session needs a moment for its record.
+    pub(crate) fn settled(fleet: &mut Fleet<'_>, root: &Path) -> Result<Self, Failure> {
+        let survey = Surveyor::new(root.clone()).survey(fleet)?;
+        let is_new = |claim: &Claim| {
+            survey.instances.record_of(claim).is_none()
+                && claim.age(survey.now_ms).is_none_or(|age| age < RECORD_DELAY)
+        };
+        if !survey.jobs.iter().flat_map(Job::claims).any(is_new) {
+            return Ok(survey);
+        }
+        thread::sleep(RECORD_DELAY);
+        Surveyor::new(root.clone()).survey(fleet)
+    }
+
+    pub(crate) fn job(&self, path: &Path) -> Option<&Job> {
+        let index = self.jobs.binary_search_by(|job| job.path.cmp(path)).ok()?;
+        Some(&self.jobs[index])
+    }
+}
+
+impl Surveyor {
+    pub(crate) fn new(root: Path) -> Self {
+        Self { root, last_scan: None, known: Vec::new(), elections: BTreeMap::new() }
+    }
+
+    pub(crate) fn survey(&mut self, fleet: &mut Fleet<'_>) -> Result<Survey, Failure> {
+        let client = fleet.client.clone();
+        let mut instances = Instances::read(&client, Consistency::Linearizable)?;
+        let mut index = Index::new(instances.failed_checksums());
+        let scans_all = self.is_scan_due();
+        if scans_all {
+            let start = Instant::now();
+            index.scan(&client, &[self.root.clone(), index::kazoo_mutex(&self.root)])?;
+            let Index { znodes, unreadable, .. } = index;
+            let duration = start.elapsed();
+            self.last_scan = Some(Scan { ended_at: Instant::now(), duration, znodes, unreadable });
+        } else {
+            index.scan(&client, &self.known)?;
+        }
+        let mut jobs = assemble::jobs(&client, index)?;
+        self.add_vacant_elections(&mut jobs);
+        jobs.sort_by(|one, other| one.path.cmp(&other.path));
+        if scans_all {
+            self.known = index::outermost(jobs.iter().flat_map(Job::subtrees));
+        }
+        let now_ms = format::now_ms();
+        let failures = instances.recent_failures(now_ms);
+        for job in &mut jobs {
+            job.holders.iter_mut().for_each(|claim| instances.describe(claim, now_ms));
+            job.problems = problems::find(job, &instances, &failures, now_ms);
+        }
+        if jobs.iter().flat_map(Job::claims).any(|claim| instances.record_of(claim).is_none()) {
+            // Without the permission for this, such holders are shown by their sessions.
+            fleet.loads().iter().for_each(|loads| instances.add_connections(loads));
+            assemble::read_data(&client, &mut jobs, &instances);
+        }
+        let markers = index::children(&client, drain_markers(), Consistency::Linearizable)?;
+        let drained = markers.into_iter().map(|marker| marker.name).collect();
+        let unreadable = self.last_scan.as_ref().map_or(0, |scan| scan.unreadable);
+        Ok(Survey { now_ms, jobs, instances, drained, unreadable })
+    }
+
+    /// Returns whether to look for new jobs. That takes a small share of the time, unless reading
+    /// the known ones would cost as much.
+    fn is_scan_due(&self) -> bool {
+        self.last_scan.as_ref().is_none_or(|scan| {
+            scan.ended_at.elapsed() >= scan.duration * SCAN_PAUSE_FACTOR
+                || scan.znodes <= SMALL_TREE_ZNODES + ZNODES_PER_REQUEST * self.known.len() as u64
+        })
+    }
+
+    fn add_vacant_elections(&mut self, jobs: &mut Vec<Job>) {
+        let now = Instant::now();
+        let mut vacant = self.elections.clone();
+        for job in jobs.iter() {
+            vacant.remove(&job.path);
+            if matches!(job.kind, Kind::Election) && !job.holders.is_empty() {
+                self.elections.insert(job.path.clone(), now);
+            }
+        }
+        self.elections.retain(|_, seen| seen.elapsed() < ELECTION_MEMORY);
+        jobs.extend(vacant.into_keys().map(|path| Job::new(path, Kind::Election)));
+    }
+}
+
+/// The interval of `jobs --watch` and of the page.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// A service writes its record within half a second, and changes it at most once a second.
+const RECORD_DELAY: Duration = Duration::from_millis(1_500);
+const SCAN_PAUSE_FACTOR: u32 = 50;
+const SMALL_TREE_ZNODES: u64 = 10_000;
+/// The znodes that a scan reads in the time of one request.
+const ZNODES_PER_REQUEST: u64 = 20;
+/// An election that has had no candidate for this long was probably retired.
+const ELECTION_MEMORY: Duration = Duration::from_secs(3_600);

@@ -1,0 +1,33 @@
+//! The problems of jobs in Prometheus's format. They are known even if every instance is dead.
+
+use std::fmt::Write as _;
+
+use metrics_exporter_prometheus::formatting::{
+    sanitize_label_value, write_help_line, write_type_line,
+};
+
+use super::state::Latest;
+
+pub(super) fn render(latest: &Latest) -> String {
+    let mut text = String::new();
+    let survey = latest.survey.as_ref().filter(|_| latest.staleness().is_none());
+    let mut gauge = |name: &str, help: &str, samples: Vec<(String, u8)>| {
+        write_help_line(&mut text, name, None, None, help);
+        write_type_line(&mut text, name, None, None, "gauge");
+        for (labels, value) in samples {
+            let _ = writeln!(text, "{name}{labels} {value}");
+        }
+    };
+    let is_fresh = vec![(String::new(), survey.is_some().into())];
+    gauge("quorate_jobs_fresh", "1 while the state of the jobs is up to date", is_fresh);
+    let jobs = survey.iter().flat_map(|survey| &survey.value.jobs);
+    let problems = jobs.flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
+    let problems = problems.take(SERIES_MAX).map(|(job, problem)| {
+        let path = sanitize_label_value(&job.path.as_str().replace('\\', "\\\\"));
+        (format!("{{path=\"{path}\",problem=\"{}\"}}", problem.kind.name()), 1)
+    });
+    gauge("quorate_job_problem", "1 for each problem of a job", problems.collect());
+    text
+}
+
+const SERIES_MAX: usize = 1_000;

@@ -1,0 +1,83 @@
+//! The `ui` command: a read-only page about a cluster (docs/design/operating.md, "The page").
+
+mod access;
+mod metrics;
+mod page;
+mod state;
+mod views;
+
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+
+use clap::Args;
+use serde_json::json;
+
+use self::{
+    access::Token,
+    page::{Query, View},
+    state::State,
+};
+use crate::{
+    cluster::Cluster,
+    ended::Failure,
+    fleet::Fleet,
+    http::{self, Request, Response, Server},
+    print,
+};
+
+#[derive(Args)]
+pub(crate) struct Ui {
+    /// Loopback address to listen on; use an SSH tunnel to reach it from another machine
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:0")]
+    #[arg(value_parser = access::loopback)]
+    listen: SocketAddr,
+    /// File with the secret part of the URL, of at least 16 letters and digits [default: random]
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl Ui {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let token = self.token_file.as_deref().map_or_else(Token::random, Token::read)?;
+        let mut fleet = Fleet::new(cluster, cluster.client()?);
+        let failed = |error| Failure::failed(format!("cannot listen on {}: {error}", self.listen));
+        let listener = http::bind(self.listen).map_err(failed)?;
+        let url = format!("http://{}/{}/", listener.local_addr().map_err(failed)?, token.as_str());
+        let state = Arc::new(State::new(fleet.client.clone(), cluster.addresses().join(", ")));
+        let shared = Arc::clone(&state);
+        let handler = move |request: &Request| Response {
+            headers: HEADERS,
+            ..answer(request, &token, &shared)
+        };
+        Server::new(handler).spawn(listener).map_err(failed)?;
+        print::result(cluster.json, &json!({ "url": url }), &url)?;
+        state.poll(&mut fleet)
+    }
+}
+
+fn answer(request: &Request, token: &Token, state: &State) -> Response {
+    let Some(target) = token.admit(request) else {
+        return Response::text("403 Forbidden", "use the URL that `quorate ui` has printed\n");
+    };
+    let (name, query) = target.split_once('?').unwrap_or((target, ""));
+    let ok =
+        |content_type, body: String| Response { content_type, ..Response::text("200 OK", body) };
+    match (name, View::named(name)) {
+        (_, Some(view)) => ok(
+            "text/html; charset=utf-8",
+            page::render(view, &Query::parse(query), state).into_string(),
+        ),
+        ("style.css", _) => ok("text/css; charset=utf-8", include_str!("style.css").to_owned()),
+        ("refresh.js", _) => {
+            ok("text/javascript; charset=utf-8", include_str!("refresh.js").to_owned())
+        }
+        ("icon.svg", _) => ok("image/svg+xml", include_str!("icon.svg").to_owned()),
+        ("metrics", _) => Response::text("200 OK", metrics::render(&state.latest())),
+        _ => Response::text("404 Not Found", "there is no such page\n"),
+    }
+}
+
+/// The page uses only its own files, cannot be framed, and leaves its URL and data nowhere.
+const HEADERS: &str = "Content-Security-Policy: default-src 'none'; style-src 'self'; \
+    script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; \
+    frame-ancestors 'none'\r\nX-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\n\
+    Cross-Origin-Resource-Policy: same-origin\r\nCache-Control: no-store\r\n";

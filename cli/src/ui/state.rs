@@ -1,0 +1,124 @@
+//! The data of the page, which one thread keeps up to date for all browsers.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::{Client, Error, Path};
+
+use crate::{
+    clients::{Rate, rates},
+    du::Usage,
+    fleet::{Fleet, Loads, Statuses},
+    survey::{REFRESH_INTERVAL, Survey, Surveyor},
+};
+
+pub(super) struct State {
+    pub(super) client: Client,
+    pub(super) addresses: String,
+    latest: Mutex<Latest>,
+    /// The subtree that was measured last. The lock allows one scan at a time.
+    usage: Mutex<Option<Sample<Usage>>>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Latest {
+    pub(super) survey: Option<Sample<Survey>>,
+    pub(super) statuses: Option<Sample<Statuses>>,
+    pub(super) rates: Arc<Vec<Rate>>,
+    /// The members whose clients are unknown, each with the reason.
+    pub(super) missing_rates: Vec<String>,
+    /// The reason why the last survey has failed.
+    pub(super) error: Option<String>,
+}
+
+pub(super) struct Sample<T> {
+    pub(super) value: Arc<T>,
+    pub(super) taken_at: Instant,
+    /// The time that it took.
+    duration: Duration,
+}
+
+impl State {
+    pub(super) fn new(client: Client, addresses: String) -> Self {
+        Self { client, addresses, latest: Mutex::default(), usage: Mutex::default() }
+    }
+
+    pub(super) fn latest(&self) -> Latest {
+        lock(&self.latest).clone()
+    }
+
+    pub(super) fn poll(&self, fleet: &mut Fleet<'_>) -> ! {
+        let mut surveyor = Surveyor::new(Path::root());
+        let mut earlier: Option<(Loads, Instant)> = None;
+        loop {
+            // A member answers these without a quorum, so they explain a survey that fails.
+            if let Ok(statuses) = Sample::take(|| fleet.statuses()) {
+                lock(&self.latest).statuses = Some(statuses);
+                let loads = fleet.loads().unwrap_or_default();
+                self.set_rates(earlier.as_ref(), &loads);
+                earlier = Some((loads, Instant::now()));
+            }
+            let survey = Sample::take(|| surveyor.survey(fleet));
+            let mut latest = lock(&self.latest);
+            latest.error = survey.as_ref().err().map(ToString::to_string);
+            latest.survey = survey.ok().or(latest.survey.take());
+            drop(latest);
+            thread::sleep(REFRESH_INTERVAL);
+        }
+    }
+
+    fn set_rates(&self, earlier: Option<&(Loads, Instant)>, loads: &Loads) {
+        let rates = earlier.map(|(earlier, taken_at)| rates(earlier, loads, taken_at.elapsed()));
+        let missing = loads.iter().filter_map(|(member, loads)| {
+            Some(format!("The clients of member {member} are missing: {}", loads.as_ref().err()?))
+        });
+        let mut latest = lock(&self.latest);
+        latest.rates = Arc::new(rates.unwrap_or_default());
+        latest.missing_rates = missing.collect();
+    }
+
+    /// Measures a subtree. Reloading its page spends at most a tenth of the time on scans.
+    pub(super) fn usage(&self, path: &Path) -> Result<Sample<Usage>, Error> {
+        let mut last = lock(&self.usage);
+        let is_fresh = |last: &&Sample<Usage>| {
+            last.value.path == *path && last.taken_at.elapsed() < 10 * last.duration
+        };
+        if let Some(fresh) = last.as_ref().filter(is_fresh) {
+            return Ok(fresh.clone());
+        }
+        let usage = Sample::take(|| Usage::measure(&self.client, path, 1, CHILDREN_MAX))?;
+        Ok(last.insert(usage).clone())
+    }
+}
+
+impl Latest {
+    /// Returns the age of the jobs if they are out of date.
+    pub(super) fn staleness(&self) -> Option<Duration> {
+        let survey = self.survey.as_ref()?;
+        let age = survey.taken_at.elapsed();
+        (self.error.is_some() || age > 3 * REFRESH_INTERVAL + survey.duration).then_some(age)
+    }
+}
+
+impl<T> Sample<T> {
+    fn take<E>(take: impl FnOnce() -> Result<T, E>) -> Result<Self, E> {
+        let start = Instant::now();
+        let value = Arc::new(take()?);
+        Ok(Self { value, taken_at: Instant::now(), duration: start.elapsed() })
+    }
+}
+
+impl<T> Clone for Sample<T> {
+    fn clone(&self) -> Self {
+        Self { value: Arc::clone(&self.value), ..*self }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const CHILDREN_MAX: usize = 100;

@@ -1,0 +1,121 @@
+//! The grid of a group's partitions, and the timeline of a schedule's runs.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use quorate::service::operating::{Run, RunOutcome};
+
+use super::holder_link;
+use crate::{
+    format,
+    survey::{Claim, Job, ScheduleState, Survey},
+};
+
+/// Renders the first `cells_max` partitions, with one colour for each owner.
+pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Markup {
+    let owners = job.holders_by_session();
+    let is_stalled = |claims: &[&Claim]| claims.iter().any(|claim| claim.stalled.is_some());
+    let mut cells = BTreeMap::new();
+    let mut classes = Vec::new();
+    for (index, claims) in owners.values().enumerate() {
+        // The jobs of one call share a task, so one that blocks holds up the others.
+        classes.push(format!(
+            "c{}{}",
+            index % COLOURS,
+            if is_stalled(claims) { " stalled" } else { "" }
+        ));
+        cells.extend(claims.iter().filter_map(|claim| Some((claim.partition?, (index, *claim)))));
+    }
+    let shown = count.min(cells_max);
+    let is_numbered = shown <= NUMBERED_MAX;
+    let vacant = (count as usize).saturating_sub(job.holders.len());
+    html! {
+        .grid.dense[!is_numbered] role="img" aria-label="The partitions by owner" {
+            @for partition in 0..shown {
+                @let cell = cells.get(&partition);
+                @let owner = cell.filter(|_| is_numbered);
+                @let owner = owner.map(|(_, claim)| survey.instances.label_of(claim));
+                i class=(cell.map_or("vacant", |(index, _)| &classes[*index]))
+                    title=(owner.unwrap_or_else(|| partition.to_string())) {
+                    @if is_numbered { (partition) }
+                }
+            }
+        }
+        @if shown < count { p.quiet { "The first " (shown) " of " (count) " partitions." } }
+        ul.legend {
+            @for (claims, class) in owners.values().zip(&classes).take(LEGEND_MAX) {
+                li {
+                    i class=(class) {}
+                    (holder_link(claims[0], survey))
+                    b { (times(claims.len())) }
+                }
+            }
+            @if owners.len() > LEGEND_MAX { li { "and " (owners.len() - LEGEND_MAX) " more" } }
+            @if vacant > 0 { li { i.vacant {} "no owner" b { (times(vacant)) } } }
+        }
+    }
+}
+
+/// Renders the recent runs, the present and the next due times, on one axis.
+pub(super) fn timeline(job: &Job, schedule: &ScheduleState, now_ms: u64) -> Markup {
+    let running = job.holders.first().and_then(|claim| claim.running);
+    let running_ms = running.map(|age| now_ms.saturating_sub(format::millis(age)));
+    let upcoming: Vec<u64> = schedule.upcoming.iter().copied().take(UPCOMING_SHOWN).collect();
+    let starts = schedule.runs.iter().map(|run| run.started_ms).chain(running_ms);
+    let times = starts.chain(upcoming.iter().copied());
+    let first = times.clone().fold(now_ms.saturating_sub(1_000), u64::min);
+    let last = times.fold(now_ms, u64::max);
+    let share = |span: u64| 96.0 * span as f64 / (last - first).max(1) as f64;
+    let position = |time: u64| format!("{:.2}%", 2.0 + share(time - first));
+    let width = |span: u64| format!("{:.2}%", share(span).clamp(1.2, 96.0));
+    html! {
+        svg.timeline width="100%" height="58" role="img" aria-label="The recent and next runs" {
+            line.axis x1="0" x2="100%" y1="22" y2="22" {}
+            @for due in upcoming {
+                circle.due cx=(position(due)) cy="22" r="5" { title { "due " (format::time(due)) } }
+            }
+            @for run in &schedule.runs {
+                rect class=(outcome_class(run.outcome)) x=(position(run.started_ms)) y="10" rx="3"
+                    width=(width(format::millis(run.duration))) height="24"
+                    { title { (describe(run)) } }
+            }
+            @if let Some(started) = running_ms {
+                rect.running x=(position(started)) y="10" rx="3"
+                    width=(width(now_ms - started)) height="24" {
+                    title { "running" }
+                }
+            }
+            line.now x1=(position(now_ms)) x2=(position(now_ms)) y1="2" y2="40" { title { "now" } }
+            text x="0" y="54" { (format::relative(first, now_ms)) }
+            text x="100%" y="54" text-anchor="end" {
+                @if last > now_ms { (format::relative(last, now_ms)) } @else { "now" }
+            }
+        }
+        ul.legend {
+            li { i.ok {} "ok" } li { i.failed {} "failed" } li { i.interrupted {} "interrupted" }
+            li { i.running {} "running" } li { i.due {} "due" }
+        }
+    }
+}
+
+fn times(count: usize) -> String {
+    format!("\u{d7}{count}")
+}
+
+fn outcome_class(outcome: RunOutcome) -> &'static str {
+    match outcome {
+        RunOutcome::Ok => "ok",
+        RunOutcome::Interrupted => "interrupted",
+        RunOutcome::Failed | RunOutcome::TimedOut | RunOutcome::GivenUp => "failed",
+    }
+}
+
+fn describe(run: &Run) -> String {
+    crate::jobs::text::run_cells(run)[1..].join("  ")
+}
+
+/// The number of colours in style.css.
+const COLOURS: usize = 8;
+const NUMBERED_MAX: u32 = 128;
+const LEGEND_MAX: usize = 24;
+const UPCOMING_SHOWN: usize = 3;

@@ -1,0 +1,125 @@
+//! The instances with their claims, and the clients with their load.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use quorate::SessionId;
+
+use super::{command, head, job_link, paginate, table};
+use crate::{
+    clients::Rate,
+    format,
+    survey::{Job, Survey},
+    ui::{
+        page::{Query, View},
+        state::Latest,
+    },
+};
+
+/// The jobs of one session.
+#[derive(Default)]
+struct Work<'a> {
+    /// Each with its number of claims.
+    held: Vec<(&'a Job, usize)>,
+    waits: usize,
+    is_stalled: bool,
+}
+
+pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> Markup {
+    let instances = &survey.instances;
+    let is_selected = |(session, work): &(SessionId, Work<'_>)| {
+        instances.matches(*session, &query.filter)
+            || instances.label(Some(*session)).contains(&query.filter)
+            || work.held.iter().any(|(job, _)| job.path.as_str().contains(&query.filter))
+    };
+    let mut selected: Vec<_> = work(survey).into_iter().filter(is_selected).collect();
+    selected.sort_by_cached_key(|(session, work)| {
+        (work.held.is_empty(), instances.label(Some(*session)))
+    });
+    let (rows, links) = paginate(&selected, View::Instances, query);
+    html! {
+        section #instances {
+            h2 { "Instances" small { (selected.len()) } }
+            .scroll { table {
+                (head(&["Instance", "Holds", "Waits", "TTL", "Version", "Session"]))
+                tbody { @for (session, work) in rows { (row(*session, work, survey)) } }
+            } }
+            (links)
+            @if let [(session, _)] = rows {
+                ul.commands {
+                    @if let Some(record) = instances.record(*session) {
+                        li {
+                            span { "Move its work away" }
+                            (command(&["drain", "--", &record.name]))
+                        }
+                    }
+                    li {
+                        span { "Take its claims if it hangs" }
+                        (command(&["evict", "--instance", &session.to_string()]))
+                    }
+                }
+            }
+        }
+        section #clients {
+            h2 { "Busiest clients" }
+            @let busiest = latest.rates.iter().take(CLIENTS_MAX);
+            (table(&Rate::HEADS, busiest.map(|rate| rate.cells(instances))))
+            @for missing in &latest.missing_rates { p.quiet { (missing) } }
+        }
+    }
+}
+
+fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
+    let mut sessions: BTreeMap<SessionId, Work<'_>> =
+        survey.instances.records().map(|(session, _)| (session, Work::default())).collect();
+    for job in &survey.jobs {
+        for (session, claims) in job.holders_by_session() {
+            let Some(session) = session else { continue };
+            let work = sessions.entry(session).or_default();
+            work.held.push((job, claims.len()));
+            work.is_stalled |= claims.iter().any(|claim| claim.stalled.is_some());
+        }
+        for session in job.waiters.iter().filter_map(|claim| claim.session) {
+            sessions.entry(session).or_default().waits += 1;
+        }
+    }
+    sessions.values_mut().for_each(|work| work.held.sort_by_key(|(job, _)| !job.can_move()));
+    sessions
+}
+
+fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
+    let record = survey.instances.record(session);
+    html! {
+        tr {
+            td {
+                a href=(View::Instances.link(&[("q", &session.to_string())])) {
+                    (survey.instances.label(Some(session)))
+                }
+                @if work.is_stalled { " " span.badge.bad { "stalled" } }
+                @if record.is_some_and(|record| survey.drained.contains(&record.name)) {
+                    " " span.badge.notice { "drained" }
+                }
+            }
+            td.claims {
+                @for (job, claims) in work.held.iter().take(HELD_MAX) {
+                    span {
+                        (job_link(&job.path))
+                        @if *claims > 1 { span.quiet { " \u{d7}" (claims) } }
+                    }
+                }
+                @if work.held.len() > HELD_MAX {
+                    a href=(View::Jobs.link(&[("q", &session.to_string())])) {
+                        "and " (work.held.len() - HELD_MAX) " more"
+                    }
+                }
+            }
+            td { (work.waits) }
+            td { (record.map(|record| format::duration(record.ttl)).unwrap_or_default()) }
+            td { (record.map(|record| format::text(&record.version, 20)).unwrap_or_default()) }
+            td.path { (session) }
+        }
+    }
+}
+
+const CLIENTS_MAX: usize = 20;
+const HELD_MAX: usize = 6;

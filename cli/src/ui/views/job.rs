@@ -1,0 +1,77 @@
+//! One job, with its queue, its partitions or its runs.
+
+use maud::{Markup, html};
+use quorate::Path;
+
+use super::{badge, charts, command, paginate, table};
+use crate::{
+    format,
+    jobs::text::{QUEUE_HEADS, RUN_HEADS, queue, run_cells},
+    survey::{Job, Kind, Survey},
+    ui::page::{Query, View},
+};
+
+pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
+    let title = format::text(&query.path, 200);
+    let Some(job) = Path::new(&query.path).ok().and_then(|path| survey.job(&path)) else {
+        return html! { h1.path { (title) } p.quiet { "No job is at this path now." } };
+    };
+    let queue = queue(job, survey);
+    let (rows, links) = paginate(&queue, View::Job, query);
+    html! {
+        h1 { span.path { (title) } span.kind { (job.kind.name()) } }
+        p.quiet { (job.remarks(survey.now_ms).join(", ")) }
+        @if !job.problems.is_empty() {
+            section #problems { ul.problems {
+                @for problem in &job.problems { li { (badge(problem)) span { (problem.detail) } } }
+            } }
+        }
+        @match &job.kind {
+            Kind::Partitions { count } => {
+                section {
+                    h2 { "Partitions" small { (count) } }
+                    (charts::grid(job, *count, survey, u32::MAX))
+                }
+            }
+            Kind::Schedule(schedule) => {
+                section {
+                    h2 { "Runs" }
+                    (charts::timeline(job, schedule, survey.now_ms))
+                    (table(&RUN_HEADS, schedule.runs.iter().rev().map(run_cells)))
+                }
+            }
+            _ => {}
+        }
+        section #queue {
+            h2 {
+                @if job.members.is_empty() { "Queue" } @else { "Members" }
+                small { (queue.len()) }
+            }
+            (table(&QUEUE_HEADS, rows.iter().cloned()))
+            (links)
+        }
+        section { h2 { "Commands" } ul.commands { (commands(job)) } }
+    }
+}
+
+fn commands(job: &Job) -> Markup {
+    let path = job.path.as_str();
+    let holder = job.holders.iter().find(|claim| claim.stalled.is_some()).or(job.holders.first());
+    html! {
+        @if let Kind::Schedule(schedule) = &job.kind {
+            @if schedule.paused_ms.is_some() {
+                li { span { "Resume it" } (command(&["schedule", "resume", path])) }
+            } @else {
+                li { span { "Pause it" } (command(&["schedule", "pause", path])) }
+            }
+            li { span { "Run it now" } (command(&["schedule", "run", path])) }
+        }
+        @if let Some(session) = holder.and_then(|claim| claim.session) {
+            li {
+                span { "Take it from a holder that hangs" }
+                (command(&["evict", path, "--instance", &session.to_string()]))
+            }
+        }
+        li { span { "Follow it in a terminal" } (command(&["jobs", path, "--watch"])) }
+    }
+}

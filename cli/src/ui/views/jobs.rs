@@ -1,0 +1,162 @@
+//! The first page: the problems, and then all jobs.
+
+use maud::{Markup, html};
+
+use super::{badge, charts, command, head, holder_link, job_link, paginate};
+use crate::{
+    format,
+    jobs::text::oldest,
+    status::troubles,
+    survey::{Job, Kind, Survey},
+    ui::{
+        page::{Query, View},
+        state::Latest,
+    },
+};
+
+pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
+    let statuses = latest.statuses.iter().flat_map(|statuses| statuses.value.all());
+    let mut troubles: Vec<String> = statuses.flat_map(troubles).collect();
+    troubles.sort();
+    troubles.dedup();
+    let survey = latest.survey.as_ref().map(|survey| &*survey.value);
+    let Some(survey) = survey else { return cluster_problems(&troubles) };
+    let mut jobs: Vec<&Job> =
+        survey.jobs.iter().filter(|job| matches(job, survey, &query.filter)).collect();
+    // Thousands of locks must not bury the work that runs for long.
+    jobs.sort_by_key(|job| (job.problems.is_empty(), !job.can_move()));
+    let (rows, links) = paginate(&jobs, View::Jobs, query);
+    let charts: Vec<Markup> =
+        rows.iter().filter_map(|job| chart(job, survey)).take(CHARTS_MAX).collect();
+    html! {
+        (problems(survey, &troubles, latest.staleness().is_none()))
+        section #jobs {
+            h2 { "Jobs" small { (jobs.len()) } }
+            @if jobs.is_empty() {
+                p.quiet {
+                    @if query.filter.is_empty() { "No job is running or waiting." }
+                    @else { "No job matches the filter." }
+                }
+            } @else {
+                .scroll { table {
+                    (head(&["Path", "Kind", "Holder", "Held", "Waiting", "Note"]))
+                    tbody { @for job in rows { (row(job, survey)) } }
+                } }
+            }
+            (links)
+            @if survey.unreadable > 0 {
+                p.quiet { "ACLs hide the contents of " (survey.unreadable) " znodes." }
+            }
+        }
+        .cards { @for chart in charts { (chart) } }
+    }
+}
+
+fn matches(job: &Job, survey: &Survey, filter: &str) -> bool {
+    job.path.as_str().contains(filter)
+        || job.kind.name() == filter
+        || job.claims().any(|claim| {
+            claim.session.is_some_and(|session| survey.instances.matches(session, filter))
+                || survey
+                    .instances
+                    .record_of(claim)
+                    .is_some_and(|record| record.name.contains(filter))
+        })
+}
+
+fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
+    let found =
+        survey.jobs.iter().flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
+    let mut found: Vec<_> = found.collect();
+    found.sort_by_key(|(_, problem)| problem.kind);
+    let count = troubles.len() + found.len() + survey.drained.len();
+    html! {
+        @if count > 0 {
+            section #problems {
+                h2 { "Problems" small { (count) } }
+                ul.problems {
+                    (trouble_items(troubles))
+                    @for (job, problem) in found.iter().take(PROBLEMS_MAX) {
+                        li { (badge(problem)) (job_link(&job.path)) span { (problem.detail) } }
+                    }
+                    @if found.len() > PROBLEMS_MAX {
+                        li {
+                            "and " (found.len() - PROBLEMS_MAX) " more:"
+                            (command(&["jobs", "--problems"]))
+                        }
+                    }
+                    @for name in survey.drained.iter().take(PROBLEMS_MAX) {
+                        li {
+                            span.badge.notice { "drained" }
+                            b { (format::text(name, 128)) }
+                            (command(&["undrain", "--", name]))
+                        }
+                    }
+                }
+            }
+        } @else if is_fresh {
+            p #problems .healthy {
+                "No problems: nothing is vacant, stalled, overdue, failed or paused."
+            }
+        }
+    }
+}
+
+fn cluster_problems(troubles: &[String]) -> Markup {
+    html! {
+        @if !troubles.is_empty() {
+            section #problems { h2 { "Problems" } ul.problems { (trouble_items(troubles)) } }
+        }
+    }
+}
+
+fn trouble_items(troubles: &[String]) -> Markup {
+    html! {
+        @for trouble in troubles {
+            li { a.badge.bad href="cluster" { "cluster" } span { (format::text(trouble, 400)) } }
+        }
+    }
+}
+
+fn row(job: &Job, survey: &Survey) -> Markup {
+    let holders = job.holders_by_session();
+    let first = holders.values().next().map(|claims| oldest(claims));
+    let mut remarks = job.remarks(survey.now_ms);
+    if let Kind::Partitions { count } = job.kind {
+        remarks.push(format!("{} of {count} owned", job.holders.len()));
+    }
+    html! {
+        tr {
+            td { (job_link(&job.path)) }
+            td { span.kind { (job.kind.name()) } }
+            td {
+                @if let Some(claim) = first { (holder_link(claim, survey)) }
+                @else { span.quiet { "nobody" } }
+                @if holders.len() > 1 { span.quiet { " and " (holders.len() - 1) " more" } }
+            }
+            td { (first.map(|claim| claim.age_text(survey.now_ms)).unwrap_or_default()) }
+            td {
+                @if let Some(next) = job.waiters.first() {
+                    (job.waiters.len()) span.quiet { " next: " (survey.instances.label_of(next)) }
+                }
+            }
+            td {
+                @for problem in &job.problems { (badge(problem)) " " }
+                span.quiet { (remarks.join(", ")) }
+            }
+        }
+    }
+}
+
+fn chart(job: &Job, survey: &Survey) -> Option<Markup> {
+    let chart = match &job.kind {
+        Kind::Partitions { count } => charts::grid(job, *count, survey, CELLS_MAX),
+        Kind::Schedule(schedule) => charts::timeline(job, schedule, survey.now_ms),
+        _ => return None,
+    };
+    Some(html! { section { h2 { (job_link(&job.path)) small { (job.kind.name()) } } (chart) } })
+}
+
+const PROBLEMS_MAX: usize = 20;
+const CHARTS_MAX: usize = 12;
+const CELLS_MAX: u32 = 1_024;

@@ -1,0 +1,152 @@
+//! The commands for jobs, on holders without a name and under ACLs. tests/operating plays the rest.
+
+use std::{process::Output, thread, time::Duration};
+
+use fixtures::cluster::Founders;
+use quorate::{
+    CreateMode, Member, Path,
+    recipes::Layout,
+    service::Schedule,
+    tree::{Acl, Grant, Principal, Rights},
+};
+use serde_json::Value;
+use tempfile::TempDir;
+use testkit::wait;
+
+use crate::{processes::assert_exit, server::quorate};
+
+struct Operated {
+    member: Member,
+    _data: TempDir,
+}
+
+impl Operated {
+    fn start() -> Self {
+        let data = TempDir::new().expect("a directory");
+        let member = Founders::new("operated", 1, data.path()).start(|builder| builder).remove(0);
+        member.ready().wait().expect("it is alone");
+        Self { member, _data: data }
+    }
+
+    fn run(&self, arguments: &[&str]) -> Output {
+        let address = self.member.transport().local_addr().to_string();
+        quorate().args(["--connect", &address]).args(arguments).output().expect("it runs")
+    }
+
+    fn json(&self, arguments: &[&str]) -> Vec<Value> {
+        let output = self.run(&[arguments, &["--json"]].concat());
+        assert!(output.status.success(), "{output:?}");
+        let lines = String::from_utf8(output.stdout).expect("text");
+        lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    }
+
+    fn restrict(&self, text: &str, rights: Rights) {
+        let acl = Acl::new([Grant { principal: Principal::World, rights }]).expect("one entry");
+        self.member.client().set_acl(&path(text), acl, None).wait().expect("it is open");
+    }
+}
+
+fn path(text: &str) -> Path {
+    text.parse().expect("it is valid")
+}
+
+#[test]
+fn every_recipe_is_found_with_its_holders_and_waiters() {
+    let cluster = Operated::start();
+    let service = cluster.member.service();
+    let kazoo = service.with_layout(Layout::Kazoo);
+    let locks = [
+        ("/rw", service.read_lock("/rw")),
+        ("/rw", service.read_lock("/rw")),
+        ("/rw", service.write_lock("/rw")),
+        ("/rw", service.read_lock("/rw")),
+        ("/curator", service.permits("/curator", 3, 2)),
+        ("/curator", service.permits("/curator", 3, 2)),
+        ("/kazoo", kazoo.semaphore("/kazoo", 1)),
+        ("/kazoo", kazoo.semaphore("/kazoo", 1)),
+        ("/a/leader", kazoo.lock("/a/leader")),
+    ];
+    for (root, lock) in locks {
+        let before = cluster.json(&["jobs", root]);
+        let claims = |jobs: &[Value]| {
+            let count = |key| jobs.first().and_then(|job| job[key].as_array()).map_or(0, Vec::len);
+            count("holders") + count("waiters")
+        };
+        thread::spawn(move || lock.run(|_| std::future::pending::<()>()).wait());
+        wait::until("the claim", || claims(&cluster.json(&["jobs", root])) > claims(&before));
+    }
+    let arrival = service.barrier("/gate", 2);
+    thread::spawn(move || arrival.wait());
+    service.put("/not/a/job/last", "12345678").wait().expect("it is open");
+    let summary = |job: &Value| {
+        let count = |key: &str| job[key].as_array().expect("a list").len();
+        format!("{} {} {} {}", job["path"], job["kind"], count("holders"), count("waiters"))
+            .replace('"', "")
+    };
+    let expected = [
+        "/a/leader lock 1 0",
+        "/curator semaphore 2 1",
+        "/gate barrier 0 1",
+        "/kazoo semaphore 1 1",
+        "/rw rw-lock 2 2",
+    ];
+    wait::until_ok("all jobs", || {
+        let found: Vec<String> = cluster.json(&["jobs"]).iter().map(summary).collect();
+        (found == expected).then_some(()).ok_or(format!("{found:?}"))
+    });
+}
+
+#[test]
+fn a_holder_without_a_record_is_shown_by_its_data_and_needs_a_delay() {
+    let cluster = Operated::start();
+    let client = cluster.member.client();
+    let session = client.open_session(wait::NEVER).wait().expect("there is room");
+    let _guard = session
+        .lock_with(Layout::Curator, &path("/lock"), "old \u{1b}[2J")
+        .wait()
+        .expect("it is free");
+    // A record counts only if its own session has created it.
+    let forger = client.open_session(wait::NEVER).wait().expect("there is room");
+    cluster.member.put("/quorate/sessions", "").wait().expect("it is open");
+    let record = path(&format!("/quorate/sessions/{}", session.id()));
+    let forged = "quorate:session\nname forged\nttl 1\n";
+    forger.create(&record, forged, CreateMode::Ephemeral).wait().expect("it is open");
+
+    let table = String::from_utf8(cluster.run(&["jobs"]).stdout).expect("text");
+    assert!(table.contains(&format!("session {} \"old \\u{{1b}}[2J\"", session.id())), "{table}");
+    assert_eq!(cluster.json(&["jobs"])[0]["holders"][0]["since_is_exact"], false);
+    assert_exit(&cluster.run(&["evict", "/lock"]), 2, "pass it as --delay");
+    assert_exit(&cluster.run(&["drain", "forged"]), 1, "no running instance is named");
+    assert_exit(&cluster.run(&["evict", "/nothing"]), 3, "there is no job at /nothing");
+
+    // Without the list of clients, it may be one of ZooKeeper.
+    cluster.restrict("/", Rights::READ);
+    assert_exit(&cluster.run(&["clients"]), 1, "requires the ADMIN permission");
+    assert_exit(&cluster.run(&["evict", "/lock", "--delay", "1ms"]), 1, "may not notice");
+    assert_eq!(cluster.json(&["evict", "/lock", "--delay", "1ms", "--force"])[0]["evicted"], 1);
+    assert_eq!(cluster.json(&["jobs"]), Vec::<Value>::new());
+}
+
+#[test]
+fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
+    let cluster = Operated::start();
+    let service = cluster.member.service().clone();
+    let hourly = Schedule::every(Duration::from_secs(3_600));
+    thread::spawn(move || service.schedule_blocking("/hidden/job", hourly, |_, _| {}));
+    wait::until("its leader", || {
+        cluster.json(&["jobs"]).first().is_some_and(|job| job["holders"][0]["name"].is_string())
+    });
+    let session = cluster.member.client().open_session(wait::NEVER).wait().expect("there is room");
+    let _candidate = session.campaign(&path("/hidden/job/leader"), "quorate:scheduler old");
+    wait::until("the candidate", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
+    assert_exit(&cluster.run(&["schedule", "pause", "/hidden/job"]), 1, "ignores this command");
+    assert_eq!(cluster.json(&["schedule", "/hidden/job"])[0]["paused"], false);
+    assert_eq!(cluster.json(&["schedule", "resume", "/hidden/job"])[0]["changed"], false);
+
+    cluster.restrict("/hidden", Rights::ADMIN);
+    for command in ["jobs", "du"] {
+        let output = cluster.run(&[command]);
+        assert!(!String::from_utf8_lossy(&output.stdout).contains("/job"), "{output:?}");
+        assert_exit(&output, 0, "ACLs hide the contents of 1 znodes");
+    }
+}

@@ -1,0 +1,64 @@
+//! The report of the load of each client.
+
+use std::{cmp::Reverse, mem};
+
+use super::Server;
+use crate::{
+    dispatch::routes::{Routed, Routes},
+    node::Node,
+    op::{Identities, Identity},
+    request::{ClientKind, ClientLoad, ClientLoads, Load},
+};
+
+impl Server {
+    /// Answers the remote clients that have asked for the load.
+    pub(super) fn report_loads(&mut self, node: &Node, routes: &Routes) {
+        let requests = mem::take(&mut self.remote.load_requests);
+        if requests.is_empty() {
+            return;
+        }
+        let row = |kind, sessions, load| ClientLoad {
+            kind,
+            connection: (0, 0),
+            address: String::new(),
+            sessions,
+            load,
+        };
+        let mut local = node.local_load();
+        local += routes.local_load;
+        let mut closed = self.remote.closed_load;
+        closed += self.gateways.closed_load;
+        let mut clients: Vec<_> = self.remote.loads().chain(self.gateways.loads()).collect();
+        clients.sort_unstable_by_key(|client| (Reverse(client.load.messages()), client.connection));
+        clients.truncate(CLIENTS_MAX);
+        clients.push(row(ClientKind::Local, routes.sessions.of_handles(SESSIONS_MAX), local));
+        clients.push(row(ClientKind::Closed, Vec::new(), closed));
+        let report = ClientLoads { member: node.id(), clients }.encode();
+        for (id, number) in requests {
+            self.remote.send_report(id, number, report.clone());
+        }
+    }
+}
+
+impl Load {
+    pub(super) fn count_routed(&mut self, routed: &Routed) {
+        match routed {
+            Routed::Answer(_, output) => self.count_response(output),
+            Routed::Changes(_, delivery) => self.events += delivery.events.len() as u64,
+            _ => {}
+        }
+    }
+}
+
+/// Returns the IP address among `identities`, if there is one.
+pub(super) fn ip_address(identities: &Identities) -> String {
+    let address = identities.as_slice().iter().find_map(|identity| match identity {
+        Identity::Ip(address) => Some(address.to_string()),
+        _ => None,
+    });
+    address.unwrap_or_default()
+}
+
+/// With these limits, a report is smaller than a chunk of an image.
+const CLIENTS_MAX: usize = 4_096;
+pub(super) const SESSIONS_MAX: usize = 16;

@@ -1,0 +1,103 @@
+//! The `Endpoint` implementation of a link, which serves the handles of a remote client.
+
+use std::time::Duration;
+
+use super::*;
+
+impl Endpoint for Link {
+    fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.take_request(request)
+    }
+
+    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
+        self.check_throttle(session)
+    }
+
+    fn disable_timeout(&mut self, _: SessionId, ticket: Ticket) {
+        if let Some(pending) = self.pending.get_mut(&ticket.0) {
+            pending.times_out = false;
+        }
+    }
+
+    fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+        if read.op == ReadOp::View {
+            return Err(NO_VIEW);
+        }
+        check_caller(&read.caller)?;
+        self.take_read(read)
+    }
+
+    fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
+        self.begin_watch(watch, Purpose::Events)
+    }
+
+    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
+        self.begin_watch(watch, Purpose::Claim)
+    }
+
+    fn take_shared_events(&mut self) -> EventList {
+        // Only a faulty member sends a message without events.
+        Vec::new().into()
+    }
+
+    fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
+        let purpose = if content { Purpose::Content } else { Purpose::Events };
+        Ok((self.begin_watch(watch, purpose)?, None))
+    }
+
+    fn reload(&mut self, watch: WatchId) -> bool {
+        self.reload_watch(watch.0);
+        true
+    }
+
+    fn credit(&mut self, watch: WatchId, events: u32) {
+        self.give_credit(watch, events);
+    }
+
+    fn progress(&mut self, watch: WatchId) {
+        self.request_progress(watch);
+    }
+
+    fn unwatch(&mut self, watch: WatchId) {
+        self.end_watch(watch);
+    }
+
+    fn end_scan(&mut self, zxid: Zxid) {
+        if self.is_up() && self.check_version(Release::V0_5).is_ok() {
+            self.out.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
+        }
+    }
+
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
+        if let Some(its) = self.sessions.get_mut(&session) {
+            its.short_ttl = Some(ttl);
+        }
+        self.send_short_ttl(session);
+    }
+
+    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
+        Some(self.sessions.get(&session)?.leases.get(&None)?.ttl())
+    }
+
+    fn leave_session(&mut self, session: SessionId) {
+        self.forget_session(session);
+    }
+
+    fn may_draw_again(&mut self, ticket: Ticket) {
+        if let Some(pending) = self.pending.get_mut(&ticket.0) {
+            pending.draws_again = true;
+        }
+    }
+
+    fn session_secret(&self, session: SessionId) -> Option<Secret> {
+        self.sessions.get(&session).map(|it| it.secret)
+    }
+
+    fn has_leader(&self) -> bool {
+        true
+    }
+
+    fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
+        lease_deadline(requested_at, ttl, self.options.max_drift_ppm)
+    }
+}

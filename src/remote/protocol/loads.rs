@@ -1,0 +1,62 @@
+//! The encoding of a member's clients and their load.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::{
+    id::{NodeId, SessionId},
+    proto::{ClientLoadRecord, ClientLoadsRecord},
+    request::{ClientKind, ClientLoad, ClientLoads, Load},
+};
+
+impl ClientLoads {
+    pub(crate) fn encode(&self) -> Bytes {
+        let clients = self.clients.iter().map(to_record).collect();
+        ClientLoadsRecord { member: self.member.as_u64(), clients }.encode_to_vec().into()
+    }
+
+    /// Returns `None` if `bytes` are invalid. Clients of an unknown kind are left out.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let record = ClientLoadsRecord::decode(bytes).ok()?;
+        let clients = record.clients.into_iter().filter_map(from_record).collect();
+        Some(Self { member: NodeId::new(record.member)?, clients })
+    }
+}
+
+fn to_record(client: &ClientLoad) -> ClientLoadRecord {
+    let Load { reads, writes, written_bytes, read_bytes, events } = client.load;
+    ClientLoadRecord {
+        kind: match client.kind {
+            ClientKind::Local => 1,
+            ClientKind::Remote => 2,
+            ClientKind::Gateway => 3,
+            ClientKind::Closed => 4,
+        },
+        queue: client.connection.0,
+        number: client.connection.1,
+        address: client.address.clone(),
+        sessions: client.sessions.iter().map(|session| session.as_u64()).collect(),
+        reads,
+        writes,
+        written_bytes,
+        read_bytes,
+        events,
+    }
+}
+
+fn from_record(record: ClientLoadRecord) -> Option<ClientLoad> {
+    let ClientLoadRecord { reads, writes, written_bytes, read_bytes, events, .. } = record;
+    Some(ClientLoad {
+        kind: match record.kind {
+            1 => ClientKind::Local,
+            2 => ClientKind::Remote,
+            3 => ClientKind::Gateway,
+            4 => ClientKind::Closed,
+            _ => return None,
+        },
+        connection: (record.queue, record.number),
+        address: record.address,
+        sessions: record.sessions.into_iter().filter_map(SessionId::new).collect(),
+        load: Load { reads, writes, written_bytes, read_bytes, events },
+    })
+}

@@ -1,0 +1,57 @@
+//! The name under which an operator knows an instance.
+
+use super::{Service, operating::drain_marker};
+use crate::{
+    client::{Client, Error},
+    platform::system::host_name,
+};
+
+impl Service {
+    /// Sets the name under which `quorate jobs` shows this instance, and by which `quorate drain`
+    /// selects it. The default is the name of the host.
+    ///
+    /// The name applies to all services of the same member or remote client. Set it before the
+    /// first job starts, so that a drained instance takes on no work.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::InvalidArgument`] unless `name` has up to 128 bytes and is a valid name
+    /// for a znode.
+    ///
+    /// ```no_run
+    /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// service.set_name("orders-2")
+    /// # }
+    /// ```
+    pub fn set_name(&self, name: impl Into<String>) -> Result<(), Error> {
+        let name = name.into();
+        if !is_valid(&name) {
+            let quoted: String = name.chars().take(BYTES_MAX + 1).collect();
+            let allowed = format!("1 to {BYTES_MAX} bytes, without `/` or control characters");
+            return Err(Error::invalid("name", format!("{quoted:?}"), allowed));
+        }
+        let shared = self.client().shared();
+        *shared.name.lock() = Some(name);
+        shared.name_changed.notify_all();
+        Ok(())
+    }
+}
+
+/// Returns the name of the instance that `client` belongs to.
+pub(super) fn of(client: &Client) -> String {
+    client.shared().name.lock().get_or_insert_with(|| host(client)).clone()
+}
+
+/// Returns the name of this machine, if that is a valid name for an instance.
+pub(super) fn host(client: &Client) -> String {
+    let name = (!client.signal().is_simulated()).then(host_name);
+    name.filter(|name| is_valid(name)).unwrap_or_else(|| "unnamed".to_owned())
+}
+
+fn is_valid(name: &str) -> bool {
+    name.len() <= BYTES_MAX
+        && !name.contains(char::is_control)
+        && drain_marker(name).is_ok_and(|marker| marker.name() == name)
+}
+
+const BYTES_MAX: usize = 128;

@@ -1,0 +1,104 @@
+//! Takes claims from their holder without an overlap (docs/design/operating.md, "Eviction").
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, future::try_join3, stream};
+
+use super::layout::placeholder;
+use crate::{
+    client::{Client, Completion, Error, Session},
+    id::Zxid,
+    mutant::Mutant,
+    op::{Check, CreateMode, Guard, Op, Txn},
+    path::Path,
+    request::Consistency,
+};
+
+/// A znode to take from its owner, with its czxid.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Eviction {
+    /// A place in a queue, or a permit.
+    Place(Path, Zxid),
+    /// The claim on a partition.
+    Partition(Path, Zxid),
+    /// The membership in a group. No job runs under it, so nothing stands in for it.
+    Membership(Path, Zxid),
+}
+
+/// The session of the placeholders. If it is dropped, it must expire instead of being closed.
+struct Placeholders(Session);
+
+/// Replaces each znode with a placeholder, and deletes those once every lease of up to `ttl` has
+/// run out. Returns the number of znodes that still existed.
+///
+/// If this fails or is dropped, the placeholders stay until their session expires.
+pub fn evict(client: &Client, evictions: Vec<Eviction>, ttl: Duration) -> Completion<usize> {
+    // The margin covers the drift of this machine's clock.
+    let wait = ttl.saturating_add(ttl / 4);
+    let handle = client.clone();
+    client.run_cancellable(async move {
+        let placeholders = Placeholders(handle.open_session(wait.saturating_mul(2)).await?);
+        let session = placeholders.0.clone();
+        let steps = stream::iter(evictions).map(|eviction| replace(session.clone(), eviction));
+        let count = |sum: usize, existed: bool| async move { Ok(sum + usize::from(existed)) };
+        let replaced = steps.buffered(IN_FLIGHT_MAX).try_fold(0, count).await?;
+        if replaced > 0 && !Mutant::EvictsAtOnce.active() {
+            handle.sleep(wait).await;
+        }
+        if let Some(lost) = session.cell().over_error() {
+            return Err(lost);
+        }
+        session.close().await?;
+        Ok(replaced)
+    })
+}
+
+/// Returns whether the znode still existed.
+async fn replace(session: Session, eviction: Eviction) -> Result<bool, Error> {
+    let result = async { session.txn(eviction.txn(&session).await?).await }.await;
+    match result {
+        Err(error) if error.is_no_node() || error.failed_guard().is_some() => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+impl Eviction {
+    async fn txn(&self, session: &Session) -> Result<Txn, Error> {
+        let (Self::Place(path, czxid)
+        | Self::Partition(path, czxid)
+        | Self::Membership(path, czxid)) = self;
+        let parent = path.parent().unwrap_or_else(Path::root);
+        let acl_of = |path| session.get_acl(path, Consistency::Linearizable);
+        let reads =
+            try_join3(session.get(path, Consistency::Linearizable), acl_of(path), acl_of(&parent));
+        let ((data, _), (own_acl, _), (parent_acl, _)) = reads.await?;
+        // The placeholder inherits the ACL, which must not disclose the data.
+        let data = if own_acl == parent_acl { data } else { Bytes::new() };
+        let create = |path: Path| Op::Create {
+            path: path.into(),
+            data,
+            mode: CreateMode::Ephemeral,
+            acl: None,
+        };
+        let delete = Op::Delete { path: path.clone(), version: None };
+        let txn = match self {
+            // A waiter may act between two events of one transaction, so the creation is first.
+            Self::Place(..) => Txn::all([create(parent.join(&placeholder(path.name()))?), delete]),
+            Self::Partition(..) => Txn::all([delete, create(path.clone())]),
+            Self::Membership(..) => Txn::all([delete]),
+        };
+        Ok(txn.guard(Guard { path: path.clone(), check: Check::Czxid(*czxid) }))
+    }
+}
+
+impl Drop for Placeholders {
+    fn drop(&mut self) {
+        if !self.0.cell().is_lost() {
+            self.0.clone().leave();
+        }
+    }
+}
+
+/// Far below the limits for the requests of one session.
+const IN_FLIGHT_MAX: usize = 32;

@@ -1,0 +1,213 @@
+//! The paths of the operator's znodes, and the recognition of recipes by their names and data.
+
+use crate::{
+    path::{Path, PathError},
+    recipes::layout::{is_curator_writer, is_reader, sequence},
+    service::recipes::Size,
+};
+
+/// A recipe that describes itself in the data of its znode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Recipe {
+    /// A schedule.
+    Schedule,
+    /// A group that shares partitions.
+    Partitions,
+    /// A semaphore in Curator's layout, with its limit.
+    Semaphore(u32),
+    /// A barrier, with its size.
+    Barrier(u32),
+}
+
+/// A child of a recipe's znode, under which its claims are.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Part {
+    /// The election of a schedule.
+    Leader,
+    /// The last recorded time of a schedule.
+    Last,
+    /// The members of a group.
+    Members,
+    /// The claims on partitions.
+    Owners,
+    /// The permits of a semaphore.
+    Leases,
+    /// The waiters of a semaphore.
+    Locks,
+    /// The participants that wait at a barrier.
+    Waiting,
+}
+
+/// A znode in the queue of a lock or an election.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Contender {
+    /// Its position. The lowest number is first.
+    pub number: i128,
+    /// The kind of queue that its name indicates.
+    pub kind: QueueKind,
+    /// Whether it holds together with the readers before it.
+    pub is_reader: bool,
+}
+
+/// The kind of a queue. kazoo's elections look like its locks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum QueueKind {
+    /// An exclusive lock.
+    Lock,
+    /// An election.
+    Election,
+    /// A read-write lock.
+    ReadWriteLock,
+}
+
+/// The znodes of a schedule.
+#[derive(Clone, Debug)]
+pub struct SchedulePaths {
+    /// The last recorded due time, as 8 bytes in big-endian order.
+    pub last: Path,
+    /// The rest of the record.
+    pub notes: Path,
+    /// The election.
+    pub election: Path,
+    /// Exists while the schedule is paused.
+    pub paused: Path,
+    /// Exists while a run is requested.
+    pub request: Path,
+    /// The recent [runs](super::Run).
+    pub runs: Path,
+}
+
+impl Recipe {
+    /// Reads the data of a recipe's znode.
+    pub fn parse(data: &[u8]) -> Option<Self> {
+        let size = |marker| Size::parse(marker, data).map(|size| size.value);
+        if data == SCHEDULE_MARKER.as_bytes() {
+            Some(Self::Schedule)
+        } else if data == PARTITIONS_MARKER.as_bytes() {
+            Some(Self::Partitions)
+        } else {
+            size(SEMAPHORE_MARKER).map(Self::Semaphore).or(size(BARRIER_MARKER).map(Self::Barrier))
+        }
+    }
+}
+
+impl Part {
+    /// Returns the part that has this name.
+    pub fn parse(name: &str) -> Option<Self> {
+        use Part::{Last, Leader, Leases, Locks, Members, Owners, Waiting};
+        let all = [Leader, Last, Members, Owners, Leases, Locks, Waiting];
+        all.into_iter().find(|part| part.name() == name)
+    }
+
+    /// Returns the name of its znode.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Last => "last",
+            Self::Members => "members",
+            Self::Owners => "owners",
+            Self::Leases => "leases",
+            Self::Locks => "locks",
+            Self::Waiting => "waiting",
+        }
+    }
+}
+
+impl Contender {
+    /// Returns the contender that has this name, in either layout.
+    pub fn parse(name: &str) -> Option<Self> {
+        let number = sequence(name)?;
+        let is_reader = is_reader(name);
+        let kind = if is_reader || is_curator_writer(name) {
+            QueueKind::ReadWriteLock
+        } else if name.contains("-latch-") {
+            QueueKind::Election
+        } else {
+            QueueKind::Lock
+        };
+        Some(Self { number, kind, is_reader })
+    }
+}
+
+impl SchedulePaths {
+    /// Returns the znodes of the schedule at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` is too long to have them.
+    pub fn of(path: &Path) -> Result<Self, PathError> {
+        Ok(Self {
+            last: path.join(Part::Last.name())?,
+            notes: path.join("quorate-times")?,
+            election: path.join(Part::Leader.name())?,
+            paused: path.join("quorate-paused")?,
+            request: path.join("quorate-run")?,
+            runs: path.join("quorate-runs")?,
+        })
+    }
+}
+
+/// Returns the parent of the [records of sessions](super::SessionRecord).
+pub fn session_records() -> Path {
+    Path::new("/quorate/sessions").expect("the path is valid")
+}
+
+/// Returns the parent of the znodes that drain instances.
+pub fn drain_markers() -> Path {
+    Path::new("/quorate/drained").expect("the path is valid")
+}
+
+/// Returns the znode that drains the instances with this name.
+///
+/// # Errors
+///
+/// Fails if no instance can have this name.
+pub fn drain_marker(name: &str) -> Result<Path, PathError> {
+    drain_markers().join(name)
+}
+
+/// Returns whether the znode stands in for one that was evicted.
+pub fn is_placeholder(name: &str) -> bool {
+    name.contains(PLACEHOLDER)
+}
+
+/// Returns the name of the znode that stands in for a contender or a permit. It has the same
+/// number, and sorts later. A listing in several pages thus shows at least one of the two.
+pub(super) fn placeholder(name: &str) -> String {
+    let prefixed = format!("{PLACEHOLDER}{name}");
+    if prefixed.as_str() > name { prefixed } else { format!("{name}{prefixed}") }
+}
+
+pub(in crate::service) const SCHEDULE_MARKER: &str = "quorate:schedule";
+pub(in crate::service) const PARTITIONS_MARKER: &str = "quorate:partitions";
+pub(in crate::service) const SEMAPHORE_MARKER: &str = "quorate:semaphore ";
+pub(in crate::service) const BARRIER_MARKER: &str = "quorate:barrier ";
+const PLACEHOLDER: &str = "~evicted-";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_placeholder_has_the_position_of_its_claim_and_sorts_later() {
+        for name in [
+            "_c_1-lock-0000000007",
+            "ab__rlock__0000000008",
+            "_c_1-__WRIT__0000000009",
+            "~evicted-_c_1-latch-0000000001",
+            "\u{e9}-lock-0000000002",
+        ] {
+            let placeholder = placeholder(name);
+            assert!(placeholder.as_str() > name && is_placeholder(&placeholder), "{placeholder}");
+            assert_eq!(Contender::parse(&placeholder).unwrap(), Contender::parse(name).unwrap());
+        }
+    }
+
+    #[test]
+    fn recipes_are_recognized_by_their_data() {
+        assert_eq!(Recipe::parse(b"quorate:schedule"), Some(Recipe::Schedule));
+        assert_eq!(Recipe::parse(b"quorate:semaphore 3 set"), Some(Recipe::Semaphore(3)));
+        assert_eq!(Recipe::parse(b"quorate:barrier 2"), Some(Recipe::Barrier(2)));
+        assert_eq!(Recipe::parse(b"quorate:scheduler 1"), None);
+    }
+}

@@ -1,0 +1,22 @@
+//! The znodes through which an operator sees and controls jobs (docs/design/operating.md).
+//!
+//! This is public only for the command line of the same release, and is not part of the API.
+
+mod evict;
+mod layout;
+mod runs;
+mod session_record;
+
+pub use evict::{Eviction, evict};
+pub(super) use layout::{BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER};
+pub use layout::{
+    Contender, Part, QueueKind, Recipe, SchedulePaths, drain_marker, drain_markers, is_placeholder,
+    session_records,
+};
+pub use runs::{Run, RunOutcome};
+pub use session_record::{RecentFailure, SessionRecord};
+
+pub use super::recipes::{is_group_member, partition_count, upcoming_times};
+
+/// The data with which the znode of a pause ends it, and skips the times that it has covered.
+pub const RESUME: &[u8] = b"resume";

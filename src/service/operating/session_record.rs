@@ -1,0 +1,152 @@
+//! The record in which a service names its session, and describes its jobs.
+
+use std::{collections::BTreeMap, fmt::Write as _, str, time::Duration};
+
+use bytes::Bytes;
+
+use super::session_records;
+use crate::{
+    id::{SessionId, Zxid},
+    path::Path,
+};
+
+/// The data of `/quorate/sessions/<id>`: a marker, and then one fact in each line. A reader ignores
+/// the lines that it does not know.
+///
+/// It names no path, because more clients may be allowed to read it than the recipes. A claim is
+/// identified by the czxid of its znode. Each age is that at the record's mtime.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SessionRecord {
+    /// The name of the instance.
+    pub name: String,
+    /// The name of its machine.
+    pub host: String,
+    /// The id of its process.
+    pub pid: u32,
+    /// Its version of this crate.
+    pub version: String,
+    /// The longest TTL that the session has had.
+    pub ttl: Duration,
+    /// The ages of the claims that were granted over a second after their znodes were created.
+    pub held: BTreeMap<Zxid, Duration>,
+    /// The ages of the scheduled runs in progress, by the claim of their leader.
+    pub running: BTreeMap<Zxid, Duration>,
+    /// The times for which async jobs have been blocking their threads.
+    pub stalled: BTreeMap<Zxid, Duration>,
+    /// The latest failures of leaders' and partitions' jobs.
+    pub failures: Vec<RecentFailure>,
+    /// Whether `held` lacks some claims.
+    pub is_truncated: bool,
+}
+
+/// The latest failure of one job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecentFailure {
+    /// The [checksum](Self::checksum_of) of the recipe's path.
+    pub checksum: u32,
+    /// The partition, if the job is that of one.
+    pub partition: Option<u32>,
+    /// The number of consecutive failures.
+    pub count: u32,
+    /// The time since the failure.
+    pub age: Duration,
+}
+
+impl SessionRecord {
+    /// Returns the znode of a session's record.
+    pub fn path(session: SessionId) -> Path {
+        session_records().join(&session.to_string()).expect("a number is a valid name")
+    }
+
+    /// Reads a record. Returns `None` if it lacks the marker, the name or the TTL.
+    pub fn parse(data: &[u8]) -> Option<Self> {
+        let mut record = Self::default();
+        for line in str::from_utf8(data).ok()?.strip_prefix(MARKER)?.lines() {
+            record.read_line(line);
+        }
+        (!record.name.is_empty() && !record.ttl.is_zero()).then_some(record)
+    }
+
+    fn read_line(&mut self, line: &str) -> Option<()> {
+        let (key, value) = line.split_once(' ').unwrap_or((line, ""));
+        let mut numbers = value.split(' ').map(|word| word.parse::<u64>().ok());
+        let mut number = || numbers.next().flatten();
+        let mut add_age = |ages: &mut BTreeMap<Zxid, Duration>| {
+            ages.insert(Zxid::new(number()?), Duration::from_millis(number()?));
+            Some(())
+        };
+        match key {
+            "name" => value.clone_into(&mut self.name),
+            "host" => value.clone_into(&mut self.host),
+            "version" => value.clone_into(&mut self.version),
+            "pid" => self.pid = value.parse().ok()?,
+            "ttl" => self.ttl = Duration::from_millis(value.parse().ok()?),
+            "held" => add_age(&mut self.held)?,
+            "running" => add_age(&mut self.running)?,
+            "stalled" => add_age(&mut self.stalled)?,
+            "failed" => self.failures.push(RecentFailure {
+                checksum: number()?.try_into().ok()?,
+                count: number()?.try_into().ok()?,
+                age: Duration::from_millis(number()?),
+                partition: number().and_then(|partition| partition.try_into().ok()),
+            }),
+            "truncated" => self.is_truncated = true,
+            _ => {}
+        }
+        Some(())
+    }
+
+    pub(in crate::service) fn encode(&self) -> Bytes {
+        let Self { name, host, pid, version, .. } = self;
+        let ttl = self.ttl.as_micros().div_ceil(1_000);
+        let mut text =
+            format!("{MARKER}name {name}\nhost {host}\npid {pid}\nversion {version}\nttl {ttl}\n");
+        let ages = [("held", &self.held), ("running", &self.running), ("stalled", &self.stalled)];
+        for (key, ages) in ages {
+            for (claim, age) in ages {
+                let _ = writeln!(text, "{key} {} {}", claim.as_u64(), age.as_millis());
+            }
+        }
+        for RecentFailure { checksum, partition, count, age } in &self.failures {
+            let partition = partition.map_or(String::new(), |partition| format!(" {partition}"));
+            let _ = writeln!(text, "failed {checksum} {count} {}{partition}", age.as_millis());
+        }
+        if self.is_truncated {
+            text.push_str("truncated\n");
+        }
+        text.into()
+    }
+}
+
+impl RecentFailure {
+    /// Returns the number that stands for `path`.
+    pub fn checksum_of(path: &Path) -> u32 {
+        crc32c::crc32c(path.as_str().as_bytes())
+    }
+}
+
+const MARKER: &str = "quorate:session\n";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "quorate:session\nname web 1\nhost h\npid 7\nversion 0.5.0\nttl 1500\n\
+        held 4 1000\nrunning 5 2000\nstalled 6 5000\nfailed 9 2 300 3\nfailed 8 1 0\ntruncated\n";
+
+    #[test]
+    fn the_format_is_stable() {
+        let record = SessionRecord::parse(TEXT.as_bytes()).unwrap();
+        assert_eq!((record.name.as_str(), record.pid), ("web 1", 7));
+        assert_eq!(record.stalled[&Zxid::new(6)], Duration::from_secs(5));
+        assert_eq!(record.failures[0].partition, Some(3));
+        assert_eq!(record.encode(), TEXT);
+    }
+
+    #[test]
+    fn unknown_lines_are_ignored_but_a_record_needs_its_ttl() {
+        let extended = format!("{TEXT}zone a\nheld x\n");
+        assert_eq!(SessionRecord::parse(extended.as_bytes()).unwrap().encode(), TEXT);
+        assert_eq!(SessionRecord::parse(TEXT.replace("ttl", "lease").as_bytes()), None);
+    }
+}

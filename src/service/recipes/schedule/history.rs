@@ -1,0 +1,110 @@
+//! The list of recent runs, which the leader of a schedule keeps for the operator.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    path::Path,
+    service::{
+        FailureCause, Term,
+        meter::{Meter, Metric},
+        name,
+        operating::{Run, RunOutcome},
+    },
+};
+
+pub(super) struct History {
+    path: Path,
+    leadership: Term,
+    meter: Meter,
+    runs: Mutex<Vec<Run>>,
+}
+
+/// A run in progress. If it is dropped before it has ended, it was interrupted.
+pub(super) struct RunReport {
+    history: Arc<History>,
+    due_ms: u64,
+    started_ms: u64,
+    is_requested: bool,
+    began: Duration,
+    has_ended: AtomicBool,
+}
+
+impl History {
+    /// Continues the list that is `stored` at `path`.
+    pub(super) fn new(path: Path, stored: &[u8], leadership: Term, meter: Meter) -> Arc<Self> {
+        for outcome in RunOutcome::ALL {
+            meter.add(&RUNS, Some(("outcome", outcome.name())), 0);
+        }
+        Arc::new(Self { path, leadership, meter, runs: Mutex::new(Run::parse_all(stored)) })
+    }
+
+    pub(super) fn begin(
+        self: &Arc<Self>,
+        due_ms: u64,
+        now_ms: u64,
+        is_requested: bool,
+    ) -> RunReport {
+        RunReport {
+            history: Arc::clone(self),
+            due_ms,
+            started_ms: now_ms,
+            is_requested,
+            began: self.leadership.client().now(),
+            has_ended: AtomicBool::new(false),
+        }
+    }
+}
+
+impl RunReport {
+    pub(super) fn complete(&self) {
+        self.end(RunOutcome::Ok, String::new());
+    }
+
+    pub(super) fn fail(&self, cause: FailureCause) {
+        match cause {
+            FailureCause::TimedOut => self.end(RunOutcome::TimedOut, String::new()),
+            FailureCause::GivenUp => self.end(RunOutcome::GivenUp, String::new()),
+            FailureCause::Panicked { message } | FailureCause::Failed { message } => {
+                self.end(RunOutcome::Failed, message);
+            }
+            FailureCause::Returned => unreachable!("a run may return"),
+        }
+    }
+
+    fn end(&self, outcome: RunOutcome, message: String) {
+        if self.has_ended.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let History { path, leadership, meter, runs } = &*self.history;
+        meter.add(&RUNS, Some(("outcome", outcome.name())), 1);
+        let client = leadership.client();
+        let run = Run {
+            due_ms: self.due_ms,
+            started_ms: self.started_ms,
+            duration: client.now().saturating_sub(self.began),
+            outcome,
+            is_requested: self.is_requested,
+            instance: name::of(client),
+            message,
+        };
+        let data = run.append_to(&mut runs.lock());
+        // It is a write of its own, so that a quota that refuses it does not stop the schedule.
+        drop(leadership.put(path, data));
+    }
+}
+
+impl Drop for RunReport {
+    fn drop(&mut self) {
+        self.end(RunOutcome::Interrupted, String::new());
+    }
+}
+
+const RUNS: Metric = Metric::new("quorate_schedule_runs_total", "scheduled runs that have ended");

@@ -1,0 +1,83 @@
+//! What a service tells its operator about its jobs: log records, metrics and the record of its
+//! session (docs/design/operating.md).
+//!
+//! No safety rule depends on it, except that an eviction waits for the TTL in the record.
+
+mod job;
+mod publisher;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+
+pub(super) use self::job::Role;
+use self::{job::RunningJob, publisher::Publisher};
+use super::{
+    Term,
+    failure::RECOVERY,
+    inner::Inner,
+    operating::{RecentFailure, SessionRecord},
+};
+use crate::path::Path;
+
+#[derive(Default)]
+pub(super) struct Reporter {
+    jobs: Mutex<BTreeMap<u64, RunningJob>>,
+    /// The latest failures, oldest first, each with its time in place of its age.
+    failures: Mutex<Vec<RecentFailure>>,
+    publisher: Mutex<Publisher>,
+}
+
+impl Reporter {
+    /// Records that a job has begun after a wait of `waited`. Returns its key.
+    pub(super) fn begin(&self, term: &Term, role: Role, waited: Duration) -> u64 {
+        let key = term.client().next_id();
+        let job = RunningJob::begin(term.clone(), role, waited);
+        self.jobs.lock().insert(key, job);
+        key
+    }
+
+    /// Records that a job has ended. Its claim must not have been released yet.
+    pub(super) fn end(&self, key: u64, service: &Inner) {
+        let job = self.jobs.lock().remove(&key);
+        job.expect("a job ends once").end(service);
+    }
+
+    /// Records the failure of a leader's or a partition's job.
+    pub(super) fn failed(&self, path: &Path, partition: Option<u32>, count: u32, now: Duration) {
+        let checksum = RecentFailure::checksum_of(path);
+        let mut failures = self.failures.lock();
+        failures.retain(|earlier| (earlier.checksum, earlier.partition) != (checksum, partition));
+        if failures.len() == ENTRIES_MAX {
+            failures.remove(0);
+        }
+        failures.push(RecentFailure { checksum, partition, count, age: now });
+    }
+
+    /// Looks for jobs that are stalled or have lost their claims, and updates the record.
+    pub(super) fn check(&self, service: &Arc<Inner>) {
+        let now = service.client.now();
+        let session = service.session.current();
+        // It has times in place of ages, so that it changes only with the facts.
+        let mut record = SessionRecord::default();
+        let mut notices = Vec::new();
+        for job in self.jobs.lock().values_mut() {
+            notices.extend(job.check(service, now).into_iter().flatten());
+            if session.as_ref().is_some_and(|(session, _)| job.is_of(session)) {
+                job.describe(&mut record, now);
+            }
+        }
+        // A logger may block, which must not keep jobs from beginning or ending.
+        notices.into_iter().for_each(job::Notice::log);
+        let mut failures = self.failures.lock();
+        failures.retain(|failure| now.saturating_sub(failure.age) < RECOVERY);
+        record.failures.clone_from(&failures);
+        drop(failures);
+        if let Some((session, ttl)) = session {
+            self.publisher.lock().publish(service, &session, SessionRecord { ttl, ..record });
+        }
+    }
+}
+
+/// The most entries of each kind in a record.
+const ENTRIES_MAX: usize = 64;

@@ -1,0 +1,94 @@
+//! What the reporter needs to know of a term: the loss of its claim, and the polls of its job.
+
+use std::sync::atomic::Ordering;
+
+use slog::Logger;
+
+use super::{Term, TermState};
+use crate::{client::LeaseState, request::Detach};
+
+/// The reason why a claim has ended before its job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::service) enum Loss {
+    Deleted,
+    Unconfirmed,
+    Expired,
+    SessionEnded,
+}
+
+impl Loss {
+    pub(in crate::service) const ALL: [Self; 4] =
+        [Self::Deleted, Self::Unconfirmed, Self::Expired, Self::SessionEnded];
+
+    pub(in crate::service) fn label(self) -> &'static str {
+        match self {
+            Self::Deleted => "deleted",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Expired => "expired",
+            Self::SessionEnded => "session_ended",
+        }
+    }
+
+    pub(in crate::service) fn description(self) -> &'static str {
+        match self {
+            Self::Deleted => "another client has deleted its znode, as `quorate evict` does",
+            Self::Unconfirmed => {
+                "the session was not renewed within its TTL: check the cluster's quorum, the \
+                 network, and whether this process was paused"
+            }
+            Self::Expired => {
+                "the session has expired: check the network, and whether this process was paused"
+            }
+            Self::SessionEnded => {
+                "the session has ended, because its member has stopped or lags, or the cluster \
+                 was restored"
+            }
+        }
+    }
+}
+
+impl Term {
+    /// Returns the cause if the claim has ever been seen not to be held.
+    pub(in crate::service) fn loss(&self) -> Option<Loss> {
+        self.0.note_lease(self.0.ownership.lease_state());
+        self.0.loss.get().copied().flatten()
+    }
+
+    /// Records that the service itself is about to delete the claim.
+    pub(in crate::service) fn expect_deletion(&self) {
+        let _ = self.0.loss.set(None);
+    }
+
+    /// Like [`catch`](Self::catch), for a poll of an async job, which must not take long.
+    pub(in crate::service) fn catch_poll<T>(&self, poll: impl FnOnce() -> T) -> Option<T> {
+        self.0.polls.fetch_add(1, Ordering::Relaxed);
+        let output = self.catch(poll);
+        self.0.polls.fetch_add(1, Ordering::Relaxed);
+        output
+    }
+
+    /// Returns a number that identifies the current poll of the job, if it is being polled.
+    pub(in crate::service) fn poll_in_progress(&self) -> Option<u64> {
+        Some(self.0.polls.load(Ordering::Relaxed)).filter(|polls| polls % 2 == 1)
+    }
+
+    pub(in crate::service) fn logger(&self) -> Logger {
+        self.client().shared().logger()
+    }
+}
+
+impl TermState {
+    pub(super) fn note_lease(&self, lease: LeaseState) {
+        if matches!(lease, LeaseState::Held { .. }) {
+            return;
+        }
+        let session = self.ownership.session();
+        let loss = match (session.over(), session.state(self.ownership.client())) {
+            (Some(Detach::Expired), _) => Loss::Expired,
+            (_, LeaseState::Lost) => Loss::SessionEnded,
+            (_, LeaseState::Held { .. }) if lease == LeaseState::Lost => Loss::Deleted,
+            _ => Loss::Unconfirmed,
+        };
+        let _ = self.loss.set(Some(loss));
+    }
+}

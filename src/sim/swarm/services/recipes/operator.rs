@@ -1,0 +1,97 @@
+//! What an operator does to the jobs. The other checks then show that nothing overlaps.
+
+use std::time::{Duration, SystemTime};
+
+use super::{
+    calls::{Call, INTERVAL},
+    model::Resource,
+};
+use crate::{
+    client::Error,
+    request::Consistency,
+    service::{
+        Schedule,
+        operating::{Eviction, SessionRecord, drain_marker, evict},
+    },
+};
+
+impl Call {
+    pub(super) async fn operate(&self) -> Result<(), Error> {
+        // A command may fail for any reason, and has no effect on the checks then.
+        let _ = match self.below(6) {
+            0 | 1 => self.evict().await,
+            2 => self.drain().await,
+            3 | 4 => self.request_run().await,
+            _ => return self.run_schedule().await,
+        };
+        Ok(())
+    }
+
+    /// Evicts a running job, with only the knowledge that the command line has.
+    async fn evict(&self) -> Result<(), Error> {
+        let holders: Vec<_> = self
+            .model
+            .lock()
+            .running()
+            .map(|holder| (holder.resource, holder.term.fence().path))
+            .collect();
+        let Some((resource, path)) = holders.get(self.below(holders.len().max(1) as u64) as usize)
+        else {
+            return Ok(());
+        };
+        let client = self.service.client();
+        let (_, claim) = client.get(path, Consistency::Linearizable).await?;
+        let Some(owner) = claim.owner else { return Ok(()) };
+        let record = SessionRecord::path(owner.session());
+        let (record, _) = client.get(&record, Consistency::Linearizable).await?;
+        let ttl = SessionRecord::parse(&record).expect("a service has written it").ttl;
+        let eviction = match resource {
+            Resource::Partition(_) => Eviction::Partition(path.clone(), claim.czxid),
+            _ => Eviction::Place(path.clone(), claim.czxid),
+        };
+        self.model.lock().has_evicted = true;
+        // A job may have several permits, and the command line takes all of them.
+        if matches!(resource, Resource::Semaphore(_)) {
+            let parent = path.parent().expect("a claim has a parent");
+            let list = crate::op::List::of(parent.clone()).with_stat();
+            let permits = client.list(list, Consistency::Linearizable).await?.children;
+            let of_owner = permits.iter().filter_map(|permit| {
+                let stat = permit.stat.filter(|stat| stat.owner == Some(owner))?;
+                Some(Eviction::Place(permit.path(&parent).ok()?, stat.czxid))
+            });
+            return evict(client, of_owner.collect(), ttl).await.map(drop);
+        }
+        evict(client, vec![eviction], ttl).await.map(drop)
+    }
+
+    /// Drains this process for a moment. The marker expires, because the process may not survive.
+    async fn drain(&self) -> Result<(), Error> {
+        let marker = drain_marker(&self.node.to_string())?;
+        let time = Duration::from_millis(100) + self.up_to(Duration::from_secs(2));
+        self.service.put_with_ttl(marker, "", time).await
+    }
+
+    async fn request_run(&self) -> Result<(), Error> {
+        self.model.lock().open_requests += 1;
+        self.service.put(format!("{SCHEDULE}/quorate-run"), "").await
+    }
+
+    async fn run_schedule(&self) -> Result<(), Error> {
+        let job = |due: SystemTime, term| async move {
+            let _holder = self.begin(Resource::RequestedSchedule, 1, term);
+            let since_epoch = due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            if since_epoch.as_millis() % INTERVAL.as_millis() != 0 {
+                let mut model = self.model.lock();
+                match model.open_requests.checked_sub(1) {
+                    Some(rest) => model.open_requests = rest,
+                    None => model.fail("recipe uniqueness", "a request has run twice".into()),
+                }
+            }
+            self.work().await;
+        };
+        let schedule = Schedule::every(INTERVAL).max_delay(INTERVAL);
+        self.service.schedule(SCHEDULE, schedule, job).await
+    }
+}
+
+const SCHEDULE: &str = "/recipes/schedule/requested";

@@ -1,0 +1,606 @@
+//! What an operator sees of jobs, and does to them (docs/on-call.md).
+
+use std::time::SystemTime;
+
+use testkit::length;
+
+use super::*;
+use crate::{
+    client::LeaseState,
+    net::log_capture::LogCapture,
+    op::{Acl, Grant, List, Op, Principal, Rights},
+    path::Path,
+    request::Consistency,
+    service::{
+        Schedule,
+        operating::{Eviction, RESUME, Run, RunOutcome, SessionRecord, evict},
+    },
+};
+
+const TTL: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Lead,
+    Lock,
+    WriteLock,
+    Permit,
+    Partition,
+    Run,
+}
+
+const KINDS: [Kind; 6] =
+    [Kind::Lead, Kind::Lock, Kind::WriteLock, Kind::Permit, Kind::Partition, Kind::Run];
+
+/// The jobs of one instance, one of each kind. None of them returns.
+struct Jobs {
+    service: Service,
+    terms: [Log<Term>; 6],
+    _calls: Vec<Task<()>>,
+}
+
+impl Jobs {
+    fn start(fleet: &mut Fleet, index: usize) -> Self {
+        let service = Service::with_ttl(fleet.client(index), TTL);
+        service.set_name(format!("instance-{index}")).unwrap();
+        let terms = KINDS.map(|_| Log::new());
+        let call = |(kind, terms): (Kind, Log<Term>)| {
+            let service = service.clone();
+            let job = move |term| {
+                terms.push(term);
+                pending::<()>()
+            };
+            fleet.spawn(async move {
+                let every = Schedule::every(SECOND);
+                let _ = match kind {
+                    Kind::Lead => service.lead("/lead", job).await,
+                    Kind::Lock => service.with_lock("/lock", job).await,
+                    Kind::WriteLock => service.write_lock("/write").run(job).await,
+                    Kind::Permit => service.semaphore("/permit", 1).run(job).await,
+                    Kind::Partition => {
+                        service.partitions("/group", 1, move |_, term| job(term)).await
+                    }
+                    Kind::Run => {
+                        service.schedule("/schedule", every, move |_, term| job(term)).await
+                    }
+                };
+            })
+        };
+        let calls = KINDS.into_iter().zip(terms.clone()).map(call).collect();
+        Self { service, terms, _calls: calls }
+    }
+
+    fn holds(&self, kind: Kind) -> bool {
+        self.terms[kind as usize].entries().last().is_some_and(Term::is_held)
+    }
+
+    /// Returns the time for which the job of `kind` may rely on its term.
+    fn promise(&self, kind: Kind) -> Duration {
+        match self.terms[kind as usize].entries().last().map(Term::state) {
+            Some(LeaseState::Held { until }) => until.saturating_sub(self.service.now()),
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn evictions(&self, fleet: &mut Fleet) -> Vec<Eviction> {
+        let client = fleet.client(2);
+        let mut eviction = |kind: Kind| {
+            let path = self.terms[kind as usize].last().fence().path;
+            let stat = fleet.wait(client.exists(&path, Consistency::Linearizable));
+            let czxid = stat.unwrap().unwrap().czxid;
+            if kind == Kind::Partition {
+                Eviction::Partition(path, czxid)
+            } else {
+                Eviction::Place(path, czxid)
+            }
+        };
+        let mut evictions = Vec::from(KINDS.map(&mut eviction));
+        let members = fleet.wait(
+            client.list(List::of(path("/group/members")).with_stat(), Consistency::Linearizable),
+        );
+        let members = members.unwrap().children.into_iter();
+        let first = members
+            .filter(|child| child.name.ends_with("-member"))
+            .min_by_key(|child| child.stat.unwrap().czxid);
+        let first = first.unwrap();
+        evictions.insert(
+            0,
+            Eviction::Membership(
+                path(&format!("/group/members/{}", first.name)),
+                first.stat.unwrap().czxid,
+            ),
+        );
+        evictions
+    }
+}
+
+/// Two instances, of which the first has all jobs, and the check that they never overlap.
+struct Pair {
+    fleet: Fleet,
+    jobs: [Jobs; 2],
+    /// The time until which each instance's job of each kind was ever promised its term.
+    promised: [[Duration; 6]; 2],
+}
+
+impl Pair {
+    fn new(builder: Builder) -> Self {
+        let mut fleet = Fleet::of(builder);
+        let first = Jobs::start(&mut fleet, 0);
+        fleet.until(|| KINDS.iter().all(|kind| first.holds(*kind)));
+        let second = Jobs::start(&mut fleet, 1);
+        fleet.run_for(2 * SECOND);
+        assert!(KINDS.iter().all(|kind| first.holds(*kind) && !second.holds(*kind)));
+        Self { fleet, jobs: [first, second], promised: Default::default() }
+    }
+
+    /// Runs until `is_done`. If `are_blocked`, the jobs of the first instance do not see their end.
+    #[track_caller]
+    fn run(&mut self, are_blocked: bool, mut is_done: impl FnMut(&[Jobs; 2]) -> bool) {
+        let Self { fleet, jobs, promised } = self;
+        fleet.run(120 * SECOND, |cluster| {
+            let now = cluster.now();
+            for kind in KINDS {
+                for (index, (jobs, promised)) in jobs.iter().zip(&mut *promised).enumerate() {
+                    let until = &mut promised[kind as usize];
+                    let kept = if are_blocked && index == 0 { *until } else { Duration::ZERO };
+                    *until = kept.max(now + jobs.promise(kind));
+                }
+                assert!(
+                    promised.iter().any(|until| until[kind as usize] <= now),
+                    "{kind:?} overlaps"
+                );
+            }
+            is_done(jobs)
+        });
+    }
+
+    fn evict(&mut self) -> Task<Result<usize, Error>> {
+        let evictions = self.jobs[0].evictions(&mut self.fleet);
+        // The calls of a holder that hangs are not polled, so they do not contend again.
+        self.fleet.tasks.drain(..KINDS.len());
+        self.run(true, |_| true);
+        self.fleet.spawn(evict(&self.fleet.client(1), evictions, TTL))
+    }
+
+    fn await_takeover(&mut self) {
+        self.run(true, |jobs| KINDS.iter().all(|kind| jobs[1].holds(*kind)));
+    }
+}
+
+fn path(text: &str) -> Path {
+    text.parse().unwrap()
+}
+
+fn each_way(test: impl Fn(Builder, u64)) {
+    for seed in 0..length::pick(2, 24) {
+        println!("seed {seed}");
+        test(Fleet::members().seed(seed).outside(seed % 2 == 1), seed);
+    }
+}
+
+#[test]
+fn an_eviction_fences_at_once_and_hands_over_after_the_lease() {
+    each_way(|builder, _| {
+        let mut pair = Pair::new(builder);
+        let fence = pair.jobs[0].terms[Kind::Lock as usize].last().fence();
+        let start = pair.fleet.cluster.now();
+        let eviction = pair.evict();
+        pair.run(true, |jobs| KINDS.iter().all(|kind| !jobs[0].holds(*kind)));
+        assert!(pair.fleet.cluster.now() - start < SECOND);
+        let write = crate::Txn::new(Op::Exists { path: Path::root() }).guard(fence);
+        assert!(pair.fleet.wait(pair.jobs[0].service.txn(write)).is_err());
+        pair.await_takeover();
+        pair.run(true, |_| eviction.is_finished());
+        assert_eq!(eviction.take(), Ok(7));
+        assert!(pair.fleet.cluster.now() - start < TTL * 5 / 4 + 3 * SECOND);
+    });
+}
+
+#[test]
+fn an_eviction_causes_no_overlap_if_the_holder_is_cut_off_and_the_raft_leader_fails() {
+    each_way(|builder, seed| {
+        let mut pair = Pair::new(builder.nodes(5));
+        let _eviction = pair.evict();
+        let end = pair.jobs[1].service.now() + MS * (seed * 7 % 12) as u32;
+        pair.run(true, |jobs| jobs[1].service.now() >= end);
+        pair.fleet.isolate(0);
+        let leader = *pair.fleet.nodes.last().unwrap();
+        pair.fleet.cluster.crash(leader, None, 2 * SECOND);
+        pair.await_takeover();
+    });
+}
+
+#[test]
+fn an_eviction_that_is_abandoned_still_waits_for_the_lease() {
+    each_way(|builder, _| {
+        let mut pair = Pair::new(builder);
+        let eviction = pair.evict();
+        pair.run(true, |jobs| KINDS.iter().all(|kind| !jobs[0].holds(*kind)));
+        drop(eviction);
+        pair.await_takeover();
+    });
+}
+
+#[test]
+fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than_a_ttl() {
+    let mut pair = Pair::new(Fleet::members().outside(true).bandwidth(10_000_000));
+    let client = pair.fleet.client(0);
+    pair.fleet.wait(pair.jobs[1].service.put("/busy", "")).unwrap();
+    let mut follow = || pair.fleet.wait(Service::new(client.clone()).follow("/busy")).unwrap();
+    let followers: Vec<_> = (0..16).map(|_| follow()).collect();
+    let evictions = pair.jobs[0].evictions(&mut pair.fleet);
+    let writer = pair.fleet.service(2);
+    for number in 1..=8 {
+        pair.fleet.wait(writer.put("/busy", vec![number; 100_000])).unwrap();
+    }
+    let start = pair.fleet.cluster.now();
+    pair.fleet.tasks.drain(..KINDS.len());
+    pair.run(true, |_| true);
+    let _eviction = pair.fleet.spawn(evict(&pair.fleet.client(1), evictions, TTL));
+    let is_current = |followed: &crate::service::Followed<Option<bytes::Bytes>>| {
+        followed.latest().unwrap().first() == Some(&8)
+    };
+    pair.run(true, |_| followers.iter().all(is_current));
+    assert!(pair.fleet.cluster.now() - start > TTL, "the events have not lagged");
+    pair.await_takeover();
+}
+
+#[test]
+fn a_drain_moves_all_but_locks_without_an_overlap_also_during_a_failover() {
+    each_way(|builder, seed| {
+        let mut pair = Pair::new(builder);
+        let operator = pair.jobs[1].service.clone();
+        pair.fleet.wait(operator.put("/quorate/drained/instance-0", "")).unwrap();
+        if seed % 4 >= 2 || seed == 0 {
+            pair.fleet.cluster.crash(pair.fleet.nodes[2], None, SECOND);
+        }
+        let moves = |kind: &Kind| matches!(kind, Kind::Lead | Kind::Partition | Kind::Run);
+        pair.run(false, |jobs| KINDS.iter().all(|kind| jobs[1].holds(*kind) == moves(kind)));
+        assert!(KINDS.iter().all(|kind| pair.jobs[0].holds(*kind) != moves(kind)));
+
+        pair.fleet.wait(operator.delete("/quorate/drained/instance-0")).unwrap();
+        pair.fleet.wait(operator.put("/quorate/drained/instance-1", "")).unwrap();
+        pair.run(false, |jobs| KINDS.iter().all(|kind| jobs[0].holds(*kind)));
+    });
+}
+
+#[test]
+fn a_drained_instance_takes_no_work_when_it_starts_and_returns_without_probation() {
+    let mut fleet = Fleet::new();
+    let operator = fleet.service(2);
+    let marker = "/quorate/drained/instance-0";
+    fleet.wait(operator.put(marker, "")).unwrap();
+    let jobs = Jobs::start(&mut fleet, 0);
+    fleet.run_for(3 * SECOND);
+    assert_eq!(jobs.terms.each_ref().map(Log::len), [0, 1, 1, 1, 0, 0]);
+    for _ in 0..2 {
+        fleet.wait(operator.delete(marker)).unwrap();
+        fleet.expect(Duration::ZERO..=2 * PROMPT, || {
+            jobs.holds(Kind::Lead) && jobs.holds(Kind::Partition)
+        });
+        let members =
+            fleet.client(0).list(List::of(path("/group/members")), Consistency::Linearizable);
+        let members = fleet.wait(members).unwrap().children;
+        assert!(members.iter().all(|child| !child.name.ends_with("probation")), "{members:?}");
+        fleet.wait(operator.put(marker, "")).unwrap();
+        fleet.until(|| !jobs.holds(Kind::Lead) && !jobs.holds(Kind::Partition));
+    }
+    jobs.service.set_name("another").unwrap();
+    fleet.expect(Duration::ZERO..=2 * PROMPT, || jobs.holds(Kind::Lead));
+}
+
+#[test]
+fn a_name_must_fit_into_a_path_and_a_record() {
+    let service = Fleet::new().service(0);
+    for name in ["", ".", "a/b", "a\nttl 1", "a\tb", &"x".repeat(129)] {
+        assert!(matches!(service.set_name(name), Err(Error::InvalidArgument { .. })), "{name:?}");
+    }
+    service.set_name("x".repeat(128)).unwrap();
+}
+
+fn record(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::Stat)> {
+    let client = fleet.client(2);
+    let claim = fleet.wait(client.exists(&term.fence().path, Consistency::Linearizable));
+    let session = claim.unwrap().unwrap().owner.unwrap().session();
+    let read = fleet.wait(client.get(&SessionRecord::path(session), Consistency::Linearizable));
+    read.ok().map(|(data, stat)| (SessionRecord::parse(&data).unwrap(), stat))
+}
+
+#[test]
+fn an_uncontended_lock_costs_no_write_beyond_one_record_for_its_session() {
+    let mut fleet = Fleet::new();
+    let service = fleet.service(0);
+    fleet.wait(service.with_lock("/a", |_| async {})).unwrap();
+    fleet.run_for(2 * SECOND);
+    assert_eq!(fleet.wait(service.get("/quorate/sessions")), Ok(None), "a brief job writes none");
+
+    let terms = Log::new();
+    let _first = fleet.lead(&service, "/first", &terms);
+    fleet.run_for(SECOND);
+    let _second = fleet.lead(&service, "/second", &terms);
+    fleet.run_for(5 * SECOND);
+    let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
+    assert_eq!((stat.version, record.ttl, record.held.len()), (0, Service::TTL, 0));
+}
+
+#[test]
+fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
+    let mut fleet = Fleet::of(Fleet::members().config(|config| config.fast_takeover(500 * MS)));
+    let terms = Log::new();
+    let first = fleet.lead(&fleet.service(0), "/job", &terms);
+    fleet.until(|| terms.len() == 1);
+    let _second = fleet.lead(&fleet.service(1), "/job", &terms);
+    fleet.run_for(4 * SECOND);
+    drop(first);
+    fleet.until(|| terms.len() == 2);
+    let granted_ms = fleet.service(1).system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    fleet.run_for(2 * SECOND);
+    let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
+    let since = Duration::from_millis(stat.mtime_ms) - record.held[&terms.last().token()];
+    assert!(since.abs_diff(granted_ms) < 2 * PROMPT, "{since:?} is not {granted_ms:?}");
+    assert!(terms.last().ttl() == 500 * MS && record.ttl >= 2 * SECOND, "{record:?}");
+}
+
+fn logged() -> (Fleet, LogCapture) {
+    let log = LogCapture::default();
+    let fleet = Fleet::new();
+    fleet.client(0).shared().set_logger(log.logger());
+    (fleet, log)
+}
+
+#[test]
+fn a_job_runs_although_an_acl_refuses_the_record_and_hides_the_drain_markers() {
+    let (mut fleet, log) = logged();
+    let service = fleet.service(0);
+    fleet.wait(service.put("/quorate", "")).unwrap();
+    let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+    fleet
+        .wait(service.txn(Op::SetAcl { path: path("/quorate"), acl, version: None }.into()))
+        .unwrap();
+    let terms = Log::new();
+    let _call = fleet.lead(&service, "/job", &terms);
+    fleet.run_for(5 * SECOND);
+    assert!(terms.len() == 1 && terms.last().is_held());
+    assert_eq!(log.text().matches("cannot name this instance").count(), 1, "{}", log.text());
+}
+
+#[test]
+fn the_log_says_what_has_happened_to_each_job_and_nothing_of_ordinary_locks() {
+    let (mut fleet, log) = logged();
+    let count = |text: &str| log.text().matches(text).count();
+    let jobs = Jobs::start(&mut fleet, 0);
+    fleet.until(|| KINDS.iter().all(|kind| jobs.holds(*kind)));
+    assert_eq!((count("acquired a leadership"), count("partitions are moving")), (1, 1));
+    assert_eq!(count("lost "), 0, "{}", log.text());
+
+    let claim = jobs.terms[Kind::Lead as usize].last().fence().path;
+    fleet.wait(jobs.service.delete(&claim)).unwrap();
+    fleet.run_for(SECOND);
+    assert_eq!((count("lost a leadership why=another client has deleted"), count("lost ")), (1, 1));
+
+    fleet.isolate(0);
+    fleet.run_for(2 * TTL);
+    for claim in ["a leadership", "the leadership of a schedule", "the partitions of a group"] {
+        assert_eq!(
+            count(&format!("lost {claim} why=the session was not renewed")),
+            1,
+            "{}",
+            log.text()
+        );
+    }
+    assert_eq!(count("lost a lock why=the session was not renewed"), 3);
+    fleet.cluster.heal();
+    fleet.until(|| jobs.holds(Kind::Lead));
+    assert_eq!(count("the session has expired, so"), 1, "{}", log.text());
+
+    let losses = count("lost ");
+    fleet.wait(jobs.service.close()).unwrap();
+    assert_eq!(
+        (count("gave up a leadership why=the service is shutting down"), count("lost ")),
+        (1, losses)
+    );
+}
+
+#[test]
+fn a_changed_ttl_a_failure_and_a_bad_setting_are_logged() {
+    let (mut fleet, log) = logged();
+    let service = Service::with_ttl(fleet.client(0), 100 * MS);
+    let failed = fleet.wait(service.lead("/job", |term| async move { term.fail("no disk") }));
+    assert!(matches!(failed, Err(Error::JobFailed { .. })));
+    assert_eq!(log.text().matches("the TTL is outside the cluster's limits").count(), 1);
+    assert!(
+        log.text().contains("a `FailurePolicy` would restart it why=failed: no disk"),
+        "{}",
+        log.text()
+    );
+    #[cfg(feature = "serde")]
+    {
+        let limit = fleet.wait(service.follow_json::<u32>("/limit")).unwrap();
+        fleet.wait(service.put("/limit", "many")).unwrap();
+        assert_eq!((limit.latest(), limit.latest()), (None, None));
+        assert_eq!(log.text().matches("does not decode").count(), 1, "{}", log.text());
+    }
+}
+
+/// A schedule on two instances, whose runs take 300 ms and must not overlap.
+struct Scheduled {
+    fleet: Fleet,
+    operator: Service,
+    /// The due time of each run, in milliseconds.
+    runs: Log<u64>,
+    _calls: [Task<Result<(), Error>>; 2],
+}
+
+impl Scheduled {
+    fn new(builder: Builder, schedule: Schedule) -> Self {
+        let mut fleet = Fleet::of(builder);
+        let runs = Log::new();
+        let calls = Self::start(&mut fleet, &schedule, &runs);
+        fleet.until(|| runs.len() == 2);
+        Self { operator: fleet.service(0), fleet, runs, _calls: calls }
+    }
+
+    fn start(
+        fleet: &mut Fleet,
+        schedule: &Schedule,
+        runs: &Log<u64>,
+    ) -> [Task<Result<(), Error>>; 2] {
+        let terms = Log::<Term>::new();
+        [0, 1].map(|index| {
+            let service = fleet.service(index);
+            let (runs, terms, clock) = (runs.clone(), terms.clone(), service.clone());
+            let job = move |due: SystemTime, term: Term| {
+                let overlaps = terms.entries().iter().any(Term::is_held);
+                terms.push(term);
+                let due = due.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64;
+                runs.push(if overlaps { 0 } else { due });
+                async move { drop(clock.sleep(300 * MS).await) }
+            };
+            fleet.spawn(service.schedule("/job", schedule.clone(), job))
+        })
+    }
+
+    fn put(&mut self, name: &str, data: &'static [u8]) {
+        self.fleet.wait(self.operator.put(format!("/job/quorate-{name}"), data)).unwrap();
+    }
+
+    fn get(&mut self, name: &str) -> Option<bytes::Bytes> {
+        self.fleet.wait(self.operator.get(format!("/job/{name}"))).unwrap()
+    }
+
+    /// Returns the distances between the due times so far, in seconds.
+    fn gaps(&self) -> Vec<u64> {
+        self.runs.entries().windows(2).map(|pair| (pair[1] - pair[0]) / 1_000).collect()
+    }
+}
+
+#[test]
+fn a_pause_lets_the_run_finish_and_its_times_are_skipped_or_caught_up() {
+    for schedule in [Schedule::every(SECOND), Schedule::every(SECOND).at_most_once()] {
+        let mut test = Scheduled::new(Fleet::members(), schedule);
+        test.put("paused", b"");
+        test.fleet.run_for(5_500 * MS);
+        assert_eq!(test.runs.len(), 2);
+        let history = Run::parse_all(&test.get("quorate-runs").unwrap());
+        assert_eq!(history.iter().map(|run| run.outcome).collect::<Vec<_>>(), [RunOutcome::Ok; 2]);
+        assert!(about(300 * MS).contains(&history[1].duration));
+
+        test.put("paused", RESUME);
+        test.fleet.until(|| test.runs.len() == 3);
+        assert_eq!((test.gaps(), test.get("quorate-paused")), (vec![1, 6], None));
+
+        test.put("paused", b"");
+        test.fleet.run_for(5 * SECOND);
+        test.fleet.wait(test.operator.delete("/job/quorate-paused")).unwrap();
+        test.fleet.expect(Duration::ZERO..=PROMPT, || test.runs.len() == 4);
+        test.fleet.until(|| test.runs.len() == 10);
+        assert_eq!(test.gaps()[2..], [1; 7]);
+    }
+}
+
+#[test]
+fn a_requested_run_happens_once_during_a_pause_and_leaves_the_record_alone() {
+    let mut test = Scheduled::new(Fleet::members(), Schedule::every(SECOND));
+    test.put("paused", b"");
+    test.fleet.run_for(1_400 * MS);
+    let last = test.get("last");
+    test.put("run", b"");
+    test.fleet.expect(Duration::ZERO..=PROMPT, || test.runs.len() == 3);
+    test.fleet.run_for(8 * SECOND);
+    assert_eq!((test.runs.len(), test.get("quorate-run"), test.get("last")), (3, None, last));
+    let run = Run::parse_all(&test.get("quorate-runs").unwrap()).pop().unwrap();
+    assert!(
+        run.is_requested && run.due_ms == test.runs.last() && run.due_ms % 1_000 != 0,
+        "{run:?}"
+    );
+}
+
+#[test]
+fn requested_runs_never_overlap_others_also_during_a_failover() {
+    each_way(|builder, seed| {
+        let mut test = Scheduled::new(builder, Schedule::every(SECOND));
+        for request in 0..8 {
+            test.fleet.run_for(MS * (50 + 137 * (request + seed) % 900) as u32);
+            test.put("run", b"");
+            if request == 3 {
+                test.fleet.cluster.crash(test.fleet.nodes[2], None, SECOND);
+            }
+            test.fleet.run_for(SECOND);
+        }
+        test.fleet.run_for(3 * SECOND);
+        let runs = test.runs.entries();
+        assert!(!runs.contains(&0), "{runs:?}");
+        let (due, requested): (Vec<u64>, Vec<u64>) = runs.iter().partition(|due| *due % 1_000 == 0);
+        assert!(requested.len() >= 6 && requested.is_sorted_by(|one, next| one < next), "{runs:?}");
+        assert!(due.windows(2).all(|pair| pair[1] - pair[0] <= 1_000), "{runs:?}");
+    });
+}
+
+#[test]
+fn a_restore_does_not_repeat_a_requested_run() {
+    let schedule = Schedule::every(SECOND).at_most_once();
+    let mut test = Scheduled::new(Fleet::members(), schedule.clone());
+    test.put("paused", b"");
+    test.put("run", b"");
+    let backup = test.fleet.backup();
+    test.fleet.until(|| test.runs.len() == 3);
+    test.fleet.restore(&backup);
+    let _calls = Scheduled::start(&mut test.fleet, &schedule, &test.runs);
+    test.fleet.run_for(15 * SECOND);
+    test.operator = test.fleet.service(0);
+    assert_eq!((test.runs.len(), test.get("quorate-run")), (3, None));
+}
+
+#[test]
+fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
+    let mut fleet = Fleet::new();
+    let policy = Log::new().policy().run_attempts(2).run_timeout(SECOND);
+    let service = Service::with_ttl(fleet.client(0), TTL).with_failure_policy(policy);
+    service.set_name("web 1").unwrap();
+    let attempts = Log::new();
+    let seen = attempts.clone();
+    let job = move |_, term: Term| async move {
+        seen.push(());
+        match seen.len() {
+            1 => term.fail("no\tdisk"),
+            2 => pending().await,
+            _ => {}
+        }
+    };
+    let _call = fleet.spawn(service.schedule("/job", Schedule::every(10 * SECOND), job));
+    fleet.until(|| attempts.len() == 3);
+    fleet.run_for(SECOND);
+    let runs = Run::parse_all(&fleet.wait(service.get("/job/quorate-runs")).unwrap().unwrap());
+    let outcomes: Vec<&str> = runs.iter().map(|run| run.outcome.name()).collect();
+    assert_eq!(outcomes, ["failed", "timed_out", "given_up", "ok"]);
+    assert_eq!((&*runs[0].instance, &*runs[0].message), ("web 1", "no\\tdisk"));
+}
+
+#[test]
+fn each_member_knows_why_it_has_lost_its_leader() {
+    let causes = |fault: fn(&mut Fleet)| {
+        let mut fleet = Fleet::new();
+        fault(&mut fleet);
+        fleet.run_for(6 * SECOND);
+        let first = |node: &NodeId| fleet.cluster.node(*node)?.status().elections.first().cloned();
+        fleet.nodes.iter().filter_map(first).collect::<Vec<_>>()
+    };
+    let labels = |elections: &[crate::node::Election]| {
+        elections.iter().map(|election| election.cause.clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(causes(|_| {}), []);
+    let transfer = causes(|fleet| {
+        let successor = fleet.wait(fleet.client(0).status()).unwrap().id;
+        fleet.wait(fleet.client(2).transfer_leader(successor)).unwrap();
+    });
+    assert_eq!(labels(&transfer), ["transfer"; 3]);
+    assert!(transfer[2].why.ends_with("on request") && transfer[2].successor.is_some());
+    assert_eq!(
+        labels(&causes(|fleet| fleet.cluster.crash(fleet.nodes[2], None, 60 * SECOND))),
+        ["disconnected"; 2]
+    );
+    assert_eq!(labels(&causes(|fleet| fleet.isolate(2))), ["silent", "silent", "no_quorum"]);
+    let pause = causes(|fleet| fleet.cluster.pause(fleet.nodes[2], 3 * SECOND));
+    assert_eq!(labels(&pause)[..2], ["silent"; 2]);
+    assert!(pause[2].why.contains("this member had not run for"), "{pause:?}");
+}
