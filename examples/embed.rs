@@ -1,7 +1,7 @@
 //! Drives a bare `Node`, without a host, threads or handles.
 //!
 //! Three members run an election in virtual time. Its winner fails, and another takes over.
-//! `Host::manual` does the work of `Member` below for you; see docs/embedding.md.
+//! A `Host` does the work of `Member` below for you; see docs/embedding.md.
 //!
 //! `cargo run -p quorate --example embed --no-default-features --features wal`
 

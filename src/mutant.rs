@@ -55,6 +55,8 @@ mutants! {
     AnyLogElected, "any-log-elected", "Raft 5.4.1", "votes go to candidates whose log is behind";
     TailCommitted, "tail-committed", "Raft 5.3", "a heartbeat commits the whole follower log";
     SplitsVotes, "splits-votes", "elections", "voters whose pre-votes cross all become candidates";
+    SkipsLateHeartbeat, "skips-late-heartbeat", "elections", "a late tick sends no heartbeat";
+    CountsOneTick, "counts-one-tick", "sessions", "a slow turn counts as one tick against leases";
     WipedAccepted, "wiped-accepted", "identity", "a known id with another store is accepted";
     RolledBackAccepted, "rolled-back-accepted", "identity", "a rolled-back store is accepted";
     FounderHurries, "founder-hurries", "identity", "a founder votes before stores are pinned";

@@ -1264,6 +1264,9 @@ pub struct ReadIndexReply {
     pub index: u64,
     #[prost(uint64, tag = "3")]
     pub term: u64,
+    /// Since 0.5. Set while the entries after `index` do not commit: the size of the largest.
+    #[prost(uint64, optional, tag = "4")]
+    pub stalled_bytes: ::core::option::Option<u64>,
 }
 /// The leader no longer has the entries that the receiver needs, and offers a snapshot instead.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2047,6 +2050,12 @@ pub struct StatusRecord {
     /// Since 0.5. Oldest first.
     #[prost(message, repeated, tag = "46")]
     pub elections: ::prost::alloc::vec::Vec<ElectionRecord>,
+    /// Since 0.5. See `ReadIndexReply`.
+    #[prost(uint64, optional, tag = "47")]
+    pub stalled_bytes: ::core::option::Option<u64>,
+    /// Since 0.5. Ids that are equal modulo this number belong to one server, unless it is 0.
+    #[prost(uint64, tag = "48")]
+    pub id_modulus: u64,
 }
 /// The loss of a leader, as one member has seen it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

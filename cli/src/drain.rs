@@ -45,7 +45,7 @@ impl Drain {
         if !self.force && !survey.drained.contains(name) {
             self.check(&survey)?;
         }
-        Service::new(fleet.client.clone()).put(&marker, "").wait()?;
+        Service::new(fleet.client.clone()).create(&marker, "").wait()?;
         let start = Instant::now();
         let mut surveyor = Surveyor::new(Path::root());
         progress::report(

@@ -47,12 +47,12 @@ impl Merged<'_> {
             Some((leader, outage)) => {
                 let again = if leader == *previous { " again" } else { "" };
                 // A member reads its clock once in each tick.
-                let delay =
-                    (!outage.is_zero()).then(|| format!("after {}", format::duration(outage)));
+                let delay = (!outage.is_zero())
+                    .then(|| format!("{} after that was noticed", format::duration(outage)));
                 format!(
                     "{} led{again} {}",
                     self.name(leader),
-                    delay.as_deref().unwrap_or("at once")
+                    delay.as_deref().unwrap_or("as soon as that was noticed")
                 )
             }
             None => "no leader has followed".to_owned(),

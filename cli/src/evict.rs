@@ -53,8 +53,8 @@ impl Evict {
             jobs.iter().flat_map(|job| self.evictions(job, &sessions)).collect();
         let holder = survey.instances.label(sessions.first().copied());
         print::note(format_args!(
-            "evicting {holder}: its fenced writes fail from now on, and others take over once its \
-             lease of {ttl:?} has run out"
+            "evicting {holder}: its fenced writes fail from now on, and others take over a little \
+             after its lease of {ttl:?} has run out"
         ));
         let describe = || "waiting for the lease to run out".to_owned();
         let evicted = progress::report(describe, || evict(&fleet.client, evictions, ttl).wait())?;
@@ -98,7 +98,9 @@ impl Evict {
             (0, Some(instance)) => Err(Failure::failed(format!(
                 "no instance {instance:?} holds or waits for such a job: `quorate jobs` lists them"
             ))),
-            (0, None) => Err(Failure::failed("the job has no holder that can be evicted")),
+            (0, None) => {
+                Err(Failure::failed("the job has no holder, or that is already being evicted"))
+            }
             (count, _) => Err(Failure::usage(format!(
                 "this applies to {count} processes: choose one with --instance {}",
                 Vec::from_iter(selectors.into_iter().take(SELECTORS_SHOWN)).join(" or ")

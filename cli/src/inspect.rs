@@ -38,6 +38,10 @@ impl Inspect {
         if self.dir == Path::new("-") || self.dir.metadata().is_ok_and(|found| !found.is_dir()) {
             return self.inspect_backup(cluster);
         }
+        if self.dir.try_exists().is_ok_and(|exists| !exists) {
+            let path = self.dir.display();
+            return Err(Failure::failed(format!("{path}: no such directory or file")));
+        }
         let dir = directory(&self.dir)?;
         // A running member would change the files while they are being read.
         let _held = lock(dir)?;

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use quorate::{
-    Client, CreateMode, Error, OpError, Path,
+    Client, Consistency, CreateMode, Error, OpError, Path,
     service::operating::{RESUME, SchedulePaths},
 };
 use serde_json::json;
@@ -120,6 +120,8 @@ impl Action {
             Self::Pause(_) => {
                 let created = create(&paths.paused);
                 if created.as_ref().is_err_and(is_needless) {
+                    // The instances would not see a marker that its ACL hides.
+                    client.get(&paths.paused, Consistency::Linearizable).wait()?;
                     // The leader may not have seen an earlier `resume` yet.
                     let put = quorate::Op::Put { path: paths.paused.clone(), data: "".into() };
                     client.txn(put.into()).wait()?;
@@ -138,7 +140,7 @@ impl Action {
             ),
             Self::Run(_) => (
                 create(&paths.request),
-                "runs as soon as it can; `quorate schedule PATH` shows the outcome",
+                "runs as soon as it can; `quorate schedule` with its path shows the outcome",
                 "already has a request that has not started",
             ),
         };

@@ -69,7 +69,8 @@ pub enum LeaseState {
     },
     /// The lease may have expired, because it was not renewed in time. A renewal may still arrive.
     Suspended,
-    /// The lease has ended or was revoked through this client, or its session has ended here.
+    /// The lease has ended or was revoked through this client, or its session has ended here. That
+    /// includes a host that has stopped.
     Lost,
 }
 
@@ -80,7 +81,9 @@ impl LeaseState {
     /// This is a safety rule. The clock is read after `until`, so that a delay between the two
     /// readings can only make the result more conservative.
     pub(super) fn at_deadline(until: Duration, client: &Client) -> Self {
-        if client.now() < until || Mutant::HeldPastLease.active() {
+        if client.is_stopped() {
+            Self::Lost
+        } else if client.now() < until || Mutant::HeldPastLease.active() {
             Self::Held { until }
         } else {
             Self::Suspended

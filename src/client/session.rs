@@ -158,8 +158,7 @@ impl Session {
         self.contend(Start::Join { layout, role: Role::Candidate, path, data }, LeaderGuard::new)
     }
 
-    /// Closes the session after all earlier writes, and deletes its ephemeral znodes. A read that
-    /// is still pending may fail.
+    /// Closes the session after all earlier writes and reads, and deletes its ephemeral znodes.
     ///
     /// Closing discards the retained replies. If the member is partitioned meanwhile, the outcome
     /// of an earlier write can therefore be unknown; await the write first to rule that out.
@@ -226,10 +225,12 @@ impl Session {
 
     /// Returns the reason why this handle can no longer use the session, if one is known. After
     /// [`Detach::Moved`] or [`Detach::NodeEnded`], the session and its znodes may still exist.
-    /// A host that stops for good gives no reason here; calls then fail with [`Error::Closed`].
+    ///
+    /// The reason is `NodeEnded` if the host has stopped. If that is for good, calls fail with
+    /// [`Error::Closed`], and no new session can be opened.
     #[doc(alias = "expired")]
     pub fn over(&self) -> Option<Detach> {
-        self.handle.cell.over()
+        self.handle.cell.over().or_else(|| self.client().is_stopped().then_some(Detach::NodeEnded))
     }
 
     /// Returns the client that opened or attached the session. Its requests have the same

@@ -27,6 +27,7 @@ mod convert;
 mod ended;
 mod grace;
 mod lag;
+mod late_ticks;
 mod membership;
 mod open;
 mod probes;
@@ -102,6 +103,7 @@ pub(crate) struct Consensus {
     /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
     backoff: Backoff,
+    late_ticks: late_ticks::LateTicks,
     grace: Grace,
     rivals: Rivals,
     log_ends: LogEnds,
@@ -202,6 +204,7 @@ impl Consensus {
         let mut consensus = Self {
             id: options.id,
             backoff: Backoff::new(options.election_ticks),
+            late_ticks: late_ticks::LateTicks::default(),
             options,
             raw,
             durable,
@@ -253,20 +256,13 @@ impl Consensus {
             return;
         }
         if self.may_vote {
-            self.call("tick", |raw| raw.tick());
+            self.tick_raft();
             self.tick_grace();
             let (raft, patience) = (&mut self.raw.raft, self.options.election_ticks as usize * 2);
             // A learner never campaigns, so it must time out its leader explicitly.
             if !raft.promotable() && raft.election_elapsed >= patience {
                 raft.leader_id = raft::INVALID_ID;
             }
-        }
-    }
-
-    /// Reports that the node has missed this many ticks since the last one.
-    pub(crate) fn missed_ticks(&mut self, ticks: u64) {
-        if self.role() == Role::Candidate {
-            self.backoff.held_up(self.term(), ticks);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use slog::Logger;
 
 use crate::{
     client::{Client, Shared},
@@ -26,32 +27,19 @@ use crate::{
 /// Its handles have the guarantees of [`Client::connect`]. It uses one of the listed members at a
 /// time, and fails over with its sessions, watches and requests. It retransmits and orders its
 /// messages, so it needs no more of the transport than members do. The members pass its messages to
-/// [`Host::step_client`](super::Host::step_client).
+/// [`Inbox::deliver_from_worker`].
 ///
 /// Dropping it has the effect of a crash. To release its locks at once,
 /// [close](crate::Service::close) its services while the loop is still running.
 ///
 /// ```
-/// use quorate::{Bytes, ClusterId, NodeId, Service, driver::ClientHost};
-/// use tokio::sync::mpsc::Receiver;
-///
-/// # fn send(_: NodeId, _: Bytes) {}
-/// async fn run(mut host: ClientHost, mut incoming: Receiver<(NodeId, Bytes)>) {
-///     loop {
-///         let turn = host.turn(host.now());
-///         turn.messages.into_iter().for_each(|message| send(message.to, message.bytes));
-///         tokio::select! {
-///             Some((member, bytes)) = incoming.recv() => host.step(member, bytes),
-///             () = host.woken() => {}
-///             () = tokio::time::sleep(turn.timeout) => {}
-///         }
-///     }
-/// }
+/// use quorate::{ClusterId, NodeId, Service, driver::ClientHost};
 ///
 /// let members = (1..=3).filter_map(NodeId::new);
 /// let host = ClientHost::new(ClusterId::named("orders"), members, 1_200)?;
 /// let service = Service::new(host.client());
-/// # drop((service, run)); Ok::<(), quorate::ConfigError>(())
+/// // Spawn the loop of `AnyHost`, and deliver the members' messages to `host.inbox()`.
+/// # drop(service); Ok::<(), quorate::ConfigError>(())
 /// ```
 #[doc(alias("worker", "RemoteHost"))]
 pub struct ClientHost {
@@ -68,6 +56,9 @@ struct Settings {
     cluster: ClusterId,
     members: Vec<NodeId>,
     bytes_max: usize,
+    link: LinkOptions,
+    logger: Logger,
+    random: RandomSource,
 }
 
 impl ClientHost {
@@ -88,17 +79,45 @@ impl ClientHost {
         let members: Vec<NodeId> = members.into_iter().collect();
         at_least("number of members", members.len(), 1)?;
         at_least("frame_bytes_max", frame_bytes_max, FRAME_LIMIT_MIN)?;
-        let settings = Settings { cluster, members, bytes_max: frame_bytes_max };
+        let settings = Settings {
+            cluster,
+            members,
+            bytes_max: frame_bytes_max,
+            link: LinkOptions::DEFAULT,
+            logger: default_logger(),
+            random: RandomSource::default(),
+        };
         let turn_clock = TurnClock::new(default_logger());
-        let mut host =
-            Self::assemble(settings, Inbox::new(), turn_clock.handle(), RandomSource::default());
+        let mut host = Self::assemble(settings, Inbox::new(), turn_clock.handle());
         host.turn_clock = Some(turn_clock);
         Ok(host)
     }
 
+    /// Sets the logger of the client and its services. By default, logs are discarded, or go to
+    /// `tracing` if that feature is enabled.
+    #[must_use]
+    pub fn logger(mut self, logger: Logger) -> Self {
+        self.context.shared.set_logger(logger.clone());
+        self.channels.set_logger(logger.clone());
+        if let Some(clock) = &mut self.turn_clock {
+            clock.set_logger(logger.clone());
+        }
+        self.settings.logger = logger;
+        self
+    }
+
+    /// Sets the time after which a request fails, like `Connect::request_timeout`. It is clamped to
+    /// between 100 ms and an hour. Default: 10 s.
+    #[must_use]
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.link = self.settings.link.with_request_timeout(timeout);
+        self.host.set_options(self.settings.link);
+        self
+    }
+
     /// Replaces the clock and all randomness, like
-    /// [`HostBuilder::simulated`](super::HostBuilder::simulated). Call this before any other
-    /// method.
+    /// [`HostBuilder::simulated`](super::HostBuilder::simulated). Call this before you take a
+    /// handle or the inbox.
     #[must_use]
     pub fn simulated(
         self,
@@ -107,20 +126,23 @@ impl ClientHost {
     ) -> Self {
         let inbox = Inbox::new();
         inbox.signal().simulate();
-        Self::assemble(self.settings.clone(), inbox, clock, RandomSource::new(entropy))
+        let settings = Settings { random: RandomSource::new(entropy), ..self.settings.clone() };
+        Self::assemble(settings, inbox, clock)
     }
 
-    fn assemble(settings: Settings, inbox: Inbox, clock: Clock, random: RandomSource) -> Self {
-        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock));
-        let context = HostContext { inbox, shared, clock: SystemClock::start() };
+    fn assemble(settings: Settings, inbox: Inbox, clock: Clock) -> Self {
+        let shared = Shared::remote(Arc::clone(&inbox.mailbox), clock);
+        shared.set_logger(settings.logger.clone());
+        let context = HostContext::of(inbox, shared, SystemClock::start());
+        let random = settings.random.clone();
         let secrets = random.clone();
-        let mut host = RemoteHost::new(LinkOptions::DEFAULT, &context, move || secrets.bytes());
+        let mut host = RemoteHost::new(settings.link, &context, move || secrets.bytes());
         host.link.expect_cluster(settings.cluster);
         // The hash spreads the values of a simulation's source, which may be a counter.
         let number = move || random.number().unwrap_or(0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let Settings { members, bytes_max, .. } = &settings;
+        let Settings { members, bytes_max, logger, .. } = &settings;
         let channels =
-            ClientChannels::new(members, *bytes_max, FRAME_BYTES_MAX, default_logger(), number);
+            ClientChannels::new(members, *bytes_max, FRAME_BYTES_MAX, logger.clone(), number);
         Self { settings, context, turn_clock: None, host, channels }
     }
 
@@ -135,8 +157,12 @@ impl ClientHost {
         let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
         let now = now.mono.saturating_add(lag);
         self.host.begin_turn(now);
-        for (member, message) in self.context.inbox.take_all().frames {
+        let arrivals = self.context.inbox.take_all();
+        for (member, message) in arrivals.frames {
             self.channels.receive(member, &message, &mut self.host.link, now);
+        }
+        for member in arrivals.disconnected {
+            self.channels.disconnected(member, &mut self.host.link, now);
         }
         self.channels.dial(&mut self.host.link, now);
         let turn = self.host.turn(now);

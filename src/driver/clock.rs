@@ -17,8 +17,8 @@ use crate::{
 /// The system's monotonic and wall clocks, used for ticks and by client handles.
 ///
 /// On Linux, macOS and Windows, the monotonic clock advances while the machine is suspended. After
-/// a resume, a handle thus knows immediately that its lease has expired, while the node's logical
-/// time advances by at most one tick.
+/// a resume, a handle thus knows immediately that its lease has expired, while the cluster's clock
+/// counts at most one tick for a pause of over two election timeouts.
 ///
 /// No monotonic clock counts the time for which a virtual machine was paused. Handles treat a
 /// forward jump of the wall clock as such a pause: a holder whose lease may have expired in it is
@@ -99,6 +99,10 @@ impl TurnClock {
             reported_lag: Duration::ZERO,
             next_report: Duration::ZERO,
         }
+    }
+
+    pub(super) fn set_logger(&mut self, logger: Logger) {
+        self.logger = logger;
     }
 
     /// Advances the clock to the caller's reading `now`, if it is behind. Returns the time to add

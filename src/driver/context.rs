@@ -6,7 +6,7 @@ use std::{fmt, sync::Arc};
 use crate::task::Clock;
 use crate::{
     client::{Client, Shared},
-    driver::{Inbox, SystemClock},
+    driver::{Inbox, SystemClock, probes::Permission},
     op::Identities,
 };
 
@@ -16,30 +16,36 @@ pub(crate) struct HostContext {
     pub(crate) inbox: Inbox,
     pub(crate) shared: Arc<Shared>,
     pub(crate) clock: SystemClock,
+    pub(crate) permission: Arc<Permission>,
 }
 
 impl HostContext {
+    pub(super) fn of(inbox: Inbox, shared: Shared, clock: SystemClock) -> Self {
+        Self { inbox, shared: Arc::new(shared), clock, permission: Arc::default() }
+    }
+
     #[cfg(feature = "tcp")]
     pub(crate) fn new(inbox: Inbox) -> Self {
         let clock = SystemClock::start();
-        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), clock.handle()));
-        Self { inbox, shared, clock }
+        let shared = Shared::new(Arc::clone(&inbox.mailbox), clock.handle());
+        Self::of(inbox, shared, clock)
     }
 
     /// Creates the context of a remote client.
     #[cfg(feature = "tcp")]
     pub(crate) fn remote() -> Self {
-        let (inbox, clock) = (Inbox::new(), SystemClock::start());
-        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock.handle()));
-        Self { inbox, shared, clock }
+        let inbox = Inbox::new();
+        let clock = SystemClock::start();
+        let shared = Shared::remote(Arc::clone(&inbox.mailbox), clock.handle());
+        Self::of(inbox, shared, clock)
     }
 
     /// Creates the context of a member in a single-threaded simulation with the given clock.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated(inbox: Inbox, clock: Clock) -> Self {
         inbox.signal().simulate();
-        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), clock));
-        Self { inbox, shared, clock: SystemClock::start() }
+        let shared = Shared::new(Arc::clone(&inbox.mailbox), clock);
+        Self::of(inbox, shared, SystemClock::start())
     }
 
     /// Creates the context of a remote client in a simulation.
@@ -47,8 +53,8 @@ impl HostContext {
     pub(crate) fn simulated_remote(clock: Clock) -> Self {
         let inbox = Inbox::new();
         inbox.signal().simulate();
-        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock));
-        Self { inbox, shared, clock: SystemClock::start() }
+        let shared = Shared::remote(Arc::clone(&inbox.mailbox), clock);
+        Self::of(inbox, shared, SystemClock::start())
     }
 
     pub(crate) fn client(&self) -> Client {

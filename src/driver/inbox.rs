@@ -1,6 +1,6 @@
 //! The input of a member: the frames from other members, and the mailbox of its handles.
 
-use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
+use std::{collections::VecDeque, fmt::Display, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -13,7 +13,10 @@ use crate::client::{
 use crate::{
     client::mailbox::{Calls, Mailbox},
     config::MEMBERS_MAX,
-    driver::server::ClientPacket,
+    driver::{
+        probes::ReportMessage,
+        server::{ClientPacket, Route},
+    },
     id::NodeId,
     op::Identities,
     task::{HostSignal, Work},
@@ -43,6 +46,8 @@ pub struct Inbox {
 #[derive(Debug)]
 struct FrameQueue {
     arrivals: Arrivals,
+    /// The newest responses to a request to stop, which a host also takes while its disk hangs.
+    reports: VecDeque<ReportMessage>,
     bytes: usize,
     client_bytes: usize,
     frames_max: usize,
@@ -72,6 +77,7 @@ impl Inbox {
     pub fn bounded(frames_max: usize, frame_bytes_max: usize, requests_max: usize) -> Self {
         let queue = FrameQueue {
             arrivals: Arrivals::default(),
+            reports: VecDeque::new(),
             bytes: 0,
             client_bytes: 0,
             frames_max,
@@ -95,6 +101,14 @@ impl Inbox {
         let Some(mut queue) = self.lock_if_open() else { return 0 };
         let mut taken = 0;
         for bytes in frames {
+            if let Some(report) = ReportMessage::decode(&bytes).filter(ReportMessage::is_response) {
+                if queue.reports.len() == MEMBERS_MAX {
+                    queue.reports.pop_front();
+                }
+                queue.reports.push_back(report);
+                taken += 1;
+                continue;
+            }
             let waiting = queue.arrivals.frames.len();
             if !queue.has_room(waiting, queue.bytes.saturating_add(bytes.len())) {
                 break;
@@ -110,12 +124,38 @@ impl Inbox {
         taken
     }
 
-    /// Delivers a message from a [`ClientHost`](crate::driver::ClientHost), like
-    /// [`Host::step_client`](crate::driver::Host::step_client).
+    /// Delivers a message from a [`ClientHost`](crate::driver::ClientHost), and says how to reach
+    /// that worker. It is safe to pass any bytes.
     ///
-    /// Returns `false` and drops the message if the host is gone, or if as many messages of clients
-    /// are waiting as the inbox takes frames. This is safe, because the client retransmits.
+    /// - `address` tells the worker apart from all others, and is shown by `quorate clients`. Use
+    ///   the source of the datagram or of the connection.
+    /// - ACLs are checked against the `identities` of a worker's first message. The transport must
+    ///   authenticate them. Changing the membership and taking an image need
+    ///   [`Identities::superuser`].
+    /// - The host calls `reply` with each message for the worker, within its turns. It may drop the
+    ///   message, and must not block. The host keeps the `reply` of the latest message, and drops
+    ///   that once the worker has left or fallen silent, so you need no table of routes.
+    ///
+    /// Returns `false` and drops the message if the host is gone, or if as many messages of workers
+    /// are waiting as the inbox takes frames. This is safe, because the worker retransmits.
+    pub fn deliver_from_worker(
+        &self,
+        address: impl Display,
+        identities: Identities,
+        bytes: Bytes,
+        reply: impl Fn(Bytes) + Send + Sync + 'static,
+    ) -> bool {
+        let route = Route::Callback { address: address.to_string().into(), reply: Arc::new(reply) };
+        self.deliver_packet(route, identities, bytes)
+    }
+
+    /// Like [`deliver_from_worker`](Self::deliver_from_worker), for a worker to which you have
+    /// given an id. See [`Host::step_client`](crate::driver::Host::step_client).
     pub fn deliver_from_client(&self, from: NodeId, identities: Identities, bytes: Bytes) -> bool {
+        self.deliver_packet(Route::Transport(from), identities, bytes)
+    }
+
+    fn deliver_packet(&self, from: Route, identities: Identities, bytes: Bytes) -> bool {
         let Some(mut queue) = self.lock_if_open() else { return false };
         let waiting = queue.arrivals.packets.len();
         if !queue.has_room(waiting, queue.client_bytes.saturating_add(bytes.len())) {
@@ -130,7 +170,8 @@ impl Inbox {
     /// Reports that the connection on which `peer` sends to this member has closed. Call this after
     /// delivering the last frame of that connection.
     ///
-    /// This is optional, and speeds up the election after a leader's process has died. See
+    /// This is optional. After a process has died, it speeds up the election, and makes a worker
+    /// move at once. See
     /// [`Node::disconnected`](crate::node::Node::disconnected).
     pub fn disconnected(&self, peer: NodeId) {
         let Some(mut queue) = self.lock_if_open() else { return };
@@ -181,6 +222,10 @@ impl Inbox {
         mem::swap(&mut queue.arrivals, empty);
         self.signal().clear(Work::Frames);
         self.signal().clear(Work::Disconnects);
+    }
+
+    pub(super) fn take_reports(&self) -> VecDeque<ReportMessage> {
+        mem::take(&mut self.queue.lock().reports)
     }
 
     /// Takes the arrivals. It is safe to drop them, because the peers retransmit their frames.

@@ -1,10 +1,11 @@
 //! The run loop that connects a node to its log and transport, and the threads that run it.
 //!
 //! [`Host::turn`] runs one iteration of the loop. [`Driver`] calls it on one thread, and writes the
-//! log on another. With [`Host::manual`] or [`Host::builder`], the application calls it from its
-//! own loop, and [`ClientHost`] is a remote client for such a loop; see the
+//! log on another. With [`Host::builder`], the application calls it from its own loop, and
+//! [`ClientHost`] is a remote client for the same loop ([`AnyHost`]); see the
 //! [manual](crate::manual::embedding).
 
+mod any_host;
 mod background;
 mod client_host;
 mod clock;
@@ -32,6 +33,7 @@ pub(crate) mod tests;
 mod thread;
 mod transport;
 
+pub use any_host::AnyHost;
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use client_host::ClientHost;
 pub use clock::SystemClock;

@@ -28,7 +28,6 @@ pub(crate) struct RemoteHost {
     admin_requests: BTreeMap<Ticket, LocalCall>,
     /// Filled when the sessions have no request in flight.
     flushes: Vec<Promise<()>>,
-    request_timeout: Duration,
     next_tick: Duration,
     ticked: Duration,
 }
@@ -59,10 +58,14 @@ impl RemoteHost {
             calls: Calls::new(),
             admin_requests: BTreeMap::new(),
             flushes: Vec::new(),
-            request_timeout: options.request_timeout,
             next_tick: Duration::ZERO,
             ticked: Duration::ZERO,
         }
+    }
+
+    pub(crate) fn set_options(&mut self, options: LinkOptions) {
+        *self.shared.request_timeout.lock() = options.request_timeout;
+        self.link.options = options;
     }
 
     /// Sets the current time for the input that follows.
@@ -78,7 +81,8 @@ impl RemoteHost {
         if now >= self.next_tick {
             self.link.tick();
             self.dispatcher.tick(&mut self.link);
-            self.dispatcher.give_up(now.saturating_sub(with_margin(self.request_timeout)));
+            let timeout = with_margin(self.link.options.request_timeout);
+            self.dispatcher.give_up(now.saturating_sub(timeout));
             self.ticked = now;
         }
         self.link.send_throttled();

@@ -47,7 +47,7 @@ impl Driver {
     /// # Errors
     ///
     /// Fails if the operating system cannot provide a thread or a file descriptor, or if the host
-    /// is from [`Host::manual`], which has no transport.
+    /// has no [transport](super::HostBuilder::transport).
     pub fn spawn(mut host: Host) -> io::Result<Self> {
         if host.is_manual() {
             let message = "a host from `Host::manual` has no transport: use `Host::with_storage`";

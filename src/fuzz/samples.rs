@@ -70,7 +70,7 @@ pub(super) fn bodies() -> [Body; 20] {
         Body::Raft(message),
         Body::Forward(Forward { commands: bytes.clone(), term: 2, number: 1 }),
         Body::ReadIndex { context: [3; 16], is_deferrable: false },
-        Body::ReadIndexReply { context: [3; 16], index: 9, term: 2 },
+        Body::ReadIndexReply { context: [3; 16], index: 9, term: 2, stalled_bytes: None },
         Body::SnapshotOffer { index: 9, term: 2 },
         Body::SnapshotPull { index: 9, term: 2, offset: 512 },
         Body::SnapshotChunk(Chunk { index: 9, term: 2, offset: 0, bytes, crc: Some(4) }),

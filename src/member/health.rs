@@ -1,6 +1,9 @@
 //! Liveness, readiness and pre-stop probes.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
@@ -15,10 +18,7 @@ use crate::{
     client::Client,
     driver::{
         Health, Unhealthy,
-        probes::{
-            RESPONSE_TIMEOUT,
-            stopping::{self, Releases},
-        },
+        probes::{Permission, RESPONSE_TIMEOUT, stopping},
     },
     id::NodeId,
     mutant::Mutant,
@@ -58,8 +58,10 @@ impl Member {
     /// Checks that the cluster keeps its quorum without this instance. For a pre-stop probe.
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
-    /// when the instance has restarted and its [`health`](Self::health) is ready. Learners may
-    /// always stop.
+    /// when the instance has restarted and is ready. Learners may always stop.
+    ///
+    /// A voter whose disk has hung for half of the request timeout may stop if the others are a
+    /// quorum. It then takes no part for a minute, even if its disk recovers.
     ///
     /// Usually returns after one write and one exchange with the leader. It waits for a voter that
     /// is running but has not caught up, for at most the request timeout (10 s by default).
@@ -98,9 +100,16 @@ impl Member {
 /// The state that the probes of an instance share.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    pub(super) releases: Arc<Releases>,
+    pub(super) permission: Arc<Permission>,
+    has_been_ready: AtomicBool,
     health: Background<Health>,
     may_stop: Background<Result<(), String>>,
+}
+
+impl Probes {
+    pub(super) fn new(permission: Arc<Permission>) -> Self {
+        Self { permission, ..Self::default() }
+    }
 }
 
 /// The parts of a [`Member`] that its probes need. Dropping this does not stop the instance.
@@ -122,10 +131,12 @@ impl Prober {
             let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
             readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
         });
-        let releases = &self.state.releases;
-        if ready.as_ref().is_ok_and(|id| releases.member_is_ready(&self.client, *id)) {
-            // The release continues if this gives up.
-            self.client.block_on_timeout(Some(RESPONSE_TIMEOUT), releases.all_ended());
+        let Probes { permission, has_been_ready, .. } = &*self.state;
+        let is_first = |_: &&NodeId| !has_been_ready.swap(true, Ordering::SeqCst);
+        if let Some(&id) = ready.as_ref().ok().filter(is_first) {
+            // The host would release it a moment later, but the caller may now ask the next voter.
+            permission.release(&self.client, id);
+            self.client.block_on_timeout(Some(RESPONSE_TIMEOUT), permission.released());
         }
         warnings.extend_from_slice(&self.controller.lock().report().warnings);
         Health::new(ready.err(), warnings)
@@ -143,7 +154,7 @@ impl Prober {
         let wake = || drop(self.signals.try_send(Signal::Wake));
         let request = stop_request(&self.client, Arc::clone(&self.controller), wake);
         let timeout = request.timeout();
-        let decision = request.run(status.id, &self.state.releases);
+        let decision = request.run(status.id, &self.state.permission);
         // The request keeps its own deadline, unless the node's thread hangs.
         let result = self.client.block_on_timeout(Some(timeout + RESPONSE_TIMEOUT), decision);
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))

@@ -1,6 +1,6 @@
 //! The sans-IO core of a member, which combines Raft with the replicated tree.
 //!
-//! Most applications with their own loop should use [`Host::manual`](crate::driver::Host::manual),
+//! Most applications with their own loop should use a [`Host`](crate::driver::Host),
 //! which adds sessions, locks and the other handles. The [manual](crate::manual::embedding)
 //! compares the two.
 //!
@@ -211,7 +211,10 @@ pub struct Node {
 impl Node {
     /// Advances the node's clock. Call this once per tick interval, on a drained node.
     ///
-    /// A driver that was delayed calls this once, and does not replay the missed ticks.
+    /// A driver that was delayed calls this once, and does not replay the missed ticks. Elections
+    /// allow for the delay. Leases age by at most one interval, because the node cannot know when
+    /// in that time its input has arrived, so a slow loop makes them expire late. A
+    /// [`Host`](crate::driver::Host) knows, and counts all of the time.
     ///
     /// # Errors
     ///
@@ -228,9 +231,11 @@ impl Node {
         if self.ended.is_some() {
             return Ok(());
         }
-        self.consensus.missed_ticks(missed_ticks);
         let previous = self.clock.now.mono;
-        let passed_us = self.clock.advance(now, self.config.tick_interval);
+        let is_pause = now.mono.saturating_sub(previous) > self.config.turn_time_max();
+        self.consensus.missed_ticks(missed_ticks, is_pause);
+        self.clock.advance(now);
+        self.count_time(now.mono);
         debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
         self.clock.last_index = self.consensus.last_index();
         self.tick_freshness(previous);
@@ -240,7 +245,7 @@ impl Node {
         self.refusals.asked.clear();
         let committed = self.consensus.committed_in_term();
         if let Some(leadership) = &mut self.leadership {
-            leadership.tick(passed_us, committed);
+            leadership.tick(committed);
         }
         if self.identity.takes_part() && !self.is_out() {
             let has_campaigned = self.elects_itself() && self.consensus.campaign().is_ok();

@@ -294,7 +294,8 @@ pub enum MembershipError {
     /// status.
     #[error("member {0} is not a learner")]
     NotALearner(NodeId),
-    /// The node is not a member. Check the ids in the cluster's status.
+    /// The node is not a member. Check the ids in the cluster's status. A server that has healed
+    /// has a new one, which [`Status::member_id`](crate::node::Status::member_id) returns.
     #[error("id {0} is not a member")]
     NotAMember(NodeId),
     /// The learner cannot be promoted until it has caught up. Retry, and check that all members

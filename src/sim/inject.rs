@@ -180,7 +180,7 @@ impl Cluster {
                 // A leader cannot tell that its clock is wrong, and counts up to this much of a
                 // jump. That part must really pass, or the drift would exceed its limit.
                 let host = machine.process().and_then(|process| process.host());
-                let counted = host.map_or(jump, |host| host.counted_pause_max().min(jump));
+                let counted = host.map_or(jump, |host| host.counted_of(jump));
                 machine.paused_until = machine.paused_until.max(now + counted);
                 machine.clock.jump(now, jump - counted);
             }

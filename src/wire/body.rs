@@ -33,6 +33,8 @@ pub(crate) enum Body {
         context: [u8; 16],
         index: u64,
         term: u64,
+        /// The size of the largest entry after `index`, if those do not commit.
+        stalled_bytes: Option<u64>,
     },
     SnapshotOffer {
         index: u64,
@@ -218,12 +220,13 @@ impl Body {
                 let context = Bytes::copy_from_slice(context);
                 put(out, &proto::ReadIndex { context, is_deferrable });
             }
-            Self::ReadIndexReply { context, index, term } => put(
+            Self::ReadIndexReply { context, index, term, stalled_bytes } => put(
                 out,
                 &proto::ReadIndexReply {
                     context: Bytes::copy_from_slice(context),
                     index: *index,
                     term: *term,
+                    stalled_bytes: *stalled_bytes,
                 },
             ),
             Self::SnapshotOffer { index, term } => {
@@ -324,7 +327,8 @@ impl Body {
             6 => {
                 let record: proto::ReadIndexReply = parse(bytes, "read index reply")?;
                 let context = context(&record.context)?;
-                Self::ReadIndexReply { context, index: record.index, term: record.term }
+                let proto::ReadIndexReply { index, term, stalled_bytes, .. } = record;
+                Self::ReadIndexReply { context, index, term, stalled_bytes }
             }
             7 => {
                 let record: proto::SnapshotOffer = parse(bytes, "snapshot offer")?;

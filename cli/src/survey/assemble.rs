@@ -23,7 +23,10 @@ pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error>
     let mut jobs = Vec::new();
     for (path, znode) in candidates.iter().zip(read_all(client, &candidates)?) {
         let data = znode.map(|(data, _)| data).unwrap_or_default();
-        jobs.extend(described(client, path, &data, &mut index)?);
+        // No recipe fits below a path that is too long for the names of its parts.
+        if SchedulePaths::of(path).is_ok() {
+            jobs.extend(described(client, path, &data, &mut index)?);
+        }
     }
     // Curator's own semaphores do not describe themselves.
     let has_permits = |(parent, claims): &(&Path, &Vec<Claim>)| {

@@ -93,7 +93,7 @@ impl Index {
         let is_kazoo_permit = is_ephemeral
             && !is_contender
             && NUMBER_BYTES.contains(&parent_bytes)
-            && (is_placeholder(name) || is_uuid(name));
+            && (is_placeholder(&path, stat) || is_uuid(name));
         if is_kazoo_permit {
             self.candidates.insert(parent());
         }

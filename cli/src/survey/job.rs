@@ -65,6 +65,7 @@ pub(crate) struct Claim {
     pub(crate) stalled: Option<Duration>,
     /// The data of the znode, if nothing else names its owner.
     pub(crate) data: Option<String>,
+    is_placeholder: bool,
 }
 
 impl Job {
@@ -151,6 +152,7 @@ impl Kind {
 impl Claim {
     pub(super) fn new(path: Path, stat: &Stat) -> Self {
         Self {
+            is_placeholder: is_placeholder(&path, stat),
             path,
             session: stat.owner.and_then(|owner| SessionId::new(owner.as_u64())),
             czxid: stat.czxid,
@@ -182,6 +184,6 @@ impl Claim {
 
     /// Returns whether it stands in for a claim that is being evicted.
     pub(crate) fn is_placeholder(&self) -> bool {
-        is_placeholder(self.path.name())
+        self.is_placeholder
     }
 }

@@ -91,7 +91,8 @@ fn stall(job: &Job, instances: &Instances) -> Option<String> {
 /// A due time that is being run is not late, but one that has to wait for that run is.
 fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Option<String> {
     let started_ms = running.map_or(0, |age| now_ms.saturating_sub(format::millis(age)));
-    let due = schedule.upcoming.iter().find(|due| **due > started_ms)?;
+    let is_running = schedule.upcoming.first().is_some_and(|first| *first <= started_ms);
+    let due = schedule.upcoming.get(usize::from(is_running))?;
     let delay = Duration::from_millis(now_ms.saturating_sub(*due));
     let is_late = delay >= OVERDUE_MIN && schedule.paused_ms.is_none();
     is_late.then(|| format!("by {}", format::duration(delay)))
@@ -157,6 +158,7 @@ mod tests {
         assert_eq!(delay(&state, None, 70_000).unwrap(), "by 10s");
         assert_eq!(delay(&state, Some(Duration::from_secs(68)), 129_000), None);
         assert_eq!(delay(&state, Some(Duration::from_secs(70)), 131_000).unwrap(), "by 11s");
+        assert_eq!(delay(&state, Some(Duration::from_secs(2)), 140_000).unwrap(), "by 20s");
         assert_eq!(delay(&ScheduleState { paused_ms: Some(1), ..state }, None, 500_000), None);
     }
 

@@ -150,3 +150,43 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
         assert_exit(&output, 0, "ACLs hide the contents of 1 znodes");
     }
 }
+
+#[test]
+fn a_delay_does_not_shorten_a_published_ttl_and_a_placeholder_is_not_evicted() {
+    let cluster = Operated::start();
+    let service =
+        quorate::Service::with_ttl(cluster.member.client().clone(), Duration::from_secs(3));
+    thread::spawn(move || {
+        service.partitions("/group", 1, |_, _| std::future::pending::<()>()).wait()
+    });
+    let holder = || cluster.json(&["jobs"]).first().map(|job| job["holders"][0].clone());
+    wait::until("its owner", || holder().is_some_and(|holder| holder["name"].is_string()));
+    thread::scope(|scope| {
+        let first = scope.spawn(|| cluster.json(&["evict", "/group", "--delay", "1ms"]));
+        wait::until("the placeholder", || holder().is_some_and(|holder| holder["name"].is_null()));
+        let table = cluster.run(&["jobs"]).stdout;
+        assert!(String::from_utf8_lossy(&table).contains("being evicted") || first.is_finished());
+        assert_eq!(first.join().expect("it succeeds")[0]["ttl_ms"], 3_000);
+    });
+}
+
+#[test]
+fn odd_znodes_and_acls_do_not_defeat_the_commands() {
+    let cluster = Operated::start();
+    let long = format!("/{}", "x".repeat(65_528));
+    cluster.member.put(&*long, "quorate:schedule").wait().expect("it fits");
+    cluster.member.put(format!("{long}/last"), "").wait().expect("it fits");
+    assert_eq!(cluster.json(&["jobs"]), Vec::<Value>::new());
+
+    cluster.member.put("/quorate/drained", "").wait().expect("it is open");
+    cluster.restrict("/quorate/drained", Rights::READ | Rights::CREATE | Rights::DELETE);
+    for _ in 0..2 {
+        assert_eq!(cluster.json(&["drain", "absent", "--force"])[0]["drained"], true);
+    }
+
+    cluster.member.put("/job", "quorate:schedule").wait().expect("it is open");
+    cluster.member.put("/job/last", "12345678").wait().expect("it is open");
+    cluster.member.put("/job/quorate-paused", "").wait().expect("it is open");
+    cluster.restrict("/job/quorate-paused", Rights::WRITE);
+    assert_exit(&cluster.run(&["schedule", "pause", "/job"]), 1, "permission");
+}

@@ -1,4 +1,4 @@
-//! Runs the loops and the application of `own_loop` and `worker` under turmoil.
+//! Runs the loop and the application of `own_loop` and `worker` under turmoil.
 
 use std::{
     cell::RefCell,
@@ -7,7 +7,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     rc::Rc,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, SystemTime},
@@ -36,7 +36,7 @@ struct World {
     stores: Rc<RefCell<BTreeMap<NodeId, MemoryStore>>>,
     clients: Rc<RefCell<BTreeMap<NodeId, Client>>>,
     draws: Arc<AtomicU64>,
-    trace: Rc<RefCell<Vec<(Duration, Event)>>>,
+    trace: Trace,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -45,7 +45,20 @@ enum Event {
     Reported(&'static str, String, u64),
 }
 
-struct TracedSocket(UdpSocket, World);
+#[derive(Clone, Default)]
+struct Trace(Arc<Mutex<Vec<(Duration, Event)>>>);
+
+struct TracedSocket(UdpSocket, Trace);
+
+impl Trace {
+    fn events(&self) -> std::sync::MutexGuard<'_, Vec<(Duration, Event)>> {
+        self.0.lock().expect("no thread has panicked")
+    }
+
+    fn record(&self, event: Event) {
+        self.events().push((turmoil::elapsed(), event));
+    }
+}
 
 impl World {
     fn entropy(&self) -> impl FnMut() -> [u8; 16] + Send + use<> {
@@ -54,16 +67,13 @@ impl World {
     }
 
     async fn socket(&self) -> io::Result<TracedSocket> {
-        Ok(TracedSocket(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?, self.clone()))
-    }
-
-    fn record(&self, event: Event) {
-        self.trace.borrow_mut().push((turmoil::elapsed(), event));
+        Ok(TracedSocket(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?, self.trace.clone()))
     }
 
     /// Runs the application, and restarts it after an error as a supervisor would.
     async fn run_application(&self, name: &'static str, client: Client) -> turmoil::Result {
-        let report = |event: &str, value| self.record(Event::Reported(name, event.into(), value));
+        let report =
+            |event: &str, value| self.trace.record(Event::Reported(name, event.into(), value));
         loop {
             let _ = counter::run(client.clone(), report).await;
             tokio::time::sleep(SECOND).await;
@@ -73,7 +83,7 @@ impl World {
     async fn run_server(self, name: &'static str, number: NodeId) -> turmoil::Result {
         let config = Config::founding(cluster(), number, self.servers.keys().copied());
         let store = self.stores.borrow_mut().entry(number).or_default().clone();
-        let mut host = Host::builder(config.frame_bytes_max(DATAGRAM_BYTES).build()?)
+        let host = Host::builder(config.frame_bytes_max(DATAGRAM_BYTES).build()?)
             .self_healing()
             .simulated(clock(), self.entropy())
             .open(store)?;
@@ -82,7 +92,7 @@ impl World {
         let socket = self.socket().await?;
         tokio::select! {
             biased;
-            ended = udp::run_member(&mut host, socket, &self.servers) => Err(ended.into()),
+            ended = udp::run(host, socket, self.servers.clone()) => Err(ended.into()),
             result = application => result,
         }
     }
@@ -91,13 +101,13 @@ impl World {
         let host = ClientHost::new(cluster(), self.servers.keys().copied(), DATAGRAM_BYTES)?;
         let host = host.simulated(clock(), self.entropy());
         let client = host.client();
-        tokio::task::spawn_local(udp::run_worker(host, self.socket().await?, self.servers.clone()));
+        tokio::task::spawn_local(udp::run(host, self.socket().await?, self.servers.clone()));
         self.run_application("worker", client).await
     }
 
     /// Returns the values of the events of one kind, in order, each with its reporter.
     fn reported(&self, kind: &str) -> Vec<(&'static str, u64)> {
-        let trace = self.trace.borrow();
+        let trace = self.trace.events();
         let value = |(_, event): &(Duration, Event)| match event {
             Event::Reported(name, event, value) if event == kind => Some((*name, *value)),
             _ => None,
@@ -171,7 +181,7 @@ fn run(seed: u64) -> Vec<(Duration, Event)> {
         stores: Rc::default(),
         clients: Rc::default(),
         draws: Arc::new(AtomicU64::new(seed << 32)),
-        trace: Rc::default(),
+        trace: Trace::default(),
     };
     for (number, name) in numbers().zip(SERVERS) {
         let world = world.clone();
@@ -202,7 +212,7 @@ fn run(seed: u64) -> Vec<(Duration, Event)> {
     let mut written: Vec<u64> = world.reported("wrote").iter().map(|(_, value)| *value).collect();
     written.sort_unstable();
     assert!(written.windows(2).all(|pair| pair[0] < pair[1]), "two leaders wrote the same value");
-    world.trace.take()
+    std::mem::take(&mut world.trace.events())
 }
 
 #[test]

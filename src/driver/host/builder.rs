@@ -25,7 +25,8 @@ use crate::{
     task::Clock,
 };
 
-/// A builder for a [`Host`]. Without any option, it opens the same host as [`Host::manual`].
+/// A builder for a [`Host`] on the application's own loop and transport. It starts no thread and
+/// opens no socket.
 ///
 /// ```
 /// use quorate::{ClusterId, Config, NodeId, driver::Host, store::MemoryStore};
@@ -53,8 +54,10 @@ pub struct HostBuilder {
     transport: Option<(Box<dyn Transport>, Inbox)>,
 }
 
+/// # Opening a host
 impl Host {
     /// Returns a builder for the member that `config` describes.
+    #[doc(alias("embed", "RawNode"))]
     pub fn builder(config: Config) -> HostBuilder {
         HostBuilder {
             config,
@@ -83,7 +86,8 @@ impl HostBuilder {
     ///   once all of them vote. Then change that server to [`Config::founding`].
     ///
     /// The transport and [`Host::id`] use only numbers. The [status](crate::node::Status) and the
-    /// calls that change the membership use member ids.
+    /// calls that change the membership use member ids, and
+    /// [`Status::member_id`](crate::node::Status::member_id) looks up that of a server.
     ///
     /// Storage that is damaged, was rolled back or belongs to a removed member is never erased. The
     /// host ends or does not open; move the storage away, and start again. A server that was

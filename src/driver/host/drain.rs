@@ -94,7 +94,8 @@ impl Host {
             settled = true;
             match end {
                 JobResult::Durable(token) => {
-                    if let Ok(messages) = self.node.confirm_and_take(token) {
+                    let confirmed = self.node.confirm_and_take(token);
+                    if let Some(messages) = confirmed.ok().filter(|_| !self.node.is_withdrawn()) {
                         self.send(messages);
                     }
                 }

@@ -5,7 +5,7 @@
 
 use std::{
     future::Future,
-    io, mem,
+    mem,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -15,21 +15,17 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Host, HostError, Turn};
+use super::{Host, Turn};
 use crate::{
     client::Completion,
-    config::Config,
-    driver::{
-        Inbox, Storage, Transport, background::DISK_TIMEOUT, clock::simulated_now, disk::Executor,
-    },
+    driver::{Inbox, Transport, background::DISK_TIMEOUT, clock::simulated_now},
     id::NodeId,
     node::{Ended, Message},
-    op::Identities,
     task::HostSignal,
     time::Now,
 };
 
-/// The state that only a host from [`Host::manual`] has.
+/// The state that only a host without a transport has.
 #[derive(Debug)]
 pub(super) struct Manual {
     outbox: Outbox,
@@ -50,61 +46,8 @@ pub struct Woken {
     has_yielded: bool,
 }
 
+/// # The application's loop
 impl Host {
-    /// Opens a host for the application's own loop and transport. It starts no thread and opens no
-    /// socket.
-    ///
-    /// `storage` is a directory or a [`Store`](crate::store::Store). The host takes snapshots and
-    /// frees disk space by itself. See the [manual](crate::manual::embedding) for the contracts,
-    /// and [`builder`](Self::builder) for further options.
-    ///
-    /// ```
-    /// use quorate::{ClusterId, Config, NodeId, Service, driver::Host, store::MemoryStore};
-    ///
-    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let id = NodeId::new(1).expect("not 0");
-    /// let config = Config::founding(ClusterId::named("demo"), id, [id]).found_at_once(true);
-    /// let mut host = Host::manual(config.build()?, MemoryStore::new())?;
-    /// let service = Service::new(host.client());
-    /// tokio::spawn(async move {
-    ///     loop {
-    ///         let turn = host.turn(host.now());
-    ///         // Send `turn.messages`, and add a branch that passes received ones to `host.step`.
-    ///         tokio::select! {
-    ///             () = host.woken() => {}
-    ///             () = tokio::time::sleep(turn.timeout) => {}
-    ///         }
-    ///     }
-    /// });
-    /// service.put("/greeting", "hello").await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Fails if the storage cannot be opened, or does not match the configuration.
-    #[doc(alias("embed", "RawNode"))]
-    pub fn manual(config: Config, storage: impl Into<Storage>) -> Result<Self, HostError> {
-        Self::builder(config).open(storage)
-    }
-
-    /// Moves all disk access to two threads, so that [`turn`](Self::turn) never blocks.
-    ///
-    /// Concurrent writes then also share an fsync. Dropping the host waits up to 5 s for the
-    /// threads to close the storage, which [`close`](Self::close) does not. To use threads of the
-    /// application instead, see [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This has
-    /// no effect on a host that has that option or a transport.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a thread cannot be started.
-    pub fn with_disk_threads(mut self) -> io::Result<Self> {
-        if self.is_manual() && !self.disk.is_offloaded() {
-            self.disk.spawn_on(Executor::threads(self.id)?, &self.shared.signal);
-        }
-        Ok(self)
-    }
-
     /// Stops the member as dropping it does, and returns a completion for the moment at which its
     /// storage is closed and can be opened again.
     ///
@@ -130,23 +73,10 @@ impl Host {
     /// Queues a message from member `from` for the next turn.
     ///
     /// The message is dropped if the [`inbox`](Self::inbox) is full, and is rejected and counted in
-    /// the [status](crate::node::Status::refused_frames) if it is invalid. Both are safe.
+    /// the [status](crate::node::Status::refused_frames) if it is invalid. Both are safe. Never
+    /// pass the messages of a worker, because these are trusted like a member.
     pub fn step(&self, from: NodeId, message: Bytes) {
         self.inbox.deliver(from, message);
-    }
-
-    /// Queues a message from a [`ClientHost`](crate::driver::ClientHost) for the next turn. It is
-    /// safe to pass any bytes.
-    ///
-    /// `from` is the transport's name for that client: any id that no member or other client has.
-    /// The responses are in [`Turn::messages`], addressed to it. It need not survive a restart.
-    ///
-    /// ACLs are checked against the `identities` that were passed when the client connected. The
-    /// transport must authenticate them and `from`. A client needs
-    /// [`Identities::superuser`] to change the membership or to take an image. Never pass the
-    /// messages of a client to [`step`](Self::step), which trusts them like those of a member.
-    pub fn step_client(&self, from: NodeId, identities: Identities, message: Bytes) {
-        self.inbox.deliver_from_client(from, identities, message);
     }
 
     /// Returns a handle through which other tasks and threads can deliver messages. A delivery

@@ -8,7 +8,9 @@ mod drain;
 mod healing;
 mod manual;
 mod open;
+mod stopping;
 mod ticks;
+mod variants;
 
 use std::{
     fmt, io,
@@ -32,7 +34,7 @@ use crate::{
         clock::TurnClock,
         disk::{ClosedFlag, Disk, Job, Queue},
         inbox::Arrivals,
-        probes::ReportMessage,
+        probes::{Permission, ReportMessage},
         random::RandomSource,
         server::Server,
         transport::{NameProbes, Sockets},
@@ -46,32 +48,30 @@ use crate::{
 
 /// A node together with its log, its transport and the requests of its client handles.
 ///
-/// [`Driver::spawn`](crate::driver::Driver::spawn) runs it on a thread, and
-/// [`Host::manual`] or [`Host::builder`] opens one for the application's own loop. Any host can
-/// also be turned by hand, whenever input has arrived or the next tick is due:
+/// Open one with [`Host::builder`], and turn it on your own loop as the
+/// [manual](crate::manual::embedding) describes. With a [`Transport`], a
+/// [`Driver`](crate::driver::Driver) can run it on a thread instead.
 ///
 /// ```
-/// use std::time::Duration;
-/// use quorate::{ClusterId, Config, NodeId, Now};
-/// use quorate::driver::{Host, Inbox, Log, MemoryNetwork};
-/// # use quorate::{Boot, StoreId, node::Restored};
+/// use quorate::{ClusterId, Config, Host, NodeId, Service, store::MemoryStore};
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let id = NodeId::new(1).expect("not 0");
-/// let config = Config::founding(ClusterId::named("alone"), id, [id]).found_at_once(true).build()?;
-/// let inbox = Inbox::new();
-/// let transport = MemoryNetwork::new().connect(id, inbox.clone());
-/// # let (log, restored) = (Log::Memory, Restored::new(
-/// #     StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 }));
-/// // `log` and `restored` come from opening the data directory.
-/// let mut host = Host::new(config, log, restored, transport, inbox)?;
-/// let client = host.client();
-/// let write = client.create(&"/a".parse()?, "1", quorate::CreateMode::Persistent);
-/// let mut mono = Duration::ZERO;
-/// while !write.is_done() {
-///     let turn = host.turn(Now { mono, wall_ms: 0 });
-///     mono = turn.next_tick; // virtual time, so there is no need to sleep
-/// }
-/// assert!(write.wait().is_ok());
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// let config = Config::founding(ClusterId::named("demo"), id, [id]).found_at_once(true);
+/// let mut host = Host::builder(config.build()?).open(MemoryStore::new())?;
+/// let service = Service::new(host.client());
+/// tokio::spawn(async move {
+///     loop {
+///         let turn = host.turn(host.now());
+///         // Send `turn.messages`. Other tasks deliver the incoming ones to `host.inbox()`.
+///         if let Some(ended) = turn.ended {
+///             return ended;
+///         }
+///         let _ = tokio::time::timeout(turn.timeout, host.woken()).await;
+///     }
+/// });
+/// service.put("/greeting", "hello").await?;
+/// # Ok(()) }
 /// ```
 pub struct Host {
     node: Node,
@@ -116,37 +116,42 @@ pub struct Host {
     random: RandomSource,
     healing: Option<Healing>,
     probes: OnceLock<Probes>,
+    permission: Arc<Permission>,
+    next_release: Duration,
     manual: Option<Manual>,
 }
 
-/// The result of [`Host::turn`].
+/// The result of [`Host::turn`]. The loop of a host from [`Host::builder`] needs only the first
+/// three fields.
 #[derive(Debug)]
 #[non_exhaustive]
 #[doc(alias = "Ready")]
 pub struct Turn {
-    /// The messages to send. Empty if the host has a [`Transport`].
+    /// The messages to send to other servers. Empty if the host has a [`Transport`].
     pub messages: Vec<Message>,
-    /// The longest time to wait before the next turn. It is zero if [`more`](Self::more) is set.
+    /// The longest time to wait before the next turn. It is zero if work remains.
     pub timeout: Duration,
-    /// Whether work remains, in which case the host should be turned again immediately.
-    pub more: bool,
-    /// The time of the next tick or of a handle's next timer, on the clock of [`Now::mono`].
-    pub next_tick: Duration,
-    /// Tasks to run on another thread, or on this one if the delay is acceptable. Always empty
-    /// for a host from [`Host::manual`], which runs them itself.
-    pub housework: Vec<BackgroundTask>,
-    /// Whether any handle may have been notified. An application that turns the host on its own
-    /// thread should then check its completions.
-    pub told: bool,
     /// The cause, if the node has ended. Further turns then do nothing.
     pub ended: Option<Ended>,
+    /// Whether work remains, so that `timeout` is zero.
+    pub more: bool,
+    /// The time of the next tick or of a handle's next timer, on the clock of [`Now::mono`]. It is
+    /// for a loop in virtual time.
+    pub next_tick: Duration,
+    /// Tasks to run on another thread, or on this one if the delay is acceptable. Only a host that
+    /// has a [`Transport`] and is turned by hand returns any.
+    pub housework: Vec<BackgroundTask>,
+    /// Whether any handle may have been notified, for a loop that polls its completions.
+    pub told: bool,
 }
 
+/// # Turning and inspecting
 impl Host {
     /// Runs one iteration of the loop: takes input, ticks if due, drains the node, and responds.
     ///
     /// This blocks only on the log, and not at all under a [`Driver`](crate::driver::Driver) or
-    /// with [disk jobs](HostBuilder::disk_jobs) or [disk threads](Self::with_disk_threads).
+    /// with [disk jobs](HostBuilder::disk_jobs). The time between two turns counts for leases and
+    /// elections, unless it exceeds two election timeouts (1 s), which is taken as a pause.
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
     /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, as `Instant` does
@@ -167,6 +172,7 @@ impl Host {
         self.dispatcher.begin_turn(now.mono);
         if !self.over {
             self.node.set_disk(self.disk.disk_use());
+            self.follow_permission(now.mono);
             // Only a drained node takes a tick. Until its first one it dates requests at zero,
             // which is not the origin of the application's clock.
             let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
@@ -222,7 +228,9 @@ impl Host {
         let probes = self.probes.get_or_init(|| {
             let is_simulated = self.shared.signal.is_simulated();
             let clock = if is_simulated { self.shared.clock.clone() } else { self.clock.handle() };
-            Probes::new(self.client(), &self.node, self.healing.is_some(), clock, self.sleep_max())
+            let is_numbered = self.healing.is_some();
+            let permission = Arc::clone(&self.permission);
+            Probes::new(self.client(), &self.node, is_numbered, clock, self.sleep_max(), permission)
         });
         if let Some(ended) = self.node.ended().filter(|_| self.over) {
             probes.stop(&ended.to_string());
@@ -383,6 +391,10 @@ impl Host {
             }
         }
         self.disk.count_inputs(self.dispatcher.send_writes(queues, &mut self.node));
+        if self.node.is_leader() {
+            // A write may have blocked since the time of this turn was read.
+            self.node.input_arrived_by(self.shared.clock.now());
+        }
         // A queue may have made calls, for example to open a session.
         let has_new_calls = has_writes && self.shared.signal.has_work(false);
         has_new_calls || !(self.arrivals.frames.is_empty() && self.calls.is_empty())
@@ -402,8 +414,6 @@ impl Host {
             };
             if let Some(response) = report.respond(&self.node) {
                 self.transport.send(Message::new(from, response));
-            } else if let Some(probes) = self.probes.get() {
-                probes.receive(report);
             }
         }
         if self.arrivals.frames.is_empty() {

@@ -1,7 +1,6 @@
 //! The constructors of a host.
 
 use std::{
-    path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -14,7 +13,7 @@ use crate::{
     config::{Config, ConfigError},
     dispatch::Dispatcher,
     driver::{
-        Differs, HostContext, Inbox, Log, Meter, Storage, SystemClock, Transport, clock::TurnClock,
+        Differs, HostContext, Inbox, Log, Meter, SystemClock, Transport, clock::TurnClock,
         disk::Disk, inbox::Arrivals, random::RandomSource, server::Server,
     },
     node::{Node, OpenError, Restored},
@@ -48,54 +47,6 @@ pub enum HostError {
 }
 
 impl Host {
-    /// Opens a host for the member that `config` describes, creating the data directory `dir` if it
-    /// does not exist. `inbox` must be the inbox to which `transport` delivers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
-    pub fn open(
-        config: Config,
-        dir: &Path,
-        transport: impl Transport + 'static,
-        inbox: Inbox,
-    ) -> Result<Self, HostError> {
-        Self::with_storage(config, dir, transport, inbox)
-    }
-
-    /// Opens a host like [`open`](Self::open), on any [`Storage`], such as a
-    /// [`Store`](crate::store::Store) of the application.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
-    pub fn with_storage(
-        config: Config,
-        storage: impl Into<Storage>,
-        transport: impl Transport + 'static,
-        inbox: Inbox,
-    ) -> Result<Self, HostError> {
-        let (log, restored) = storage.into().open(&config, None, Arc::default())?;
-        Self::new(config, log, restored, transport, inbox)
-    }
-
-    /// Creates a host for the member that `config` describes, from the state restored from `log`.
-    /// `inbox` must be the inbox to which `transport` delivers.
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`HostError`] if the restored state or the transport does not match the
-    /// configuration, or if the inbox was already used by a host.
-    pub fn new(
-        config: Config,
-        log: Log,
-        restored: Restored,
-        transport: impl Transport + 'static,
-        inbox: Inbox,
-    ) -> Result<Self, HostError> {
-        Self::standalone(config, log, restored, Box::new(transport), inbox, false)
-    }
-
     /// Creates a host that has no successor.
     pub(super) fn standalone(
         config: Config,
@@ -106,8 +57,8 @@ impl Host {
         heals: bool,
     ) -> Result<Self, HostError> {
         let turn_clock = TurnClock::new(config.logger.clone());
-        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
-        let host_context = HostContext { inbox, shared, clock: SystemClock::start() };
+        let shared = Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle());
+        let host_context = HostContext::of(inbox, shared, SystemClock::start());
         let mut host = Self::assemble(config, log, restored, transport, &host_context, heals)?;
         host.has_successor = false;
         host.turn_clock = Some(turn_clock);
@@ -134,7 +85,7 @@ impl Host {
         host_context: &HostContext,
         heals: bool,
     ) -> Result<Self, HostError> {
-        let HostContext { inbox, shared, clock } = host_context;
+        let HostContext { inbox, shared, clock, permission } = host_context;
         let shared = Arc::clone(shared);
         let made_for = transport.made_for();
         made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
@@ -195,27 +146,10 @@ impl Host {
             random,
             healing,
             probes: OnceLock::new(),
+            permission: Arc::clone(permission),
+            next_release: Duration::ZERO,
             manual: None,
         })
-    }
-
-    /// Replaces the handles' clock and the source of session secrets and recipe ids, for
-    /// simulation. The clock must be the one that supplies the time of each turn. Call this before
-    /// [`client`](Self::client).
-    ///
-    /// The store is already open, so its id and boot nonce have come from the system. For runs that
-    /// repeat byte for byte, use [`HostBuilder::simulated`](super::HostBuilder::simulated).
-    ///
-    /// The handles must be used on the thread that turns the host. Blocking on a pending result
-    /// there would deadlock, so it panics instead.
-    #[must_use]
-    pub fn simulated(
-        mut self,
-        clock: Clock,
-        entropy: impl FnMut() -> [u8; 16] + Send + 'static,
-    ) -> Self {
-        self.simulate(clock, RandomSource::new(entropy));
-        self
     }
 
     pub(super) fn simulate(&mut self, clock: Clock, random: RandomSource) {

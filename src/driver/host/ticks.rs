@@ -1,6 +1,6 @@
 //! The scheduling of ticks (docs/design/run-loop.md, "Idle members").
 //!
-//! Invariants: missed ticks are never replayed. Deferred ticks run before any input that arrived
+//! Invariants: a late turn takes one tick, with the actual time. Deferred ticks run before any input that arrived
 //! after they were due.
 
 use std::{collections::BTreeSet, mem, time::Duration};
@@ -32,10 +32,11 @@ impl Host {
         self.tick_interval.saturating_mul(DEFERRED_MAX + 1).min(HOST_SLEEP_MAX)
     }
 
-    /// Returns the most time that the node counts for one pause of this host.
+    /// Returns the most time that the node counts of a `pause` of this host.
     #[cfg(feature = "sim")]
-    pub(crate) fn counted_pause_max(&self) -> Duration {
-        self.tick_interval.saturating_mul(DEFERRED_MAX + 1)
+    pub(crate) fn counted_of(&self, pause: Duration) -> Duration {
+        let deferred = self.tick_interval.saturating_mul(DEFERRED_MAX + 1);
+        if pause <= self.node.turn_time_max() { pause } else { deferred.min(pause) }
     }
 
     pub(super) fn tick(&mut self, now: Now) {
@@ -45,7 +46,7 @@ impl Host {
             if was_held_up || now.mono < self.next_tick || self.node.idle_ticks() == 0 {
                 break;
             }
-            // The node counts one interval at most, so a later time would make leases run slow.
+            // With a later time, the node would take its rest for a delay.
             let on_time = self.node.now().saturating_add(self.tick_interval);
             self.tick_node(Now { mono: now.mono.min(on_time), ..now });
             self.drain();
@@ -80,6 +81,7 @@ impl Host {
             self.node.set_certificates(self.shared.mailbox.certificates());
         }
         self.probe_names(now.mono);
+        self.release_stale_permission(now.mono);
     }
 
     /// Lets the transport probe the names that are due, and passes its findings to the node.

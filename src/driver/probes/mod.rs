@@ -1,6 +1,7 @@
 //! Liveness, readiness and pre-stop probes, and the rules that a `Member` shares with them.
 
 mod health;
+mod permission;
 mod reports;
 pub(crate) mod reserved;
 pub(crate) mod stopping;
@@ -16,8 +17,9 @@ use parking_lot::Mutex;
 
 pub(crate) use self::health::RESPONSE_TIMEOUT;
 pub use self::health::{Health, Unhealthy};
+pub(crate) use self::permission::Permission;
 pub(super) use self::reports::ReportMessage;
-use self::stopping::{Releases, Remainder, StopRequest, Voters};
+use self::stopping::{Remainder, StopRequest, Voters};
 use crate::{
     client::Client,
     driver::{Transport, numbered},
@@ -47,7 +49,7 @@ struct Shared {
     clock: Clock,
     /// The longest time between two turns of a host that is alive.
     silence_max: Duration,
-    releases: Arc<Releases>,
+    permission: Arc<Permission>,
     state: Mutex<State>,
 }
 
@@ -101,19 +103,17 @@ impl Probes {
             .check_alive(&state)
             .and_then(|()| Unhealthy::check(status, is_connected, |why| self.shared.describe(why)));
         let warnings = self.shared.warnings(status);
-        drop(state);
-        if ready.is_ok() {
-            self.shared.releases.member_is_ready(&self.client, self.shared.address);
-        }
         Health::new(ready.err(), warnings)
     }
 
     /// Checks that the cluster keeps its quorum without this member. For a pre-stop probe.
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
-    /// when the member has restarted and its [`health`](Self::health) is ready. Learners may always
-    /// stop, except those that self-healing will promote. Voters of releases before 0.4 count as
-    /// down.
+    /// when the member has restarted and is ready. Learners may always stop, except those that
+    /// self-healing will promote. Voters of releases before 0.4 count as down.
+    ///
+    /// A voter whose disk has hung for half of the request timeout may stop if the others are a
+    /// quorum. It then takes no part for a minute, even if its disk recovers.
     ///
     /// Usually blocks for one write and two exchanges with the other voters. It waits for a voter
     /// that is running but has not caught up, for at most the request timeout (10 s by default).
@@ -161,8 +161,8 @@ impl Probes {
         let request = StopRequest::new(&self.client, self.clone());
         let undecided = Undecided(Arc::clone(&decision));
         let address = self.shared.address;
-        let releases = Arc::clone(&self.shared.releases);
-        self.client.spawn(async move { undecided.decide(request.run(address, &releases).await) });
+        let permission = Arc::clone(&self.shared.permission);
+        self.client.spawn(async move { undecided.decide(request.run(address, &permission).await) });
         Ok(Some(decision))
     }
 }
@@ -175,6 +175,7 @@ impl Probes {
         is_numbered: bool,
         clock: Clock,
         turn_interval_max: Duration,
+        permission: Arc<Permission>,
     ) -> Self {
         let status = node.status();
         let address = node.address_of(status.id);
@@ -188,8 +189,7 @@ impl Probes {
             request: None,
         });
         let silence_max = turn_interval_max + RESPONSE_TIMEOUT;
-        let releases = Arc::default();
-        let shared = Shared { address, is_numbered, clock, silence_max, releases, state };
+        let shared = Shared { address, is_numbered, clock, silence_max, permission, state };
         Self { client, shared: Arc::new(shared) }
     }
 
@@ -239,7 +239,10 @@ impl Voters for Probes {
         let state = self.shared.state.lock();
         let status = &state.status;
         let report = |id| state.reports.get(&id).filter(|report| report.asked_at >= since);
-        let synced = if status.role == Role::Leader {
+        let synced = if status.waiting == Some(Waiting::Disk) {
+            // It does not learn of elections.
+            stopping::voters(status).filter_map(report).find_map(|report| report.synced.as_ref())
+        } else if status.role == Role::Leader {
             (state.observed_at >= since).then_some(&status.synced)
         } else {
             status.leader.and_then(report).and_then(|report| report.synced.as_ref())

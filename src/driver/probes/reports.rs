@@ -39,6 +39,10 @@ impl ReportMessage {
         others.map(|address| Message::new(address, request.encode())).collect()
     }
 
+    pub(in crate::driver) fn is_response(&self) -> bool {
+        self.response.is_some()
+    }
+
     /// Returns the response, if this is a request from the node's cluster.
     pub(in crate::driver) fn respond(&self, node: &Node) -> Option<Bytes> {
         if self.response.is_some() || self.cluster != node.cluster_id() {

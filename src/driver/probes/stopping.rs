@@ -3,24 +3,19 @@
 //! No step has a time limit of its own, because its duration depends on the network and the disks.
 //! All steps share one deadline.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::reserved::ReservedZnodes;
+use super::{
+    permission::{Permission, STOPPING},
+    reserved::ReservedZnodes,
+};
 use crate::{
     client::Client,
     id::NodeId,
     mutant::Mutant,
-    node::{Consistency, Status},
+    node::{Consistency, Status, Waiting},
     op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
-    path::Path,
-    task::{Notify, unless},
+    task::unless,
 };
 
 /// One request for the permission.
@@ -31,21 +26,6 @@ pub(crate) struct StopRequest<V> {
     timeout: Duration,
     deadline: Duration,
 }
-
-/// A member's releases of its permission since it started.
-///
-/// A release could end a permission that is granted meanwhile, and two voters would then stop at
-/// once. So a request waits for all of them.
-#[derive(Debug, Default)]
-pub(crate) struct Releases {
-    /// Whether a permission from before this start no longer needs to be released.
-    is_back: AtomicBool,
-    pending: AtomicUsize,
-    ended: Notify,
-}
-
-/// A release that counts as pending until this is dropped.
-struct Pending(Arc<Releases>);
 
 /// A member's knowledge of the other voters.
 pub(crate) trait Voters {
@@ -89,19 +69,41 @@ impl<V: Voters> StopRequest<V> {
     }
 
     /// Obtains the permission for the voter `id`, or returns the reason why it must not stop.
-    pub(crate) async fn run(self, id: NodeId, releases: &Arc<Releases>) -> Result<(), String> {
-        releases.is_back.store(true, Ordering::SeqCst);
-        self.in_time(releases.all_ended()).await?;
-        // Waiting for a voter with the permission in hand would keep that voter from stopping.
-        self.await_quorum(Duration::ZERO).await?;
-        let result = self.acquire_and_confirm(id).await;
-        if result.is_err() {
-            // A write that has timed out may have been applied. If that happens only later, the
-            // permission remains until it expires.
-            Pending::new(releases).release(&self.client, id);
-            let _ = self.in_time(releases.all_ended()).await;
+    pub(crate) async fn run(self, id: NodeId, permission: &Arc<Permission>) -> Result<(), String> {
+        if permission.is_disk_hung() {
+            // It cannot write, and the others do not count on it. That must not change until it
+            // has stopped.
+            self.await_quorum(self.client.now()).await?;
+            if permission.withdraw_if_hung(self.client.now().saturating_add(PERMISSION)) {
+                return Ok(());
+            }
+        }
+        let result = self.obtain(id, permission).await;
+        if result.is_err() && self.is_disk_stalled().await {
+            return Err(format!("{}; retry", Waiting::Disk));
         }
         result
+    }
+
+    async fn obtain(&self, id: NodeId, permission: &Arc<Permission>) -> Result<(), String> {
+        let asking = permission.ask();
+        self.in_time(permission.released()).await?;
+        // Waiting for a voter with the permission in hand would keep that voter from stopping.
+        self.await_quorum(Duration::ZERO).await?;
+        asking.set_granted(false);
+        let result = self.acquire_and_confirm(id).await;
+        asking.set_granted(result.is_ok());
+        drop(asking);
+        if result.is_err() {
+            // If a write that has timed out is applied only later, the host releases it.
+            permission.release(&self.client, id);
+            let _ = self.in_time(permission.released()).await;
+        }
+        result
+    }
+
+    async fn is_disk_stalled(&self) -> bool {
+        self.client.status().await.is_ok_and(|status| status.waiting == Some(Waiting::Disk))
     }
 
     async fn acquire_and_confirm(&self, id: NodeId) -> Result<(), String> {
@@ -120,20 +122,20 @@ impl<V: Voters> StopRequest<V> {
             Err(error) if ReservedZnodes::already_exists(&error) => {}
             Err(error) => return Err(format!("cannot record the permission to stop: {error}")),
         }
-        let read = self.znodes.client().get(&stopping(), Consistency::Linearizable);
+        let read = self.znodes.client().get(&STOPPING, Consistency::Linearizable);
         let (holder, stat) =
             self.in_time(read).await?.map_err(|error| format!("retry: {error}"))?;
         // A client of a 0.2 member could create a znode there that never expires.
         if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
-            let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
-            let delete = Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged);
+            let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
+            let delete = Txn::new(Op::DeleteTree { path: STOPPING.clone() }).guard(unchanged);
             let _ = self.in_time(self.znodes.txn(delete)).await;
             return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
         }
         if holder == own.as_bytes() {
             // The permission may be about to expire.
-            let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
-            let renew = Op::Set { path: stopping(), data: holder, version: None };
+            let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
+            let renew = Op::Set { path: STOPPING.clone(), data: holder, version: None };
             let renewal = self.in_time(self.znodes.txn(Txn::new(renew).guard(unchanged))).await?;
             return renewal.map(drop).map_err(|error| format!("retry: {error}"));
         }
@@ -166,54 +168,6 @@ impl<V: Voters> StopRequest<V> {
     async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, String> {
         let expiry = self.client.sleep(self.deadline.saturating_sub(self.client.now()));
         unless(expiry, call).await.map_err(|()| timed_out(self.timeout))
-    }
-}
-
-impl Releases {
-    /// Releases a permission from before this start, unless the member has asked for a new one or
-    /// has been ready before. Returns whether it does so.
-    pub(crate) fn member_is_ready(self: &Arc<Self>, client: &Client, id: NodeId) -> bool {
-        // Counted first, so that a concurrent request either prevents the release or waits for it.
-        let pending = Pending::new(self);
-        let has_returned = !self.is_back.swap(true, Ordering::SeqCst);
-        if has_returned {
-            pending.release(client, id);
-        }
-        has_returned
-    }
-
-    pub(crate) async fn all_ended(&self) {
-        self.ended.wait_for(|| (self.pending.load(Ordering::SeqCst) == 0).then_some(())).await;
-    }
-}
-
-impl Pending {
-    fn new(releases: &Arc<Releases>) -> Self {
-        releases.pending.fetch_add(1, Ordering::SeqCst);
-        Self(Arc::clone(releases))
-    }
-
-    /// Releases the permission if the member `id` has it. If that fails, the permission expires.
-    fn release(self, client: &Client, id: NodeId) {
-        let znodes = ReservedZnodes::new(client);
-        let read = znodes.client().get(&stopping(), Consistency::Linearizable);
-        client.spawn(async move {
-            let own = read.await.ok().filter(|(holder, _)| holder == id.to_string().as_bytes());
-            if let Some((_, stat)) = own {
-                // A copy that arrives after its timeout must not end a later permission.
-                let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
-                let delete = Op::Delete { path: stopping(), version: Some(stat.version) };
-                let _ = znodes.txn(Txn::new(delete).guard(unchanged)).await;
-            }
-            drop(self);
-        });
-    }
-}
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        self.0.pending.fetch_sub(1, Ordering::SeqCst);
-        self.0.ended.notify_all();
     }
 }
 
@@ -266,10 +220,6 @@ pub(crate) fn voters(status: &Status) -> impl Iterator<Item = NodeId> {
 
 pub(crate) fn timed_out(timeout: Duration) -> String {
     format!("the cluster did not respond within {timeout:?}: retry")
-}
-
-fn stopping() -> Path {
-    Path::new(reserved::STOPPING).expect("the constant is a valid path")
 }
 
 const PERMISSION: Duration = Duration::from_secs(60);

@@ -14,14 +14,13 @@ use std::{
 
 use bytes::Bytes;
 
+use super::route::{ClientName, Route};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::Transport,
-    id::NodeId,
     mutant::Mutant,
-    node::Message,
     op::Identities,
     remote::{Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, Packet},
     wire::FRAME_BYTES_MAX,
@@ -30,7 +29,7 @@ use crate::{
 /// A message from a client, with the identities that the application has established for it.
 #[derive(Debug)]
 pub(in crate::driver) struct ClientPacket {
-    pub(in crate::driver) from: NodeId,
+    pub(in crate::driver) from: Route,
     pub(in crate::driver) identities: Identities,
     pub(in crate::driver) bytes: Bytes,
 }
@@ -44,11 +43,11 @@ pub(super) struct Channels {
     queue: Arc<RemoteQueue>,
     connections: BTreeMap<u64, Connection>,
     /// The token of each connection, by its client and nonce.
-    tokens: BTreeMap<(NodeId, u64), u64>,
+    tokens: BTreeMap<(ClientName, u64), u64>,
     /// The connections that have new input or output, or unacknowledged segments.
     active: BTreeSet<u64>,
     events: Events,
-    outgoing: Vec<Message>,
+    outgoing: Vec<(Route, Bytes)>,
     deadline: Duration,
     next_check: Duration,
 }
@@ -58,7 +57,8 @@ type Events = Vec<(u64, ConnectionEvent)>;
 
 #[derive(Debug)]
 struct Connection {
-    client: NodeId,
+    /// The route of its latest message.
+    client: Route,
     nonce: u64,
     bytes_max: usize,
     heard_at: Duration,
@@ -91,20 +91,26 @@ impl Channels {
             Some(Packet::Open { nonce, bytes_max }) => self.accept(from, nonce, bytes_max, now),
             Some(Packet::Data { token, ack, segment }) => {
                 let connection = self.connections.get_mut(&token);
-                let Some(connection) = connection.filter(|open| open.client == from) else {
+                let Some(connection) = connection.filter(|open| open.client.name() == from.name())
+                else {
                     return self.send(from, &Packet::Close { token });
                 };
                 let silence = now.saturating_sub(mem::replace(&mut connection.heard_at, now));
                 let channel = connection.channel.get_or_insert_with(|| {
                     self.events.push((token, ConnectionEvent::Connected(identities)));
-                    self.events.push((token, ConnectionEvent::Address(format!("worker {from}"))));
+                    self.events.push((token, ConnectionEvent::Address(from.to_string())));
                     Channel::new(token, connection.bytes_max, silence)
                 });
                 channel.receive(ack, segment, now);
+                connection.client = from;
                 self.active.insert(token);
             }
             Some(Packet::Close { token }) => {
-                if self.connections.get(&token).is_some_and(|open| open.client == from) {
+                if self
+                    .connections
+                    .get(&token)
+                    .is_some_and(|open| open.client.name() == from.name())
+                {
                     self.remove(token);
                 }
             }
@@ -156,7 +162,7 @@ impl Channels {
                 backlog.fill(&mut frame, FRAME_BYTES);
                 (!frame.is_empty()).then(|| frame.into())
             });
-            self.outgoing.extend(packets.into_iter().map(|packet| Message::new(*client, packet)));
+            self.outgoing.extend(packets.into_iter().map(|packet| (client.clone(), packet)));
             let deadline = channel.deadline();
             self.deadline = self.deadline.min(deadline.unwrap_or(Duration::MAX));
             can_read |= channel.is_readable() && backlog.takes_more();
@@ -184,13 +190,15 @@ impl Channels {
         self.deadline
     }
 
-    fn accept(&mut self, client: NodeId, nonce: u64, bytes_max: usize, now: Duration) {
+    fn accept(&mut self, client: Route, nonce: u64, bytes_max: usize, now: Duration) {
         let bytes_max = bytes_max.min(self.bytes_max);
-        if let Some(&token) = self.tokens.get(&(client, nonce)) {
+        let name = client.name();
+        if let Some(&token) = self.tokens.get(&(name.clone(), nonce)) {
             return self.send(client, &Packet::Accept { nonce, bytes_max, token });
         }
         // A client that restarts leaves its connections behind.
-        let own = self.tokens.range((client, 0)..=(client, u64::MAX)).map(|(_, token)| *token);
+        let own = self.tokens.range((name.clone(), 0)..=(name.clone(), u64::MAX));
+        let own = own.map(|(_, token)| *token);
         if own.clone().count() >= CONNECTIONS_PER_CLIENT_MAX {
             let stalest = own.min_by_key(|token| self.connections[token].heard_at);
             self.close(stalest.expect("the client has connections"));
@@ -200,12 +208,12 @@ impl Channels {
         }
         let token = self.next_token;
         self.next_token = token.wrapping_add(1);
+        self.send(client.clone(), &Packet::Accept { nonce, bytes_max, token });
         let backlog = Backlog::default();
         let connection =
             Connection { client, nonce, bytes_max, heard_at: now, channel: None, backlog };
         self.connections.insert(token, connection);
-        self.tokens.insert((client, nonce), token);
-        self.send(client, &Packet::Accept { nonce, bytes_max, token });
+        self.tokens.insert((name, nonce), token);
     }
 
     fn close(&mut self, token: u64) {
@@ -215,9 +223,9 @@ impl Channels {
     }
 
     /// Forgets a connection, and returns its client.
-    fn remove(&mut self, token: u64) -> Option<NodeId> {
+    fn remove(&mut self, token: u64) -> Option<Route> {
         let connection = self.connections.remove(&token)?;
-        self.tokens.remove(&(connection.client, connection.nonce));
+        self.tokens.remove(&(connection.client.name(), connection.nonce));
         self.active.remove(&token);
         if connection.channel.is_some() {
             self.events.push((token, ConnectionEvent::Disconnected));
@@ -225,13 +233,13 @@ impl Channels {
         Some(connection.client)
     }
 
-    fn send(&mut self, client: NodeId, packet: &Packet) {
-        self.outgoing.push(Message::new(client, packet.encode()));
+    fn send(&mut self, client: Route, packet: &Packet) {
+        self.outgoing.push((client, packet.encode()));
     }
 
     fn flush(&mut self, transport: &mut dyn Transport) {
         if !self.outgoing.is_empty() {
-            self.outgoing.drain(..).for_each(|message| transport.send(message));
+            self.outgoing.drain(..).for_each(|(client, bytes)| client.send(bytes, transport));
             transport.flush();
         }
     }
@@ -246,7 +254,7 @@ impl Channels {
         }
         for Connection { client, channel, .. } in self.connections.values().take(SCAN_MAX) {
             let result = channel.as_ref().map_or(Ok(()), Channel::check_invariants);
-            result.map_err(|why| format!("the channel to client {client}: {why}"))?;
+            result.map_err(|why| format!("the channel to {client}: {why}"))?;
         }
         Ok(())
     }
@@ -293,7 +301,8 @@ mod tests {
     fn broken_invariants_are_detected() {
         let valid = || {
             let mut channels = Channels::new(1_200, 0);
-            channels.accept(NodeId::new(9).expect("not 0"), 1, 1_200, Duration::ZERO);
+            let client = Route::Transport(crate::id::NodeId::new(9).expect("not 0"));
+            channels.accept(client, 1, 1_200, Duration::ZERO);
             channels
         };
         assert_detected::<Channels>(

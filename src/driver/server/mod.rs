@@ -8,11 +8,12 @@ mod channels;
 mod gateways;
 mod loads;
 mod remote;
+mod route;
 
 use std::{mem, time::Duration};
 
-pub(super) use self::channels::ClientPacket;
 use self::{channels::Channels, gateways::Gateways, remote::RemoteServer};
+pub(super) use self::{channels::ClientPacket, route::Route};
 use crate::{
     client::{NodeGone, call::Call},
     dispatch::{

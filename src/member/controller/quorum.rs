@@ -10,7 +10,7 @@ use crate::{
     driver::probes::stopping::{Remainder, StopRequest, Voters, voters},
     id::NodeId,
     member::peers::Responder,
-    node::{Role, Status},
+    node::{Role, Status, Waiting},
 };
 
 /// Creates an instance's request to stop. `wake` makes its controller take a turn.
@@ -78,12 +78,18 @@ impl Controller {
 
     /// Returns the members that have caught up, if the leader has reported them since `since`.
     fn synced(&self, status: &Status, since: Duration) -> Option<BTreeSet<NodeId>> {
-        if status.role == Role::Leader {
+        // A member whose disk hangs does not learn of elections.
+        let knows_leader = status.waiting != Some(Waiting::Disk);
+        if knows_leader && status.role == Role::Leader {
             return Some(status.synced.clone());
         }
-        let leader = status.leader?;
         let mut heard = self.peers.heard_since(since).filter(|peer| peer.may_share(self.lineage()));
-        let report = heard.find(|peer| peer.id == Some(leader))?;
+        let report = if knows_leader {
+            heard.find(|peer| peer.id == status.leader)?
+        } else {
+            heard.find(|peer| peer.is_serving && peer.peers.iter().any(|entry| entry.is_synced))?
+        };
+        let leader = report.id?;
         let synced = report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id);
         Some(synced.chain([leader]).collect())
     }

@@ -252,7 +252,7 @@ fn the_next_one_may_stop_once_the_one_before_is_back() {
         all.remove(0).stop().expect("it runs");
         all.push(world.start(place, place));
         ready(&[&all[2]]);
-        let released = all[2].probes.releases.all_ended();
+        let released = all[2].probes.permission.released();
         all[2].client().block_on_timeout(Some(DEADLINE), released).expect("the release ends");
     }
 }

@@ -367,8 +367,9 @@ impl Node {
                     self.reads.rounds.push_remote(from, RoundRequest { context, is_deferrable });
                 }
             }
-            Body::ReadIndexReply { context, index, term } => {
+            Body::ReadIndexReply { context, index, term, stalled_bytes } => {
                 if term == self.consensus.term() {
+                    self.freshness.leader_reported(index, stalled_bytes);
                     self.confirm_round(context, index);
                 }
             }

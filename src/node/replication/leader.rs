@@ -1,25 +1,26 @@
 //! The leader's duties: proposing entries, the replicated clock, keep-alives and expiry.
 //!
 //! Time advances through the log (docs/design/sessions.md, "Replicated time"). An entry carries the
-//! ticks that no earlier proposal of this leader in this term has carried. A dropped proposal loses
-//! its ticks, and a leader's first tick does not count. The replicated clock may therefore run
+//! time that no earlier proposal of this leader in this term has carried. A dropped proposal loses
+//! its time, and a leader's first tick does not count. The replicated clock may therefore run
 //! slow, but never fast.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
     command::{Batch, Command, Entry, KEEP_ALIVES_MAX, KeepAlive},
+    config::Config,
     consensus::{Consensus, Replication},
     id::{LeaseId, NodeId, SessionId, StoreId},
     mutant::Mutant,
     node::{
         Node,
-        replication::{pace::Pace, reaper::Reaper},
+        replication::{delays::Delays, pace::Pace, reaper::Reaper},
     },
     release::Release,
-    time::Now,
+    time::{Now, as_micros},
     wire::{DigestReport, FRAME_BYTES_MAX},
 };
 
@@ -31,6 +32,7 @@ pub(crate) struct Leadership {
     ticked: bool,
     /// Elapsed time that has not been proposed yet.
     pub(crate) waiting_us: u64,
+    delays: Delays,
     /// The time since this leader's first commit in its term, or `None` before that commit.
     since_commit_us: Option<u64>,
     /// Batches of length-prefixed commands for the next entries.
@@ -69,22 +71,43 @@ impl Leadership {
         Self { since_tick: tick, expects_resent: has_deadlines, ..Self::default() }
     }
 
-    /// Advances time by `delta_us`, as measured by the local clock.
-    pub(crate) fn tick(&mut self, delta_us: u64, committed_in_term: bool) {
+    /// Advances time by `passed_us`, as measured by the local clock.
+    pub(in crate::node) fn elapse(&mut self, passed_us: u64, config: &Config) {
+        // The first tick began before this member became the leader.
         if !self.ticked {
-            // The first tick began before this member became the leader.
-            self.ticked = true;
             return;
         }
-        self.waiting_us += delta_us;
-        self.since_renewal_us += delta_us;
+        self.waiting_us += passed_us;
+        self.since_renewal_us += passed_us;
+        self.delays.elapse(passed_us, config);
+        if let Some(since) = &mut self.since_commit_us {
+            // Resent keep-alives need turns, and not only time, to get here.
+            *since += passed_us.min(2 * as_micros(config.tick_interval));
+        }
+    }
+
+    /// Records a tick, whose time has already [elapsed](Self::elapse).
+    pub(crate) fn tick(&mut self, committed_in_term: bool) {
+        if !mem::replace(&mut self.ticked, true) {
+            return;
+        }
         self.has_ticked_since_queueing = true;
         self.reaper.tick();
-        match &mut self.since_commit_us {
-            Some(since) => *since += delta_us,
-            None if committed_in_term => self.since_commit_us = Some(0),
-            None => {}
+        if committed_in_term {
+            self.since_commit_us.get_or_insert(0);
         }
+    }
+
+    /// Returns an entry without commands, if more time is waiting than one entry can carry.
+    fn take_clock_entry(&mut self, now: Now, config: &Config) -> Option<Bytes> {
+        let advance_us_max = as_micros(config.election_timeout());
+        // More accumulates only while nothing can be proposed, and so nothing can be renewed.
+        self.waiting_us = self.waiting_us.min(advance_us_max + as_micros(config.turn_time_max()));
+        if self.waiting_us <= advance_us_max + as_micros(config.tick_interval) / 2 {
+            return None;
+        }
+        self.waiting_us -= advance_us_max;
+        Some(Entry::encode(advance_us_max, now.wall_ms, &[]))
     }
 
     /// Returns whether `bytes` more can be buffered. An empty buffer accepts any size, because an
@@ -185,7 +208,7 @@ impl Leadership {
         self.has_ticked_since_queueing = false;
         let mut commands = Vec::new();
         if !self.held.is_empty() {
-            let held: Vec<KeepAlive> = std::mem::take(&mut self.held).into_values().collect();
+            let held: Vec<KeepAlive> = mem::take(&mut self.held).into_values().collect();
             let parts = held.chunks(KEEP_ALIVES_MAX);
             commands.extend(parts.map(|part| Command::KeepAlives(part.to_vec()).encode()));
         }
@@ -203,8 +226,7 @@ impl Leadership {
         now: Now,
         clock_due: bool,
     ) -> Option<Bytes> {
-        let is_paced = self.pace.waits_for(now.mono).is_some();
-        let available = if is_paced { &self.buffer[..self.urgent] } else { &self.buffer[..] };
+        let available = self.available(now);
         if available.is_empty() && !clock_due {
             return None;
         }
@@ -217,6 +239,16 @@ impl Leadership {
             self.waiting_us = 0;
         }
         Some(Entry::encode(advance_us, now.wall_ms, &parts))
+    }
+
+    fn has_proposals(&self, now: Now) -> bool {
+        !self.available(now).is_empty()
+    }
+
+    /// Returns the batches that need not wait for a slow member.
+    fn available(&self, now: Now) -> &[Bytes] {
+        let is_paced = self.pace.waits_for(now.mono).is_some();
+        if is_paced { &self.buffer[..self.urgent] } else { &self.buffer }
     }
 
     fn put_first(&mut self, commands: Bytes) {
@@ -272,14 +304,22 @@ impl Node {
         self.check_consensus();
     }
 
+    /// Returns the time from one renewal to the next. The tick that is nearest to the end of the
+    /// interval takes it, because ticks are never exactly on time.
+    pub(in crate::node) fn renewal_due_us(&self) -> u64 {
+        self.namespace.renewal_us().saturating_sub(as_micros(self.config.tick_interval) / 2)
+    }
+
     /// Proposes the buffered commands, and any keep-alives and expiries that are due.
     fn propose_waiting(&mut self) {
+        let renewal_due_us = self.renewal_due_us();
         let Some(leadership) = &mut self.leadership else {
             return;
         };
         let renewal_us = self.namespace.renewal_us();
-        let mut clock_due = leadership.renewal_due(renewal_us, self.namespace.has_deadlines());
+        let mut clock_due = leadership.renewal_due(renewal_due_us, self.namespace.has_deadlines());
         let clock_us = self.namespace.clock_us() + leadership.waiting_us;
+        let clock_us = clock_us.saturating_sub(leadership.delays.total_us());
         if clock_due {
             let mut due = Vec::new();
             // Give the members one renewal interval to send keep-alives to the new leader.
@@ -298,6 +338,14 @@ impl Node {
         let bytes_max = self.config.limits.entry_bytes_max;
         let now = self.clock.now;
         let mut room = self.disk.room_for_entries();
+        if self.namespace.has_deadlines() && (clock_due || leadership.has_proposals(now)) {
+            // These precede the commands, whose leases must not be charged for the time.
+            while let Some(entry) = leadership.take_clock_entry(now, &self.config) {
+                room = room.saturating_sub(entry.len());
+                // The time of a refused entry is lost.
+                let _ = self.consensus.propose(entry);
+            }
+        }
         while self.consensus.has_room(bytes_max.max(leadership.next_bytes()))
             && leadership.next_bytes() < room
         {

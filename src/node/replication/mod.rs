@@ -1,6 +1,7 @@
 //! Proposing entries as the leader, and applying committed ones.
 
 pub(super) mod apply;
+mod delays;
 pub(super) mod entries;
 pub(super) mod leader;
 pub(super) mod log;

@@ -46,20 +46,17 @@ pub enum NotReady {
         /// The time by which the tree of a ready member may be behind.
         limit: Duration,
     },
-    /// The leader has not confirmed a read of this member within `limit`, or the writes in this
-    /// member's log have not been committed for that long. Check that the members reach each other
+    /// The leader has not confirmed a read of this member within `limit`, or no write has been
+    /// committed for that long although some are waiting. Check that the members reach each other
     /// in both directions, that the voters' disks have space, and that a size limit of the
     /// transport is declared.
-    #[error(
-        "waiting for the leader to confirm a read or commit the pending writes: if this takes \
-         over {limit:?} and the member is not catching up, check that the members can reach each \
-         other in both directions, that the disks of the voters have space, and that a size limit \
-         of the transport is declared with `frame_bytes_max`"
-    )]
+    #[error("{}", describe_unconfirmed(*limit, *stalled_bytes))]
     #[non_exhaustive]
     Unconfirmed {
         /// The time that a ready member may go without either.
         limit: Duration,
+        /// If writes are waiting, the size of their largest log entry.
+        stalled_bytes: Option<u64>,
     },
     /// The member takes the place of a voter, and does not vote yet, or that voter still counts. It
     /// serves requests, but the cluster could lose its quorum if another voter stopped now. Wait
@@ -79,6 +76,17 @@ pub(crate) struct Lag {
     /// The number of committed entries that it is known to lack.
     pub(crate) entries: u64,
     pub(crate) limit: Duration,
+    /// The size of the largest entry that does not commit, if that is the cause.
+    pub(crate) stalled_bytes: Option<u64>,
+}
+
+/// Entries that have not been committed within the limit.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    /// The commit index. The stall has ended once that advances.
+    commit: u64,
+    /// The size of the largest of the entries.
+    bytes: u64,
 }
 
 /// The evidence of how recent a member's tree is.
@@ -97,6 +105,9 @@ pub(in crate::node) struct Freshness {
     commit: u64,
     /// The last time at which the commit index had advanced or covered the whole log.
     committed_at: Option<Duration>,
+    own_stall: Option<Stall>,
+    /// The leader's, whose entries may never reach this member.
+    reported_stall: Option<Stall>,
 }
 
 /// The facts on which readiness depends, which both a node and its status have.
@@ -164,17 +175,39 @@ impl Node {
         let is_moving = has_advanced || commit == self.consensus.last_index();
         if is_moving || self.freshness.committed_at.is_none() {
             self.freshness.committed_at = Some(self.clock.now.mono);
+            self.freshness.own_stall = None;
         }
+        let Freshness { limit, committed_at, own_stall, .. } = &mut self.freshness;
+        let has_stalled = committed_at.is_some_and(|at| self.clock.now.mono - at > *limit);
+        if has_stalled && own_stall.is_none() {
+            let sizes = self.consensus.commands_after(commit).into_iter().map(|data| data.len());
+            let bytes = sizes.max().unwrap_or(0) as u64;
+            *own_stall = Some(Stall { commit, bytes });
+            if self.leadership.is_some() {
+                slog::warn!(self.config.logger, "{}", describe_unconfirmed(*limit, Some(bytes)));
+            }
+        }
+    }
+
+    /// Returns the size of the largest entry that does not commit, here or on the leader.
+    pub(in crate::node) fn stalled_bytes(&self) -> Option<u64> {
+        let stalls = [self.freshness.reported_stall, self.freshness.own_stall];
+        let mut stalls = stalls.into_iter().flatten();
+        stalls.find(|stall| self.consensus.commit() <= stall.commit).map(|stall| stall.bytes)
     }
 
     pub(in crate::node) fn lag(&self) -> Option<Lag> {
         let applied = self.log.applied;
         // A member that needs a snapshot completes no call, however recent its tree is.
         let snapshot = self.transfers.incoming.as_ref().map(|incoming| incoming.id.index);
-        let lag = match snapshot.filter(|index| *index > applied) {
-            Some(index) => Some(Lag { entries: index - applied, limit: self.freshness.limit }),
-            None => self.freshness.lag(self.clock.now.mono, applied),
+        let entries = match snapshot.filter(|index| *index > applied) {
+            Some(index) => Some(index - applied),
+            None => self.freshness.missing_entries(self.clock.now.mono, applied),
         };
+        let stalled_bytes = self.stalled_bytes();
+        let entries = entries.or(stalled_bytes.map(|_| 0));
+        let lag =
+            entries.map(|entries| Lag { entries, limit: self.freshness.limit, stalled_bytes });
         lag.filter(|_| !Mutant::ReadyWhileBehind.active())
     }
 }
@@ -198,8 +231,10 @@ impl Facts<'_> {
                 Err(NotReady::AwaitingPromotion)
             }
             None => Ok(()),
-            Some(Lag { entries: 0, limit }) => Err(NotReady::Unconfirmed { limit }),
-            Some(Lag { entries, limit }) => Err(NotReady::Lagging { entries, limit }),
+            Some(Lag { entries: 0, limit, stalled_bytes }) => {
+                Err(NotReady::Unconfirmed { limit, stalled_bytes })
+            }
+            Some(Lag { entries, limit, .. }) => Err(NotReady::Lagging { entries, limit }),
         }
     }
 }
@@ -213,6 +248,8 @@ impl Freshness {
             awaited: VecDeque::new(),
             commit: 0,
             committed_at: None,
+            own_stall: None,
+            reported_stall: None,
         }
     }
 
@@ -228,6 +265,11 @@ impl Freshness {
         {
             self.awaited.pop_front();
         }
+    }
+
+    /// Records whether the leader's entries after `commit` have stalled.
+    pub(in crate::node) fn leader_reported(&mut self, commit: u64, stalled_bytes: Option<u64>) {
+        self.reported_stall = stalled_bytes.map(|bytes| Stall { commit, bytes });
     }
 
     /// Records that the tree reflects the log up to `applied`.
@@ -255,13 +297,10 @@ impl Freshness {
         self.current_at.is_none_or(|at| now.saturating_sub(at) > self.limit / 2)
     }
 
-    fn lag(&self, now: Duration, applied: u64) -> Option<Lag> {
-        let is_old = |at: Duration| now.saturating_sub(at) > self.limit;
-        if self.current_at.is_none_or(is_old) {
-            let index = self.awaited.back().map_or(0, |&(index, _)| index);
-            return Some(Lag { entries: index.saturating_sub(applied), limit: self.limit });
-        }
-        self.committed_at.is_some_and(is_old).then_some(Lag { entries: 0, limit: self.limit })
+    /// Returns the number of entries that the member is known to lack, unless it is current.
+    fn missing_entries(&self, now: Duration, applied: u64) -> Option<u64> {
+        let is_old = self.current_at.is_none_or(|at| now.saturating_sub(at) > self.limit);
+        is_old.then(|| self.awaited.back().map_or(0, |&(index, _)| index).saturating_sub(applied))
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -276,6 +315,20 @@ impl Freshness {
         }
         Ok(())
     }
+}
+
+fn describe_unconfirmed(limit: Duration, stalled_bytes: Option<u64>) -> String {
+    let Some(bytes) = stalled_bytes else {
+        return format!(
+            "waiting for the leader to confirm a read: if this takes over {limit:?} and the member \
+             is not catching up, check that the members can reach each other in both directions"
+        );
+    };
+    format!(
+        "no write has been committed for {limit:?}, and the largest that waits has {bytes} bytes: \
+         if the transport drops such messages, declare its size limit with `frame_bytes_max`; \
+         otherwise check that the disks of the voters have space, and that they can reach each other"
+    )
 }
 
 /// The time by which the tree of a ready member may be behind, in election timeouts. It covers the

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    num::NonZeroU64,
     time::Duration,
 };
 
@@ -117,6 +118,37 @@ pub struct Status {
     pub(crate) awaits_promotion: bool,
     /// The applicants whose servers have been removed.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
+    /// Ids that are equal modulo this number belong to one server.
+    pub(crate) id_modulus: Option<NonZeroU64>,
+}
+
+impl Status {
+    /// Returns the number of the server on which `member` runs, such as the
+    /// [`leader`](Self::leader). Without [self-healing](crate::driver::HostBuilder::self_healing),
+    /// that is the id itself.
+    pub fn server_number(&self, member: NodeId) -> NodeId {
+        let number = self.id_modulus.and_then(|modulus| NodeId::new(member.as_u64() % modulus));
+        number.unwrap_or(member)
+    }
+
+    /// Returns the current member id of a server, for the calls that change the membership.
+    ///
+    /// While the server is being replaced, this is the id of its voter. If it is not a member, this
+    /// is the id with which it [applies](Self::applicants), or `None`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client, server: quorate::NodeId)
+    /// # -> Result<(), quorate::Error> {
+    /// if let Some(member) = client.status().await?.member_id(server) {
+    ///     client.remove(member).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn member_id(&self, server: NodeId) -> Option<NodeId> {
+        let voters = self.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| id);
+        let mut ids = voters.chain(self.members.keys()).chain(&self.applicants).copied();
+        ids.find(|id| self.server_number(*id) == server)
+    }
 }
 
 /// The state of the connection to another member.
@@ -464,6 +496,7 @@ impl Node {
             promotable: self.promotable(),
             awaits_promotion: self.awaits_promotion(),
             removed_applicants: self.removed_applicants(),
+            id_modulus: self.config.id_modulus,
         }
     }
 

@@ -121,6 +121,8 @@ fn to_record(it: Status) -> proto::StatusRecord {
         held_back_by: it.upgrade.map_or(Vec::new(), |it| numbers(&it.held_back_by)),
         peers: peers.collect(),
         lag_entries: it.lag.map(|lag| lag.entries),
+        stalled_bytes: it.lag.and_then(|lag| lag.stalled_bytes),
+        id_modulus: it.id_modulus.map_or(0, std::num::NonZeroU64::get),
         elections: it.elections.into_iter().map(election_to_record).collect(),
         lag_limit_ms: it.lag.map_or(0, |lag| as_micros(lag.limit) / 1_000),
     }
@@ -197,9 +199,12 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         release: Release::from_u32(it.release)?,
         upgrade: Release::from_u32(it.upgrade)
             .map(|to| Upgrade { to, held_back_by: nodes(&it.held_back_by) }),
-        lag: it
-            .lag_entries
-            .map(|entries| Lag { entries, limit: Duration::from_millis(it.lag_limit_ms) }),
+        lag: it.lag_entries.map(|entries| Lag {
+            entries,
+            limit: Duration::from_millis(it.lag_limit_ms),
+            stalled_bytes: it.stalled_bytes,
+        }),
+        id_modulus: std::num::NonZeroU64::new(it.id_modulus),
     })
 }
 

@@ -91,8 +91,8 @@ pub(crate) struct Reads {
     /// The number of pages that must be read before a session's next write, by the session and the
     /// write that they follow.
     pages: BTreeMap<(SessionId, u64), usize>,
-    /// Whether one of those has ended since the outbox has last asked.
-    has_fewer_pages: bool,
+    /// Whether a read of a session has ended since the outbox has last asked.
+    has_fewer_reads: bool,
     count: usize,
     /// The state that the handles have seen on the node that this one replaces.
     floor: Option<(Lineage, Zxid)>,
@@ -152,8 +152,9 @@ impl Node {
             self.reads.at_index.entry(index).or_default().extend(confirmed.reads);
         }
         let term = self.consensus.term();
+        let stalled_bytes = self.stalled_bytes();
         for (follower, context) in confirmed.remote {
-            self.send(follower, Body::ReadIndexReply { context, index, term });
+            self.send(follower, Body::ReadIndexReply { context, index, term, stalled_bytes });
         }
     }
 }
@@ -169,7 +170,7 @@ impl Reads {
             ready: VecDeque::new(),
             deferred: FairQueue::default(),
             pages: BTreeMap::new(),
-            has_fewer_pages: false,
+            has_fewer_reads: false,
             count: 0,
             floor: None,
         }
@@ -310,9 +311,16 @@ impl Reads {
         self.pages.range((session, 0)..(session, seq)).map(|(_, count)| count).sum()
     }
 
-    /// Returns whether [`pages_before`](Self::pages_before) may have fallen since the last call.
-    pub(crate) fn take_has_fewer_pages(&mut self) -> bool {
-        mem::take(&mut self.has_fewer_pages)
+    /// Returns whether `session` has a pending read that was submitted before its write `seq`.
+    pub(crate) fn has_any_before(&self, session: SessionId, seq: u64) -> bool {
+        let blocked = self.blocked.get(&session).and_then(VecDeque::front);
+        self.running.contains_key(&session)
+            || blocked.is_some_and(|first| first.position.after_seq < seq)
+    }
+
+    /// Returns whether a write may have fewer reads to wait for than at the last call.
+    pub(crate) fn take_has_fewer_reads(&mut self) -> bool {
+        mem::take(&mut self.has_fewer_reads)
     }
 
     /// Removes and returns the blocked reads of a session that was detached.
@@ -409,10 +417,10 @@ impl Reads {
 
     fn subtract(&mut self, waiting: &PendingRead) {
         self.count -= 1;
+        self.has_fewer_reads |= waiting.session().is_some();
         let Some(key) = waiting.page_key() else { return };
         let count = self.pages.remove(&key).expect("`add` has counted it") - 1;
         self.pages.extend((count > 0).then_some((key, count)));
-        self.has_fewer_pages = true;
     }
 
     fn finish(&mut self, waiting: &PendingRead) {

@@ -75,7 +75,8 @@ impl Node {
                     session: numbered.session,
                     epoch: numbered.epoch,
                     seq: numbered.seq,
-                })?
+                })?;
+                self.pending.closes_at(seq.session, seq.seq);
             }
             Request::Txn { identities, txn } => {
                 self.check_txn(&txn)?;

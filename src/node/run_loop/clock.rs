@@ -1,8 +1,14 @@
-//! The node's clock, which only the driver advances.
+//! The node's clock, which only the driver advances, and the time that counts against leases
+//! (docs/design/sessions.md, "Slow loops").
 
 use std::time::Duration;
 
-use crate::time::{Now, as_micros};
+use crate::{
+    config::Config,
+    mutant::Mutant,
+    node::Node,
+    time::{Now, as_micros},
+};
 
 #[derive(Debug)]
 pub(in crate::node) struct Clock {
@@ -13,6 +19,9 @@ pub(in crate::node) struct Clock {
     pub(in crate::node) tick: u64,
     /// The last log index at the latest tick.
     pub(in crate::node) last_index: u64,
+    /// The time up to which leases have been charged. A host keeps it within one tick of the
+    /// arrival of any input.
+    pub(in crate::node) counted_until: Duration,
 }
 
 impl Clock {
@@ -22,12 +31,48 @@ impl Clock {
         (as_micros(passed) / as_micros(tick_interval)).saturating_sub(1)
     }
 
-    /// Advances by one tick, and returns the elapsed microseconds. The result is capped at one tick
-    /// interval, because missed ticks are not replayed.
-    pub(in crate::node) fn advance(&mut self, now: Now, tick_interval: Duration) -> u64 {
-        let passed = now.mono.saturating_sub(self.now.mono);
+    /// Advances by one tick.
+    pub(in crate::node) fn advance(&mut self, now: Now) {
         self.now = Now { mono: now.mono.max(self.now.mono), wall_ms: now.wall_ms };
         self.tick += 1;
-        as_micros(passed.min(tick_interval))
+    }
+}
+
+impl Config {
+    /// Returns the longest time between two ticks that is a slow loop and not a pause. It is the
+    /// longest election timeout, so a leader that takes more may have been replaced.
+    pub(crate) fn turn_time_max(&self) -> Duration {
+        self.election_timeout().saturating_mul(2)
+    }
+}
+
+impl Node {
+    /// Reports that all input since the last tick had arrived by `time`. A host calls this before
+    /// it drains that input, so that no lease begins earlier than its request.
+    #[cfg(feature = "driver")]
+    pub(crate) fn input_arrived_by(&mut self, time: Duration) {
+        if time > self.clock.counted_until.saturating_add(self.config.tick_interval) {
+            self.count_time(time);
+        }
+    }
+
+    /// See [`Config::turn_time_max`].
+    #[cfg(feature = "sim")]
+    pub(crate) fn turn_time_max(&self) -> Duration {
+        self.config.turn_time_max()
+    }
+
+    /// Lets the time until `now` count against leases, if this member leads.
+    pub(in crate::node) fn count_time(&mut self, now: Duration) {
+        let passed = now.saturating_sub(self.clock.counted_until);
+        self.clock.counted_until += passed;
+        // The owner of a bare node does not say when its input has arrived.
+        let counts_all = self.mistakes.is_hosted
+            && passed <= self.config.turn_time_max()
+            && !Mutant::CountsOneTick.active();
+        let counted = if counts_all { passed } else { passed.min(self.config.tick_interval) };
+        if let Some(leadership) = &mut self.leadership {
+            leadership.elapse(as_micros(counted), &self.config);
+        }
     }
 }

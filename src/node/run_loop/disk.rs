@@ -48,6 +48,8 @@ pub(in crate::node) struct Disk {
     token_dropped: Arc<AtomicBool>,
     /// While the node is blocked, the times at which this was first and last observed.
     blocked: Option<(Duration, Duration)>,
+    /// Whether the node stays blocked after a write that has hung, because it is about to stop.
+    pub(in crate::node) is_withdrawn: bool,
 }
 
 #[derive(Debug)]
@@ -91,6 +93,7 @@ impl Disk {
             last_number: 0,
             token_dropped: Arc::new(AtomicBool::new(false)),
             blocked: None,
+            is_withdrawn: false,
         }
     }
 
@@ -181,7 +184,8 @@ impl Disk {
 
     pub(in crate::node) fn is_blocked(&self, tick: u64) -> bool {
         let barrier = self.out.back().is_some_and(|out| out.effects.barrier);
-        barrier || self.out.len() >= WRITES_IN_FLIGHT_MAX || self.is_stalled(tick)
+        let is_backed_up = self.out.len() >= WRITES_IN_FLIGHT_MAX;
+        barrier || is_backed_up || self.is_stalled(tick) || self.is_withdrawn
     }
 
     fn is_stalled(&self, tick: u64) -> bool {

@@ -160,6 +160,23 @@ impl Node {
         Ok(())
     }
 
+    /// Returns the time for which one write has blocked the node.
+    #[cfg(feature = "driver")]
+    pub(crate) fn blocked_for(&self) -> std::time::Duration {
+        self.disk.blocked_for()
+    }
+
+    /// Sets whether the node stays blocked, whatever its disk does.
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_withdrawn(&mut self, is_withdrawn: bool) {
+        self.disk.is_withdrawn = is_withdrawn;
+    }
+
+    #[cfg(feature = "driver")]
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.disk.is_withdrawn
+    }
+
     /// Reports that the write of `token` failed.
     ///
     /// The node stops: it no longer votes or acknowledges entries, and every pending request fails

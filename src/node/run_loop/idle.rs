@@ -24,8 +24,7 @@ impl Node {
         if leadership.reaper.is_active() {
             return 0;
         }
-        let renewal_us = self.namespace.renewal_us();
-        let left_us = renewal_us.saturating_sub(leadership.since_renewal_us + 1);
+        let left_us = self.renewal_due_us().saturating_sub(leadership.since_renewal_us + 1);
         u32::try_from(left_us / as_micros(self.config.tick_interval)).unwrap_or(u32::MAX)
     }
 }

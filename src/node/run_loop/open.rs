@@ -244,7 +244,12 @@ impl Node {
         digests.restart(EntryDigest::new(log.snapshot_index, &namespace));
         let owner = (config.id, identity.own.boot);
         Self {
-            clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0, last_index: 0 },
+            clock: Clock {
+                now: Now { mono: Duration::ZERO, wall_ms: 0 },
+                tick: 0,
+                last_index: 0,
+                counted_until: Duration::ZERO,
+            },
             disk: Disk::new(owner, config.election_ticks, next_write),
             log_end: LogEnd::default(),
             drain: Drain { is_due: true, ..Drain::default() },

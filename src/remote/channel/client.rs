@@ -75,6 +75,10 @@ impl ClientChannels {
         }
     }
 
+    pub(crate) fn set_logger(&mut self, logger: Logger) {
+        self.dialer.set_logger(logger);
+    }
+
     /// Processes a message from a member. Invalid and outdated ones are ignored.
     pub(crate) fn receive(&mut self, from: NodeId, message: &[u8], link: &mut Link, now: Duration) {
         let connection = self.connection.as_mut().filter(|connection| connection.member == from);
@@ -107,6 +111,21 @@ impl ClientChannels {
                 self.disconnect(&"the member has closed the connection", link, now);
             }
             _ => {}
+        }
+    }
+
+    /// Leaves `member`, because the transport's connection to it has closed.
+    pub(crate) fn disconnected(&mut self, member: NodeId, link: &mut Link, now: Duration) {
+        const WHY: &str = "the transport has reported that the connection is closed";
+        if let Some(used) = self.connection.as_ref().filter(|used| used.member == member) {
+            // If the report is false, the member need not wait for the channel to time out.
+            self.outgoing.push((member, Packet::Close { token: used.channel.token }.encode()));
+            self.disconnect(&WHY, link, now);
+        }
+        let failed = self.dials.iter().filter(|(_, dial)| dial.member == member);
+        for id in failed.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.dials.remove(&id);
+            self.dialer.failed(id, &WHY, link, now);
         }
     }
 

@@ -102,6 +102,10 @@ impl Dialer {
         }
     }
 
+    pub(crate) fn set_logger(&mut self, logger: Logger) {
+        self.logger = logger;
+    }
+
     /// Reports that a socket has completed its handshake.
     pub(crate) fn established(&mut self, id: SocketId, now: Duration) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };

@@ -72,11 +72,17 @@ impl LinkOptions {
     /// The same as the members' defaults.
     pub(crate) const DEFAULT: Self =
         Self { max_drift_ppm: 10_000, request_timeout: Duration::from_secs(10) };
+
+    /// Returns the options with this timeout, clamped to one tick of the client and to an hour.
+    pub(crate) fn with_request_timeout(self, timeout: Duration) -> Self {
+        let request_timeout = timeout.clamp(Duration::from_millis(100), Duration::from_secs(3_600));
+        Self { request_timeout, ..self }
+    }
 }
 
 /// A client's requests, sessions and watches, independent of the member that serves them.
 pub(crate) struct Link {
-    options: LinkOptions,
+    pub(crate) options: LinkOptions,
     draw: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
     /// The user name and password.
     login: Option<(String, String)>,

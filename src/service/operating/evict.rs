@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::try_join3, stream};
 
-use super::layout::placeholder;
+use super::layout::{is_placeholder, placeholder};
 use crate::{
     client::{Client, Completion, Error, Session},
     id::Zxid,
@@ -56,15 +56,20 @@ pub fn evict(client: &Client, evictions: Vec<Eviction>, ttl: Duration) -> Comple
 
 /// Returns whether the znode still existed.
 async fn replace(session: Session, eviction: Eviction) -> Result<bool, Error> {
-    let result = async { session.txn(eviction.txn(&session).await?).await }.await;
+    let result: Result<bool, Error> = async {
+        let Some(txn) = eviction.txn(&session).await? else { return Ok(false) };
+        session.txn(txn).await.map(|_| true)
+    }
+    .await;
     match result {
         Err(error) if error.is_no_node() || error.failed_guard().is_some() => Ok(false),
-        result => result.map(|_| true),
+        result => result,
     }
 }
 
 impl Eviction {
-    async fn txn(&self, session: &Session) -> Result<Txn, Error> {
+    /// Returns `None` for a placeholder. It may have to stay for longer than this eviction waits.
+    async fn txn(&self, session: &Session) -> Result<Option<Txn>, Error> {
         let (Self::Place(path, czxid)
         | Self::Partition(path, czxid)
         | Self::Membership(path, czxid)) = self;
@@ -72,12 +77,15 @@ impl Eviction {
         let acl_of = |path| session.get_acl(path, Consistency::Linearizable);
         let reads =
             try_join3(session.get(path, Consistency::Linearizable), acl_of(path), acl_of(&parent));
-        let ((data, _), (own_acl, _), (parent_acl, _)) = reads.await?;
+        let ((data, stat), (own_acl, _), (parent_acl, _)) = reads.await?;
+        if is_placeholder(path, &stat) {
+            return Ok(None);
+        }
         // The placeholder inherits the ACL, which must not disclose the data.
         let data = if own_acl == parent_acl { data } else { Bytes::new() };
         let create = |path: Path| Op::Create {
             path: path.into(),
-            data,
+            data: data.clone(),
             mode: CreateMode::Ephemeral,
             acl: None,
         };
@@ -85,10 +93,13 @@ impl Eviction {
         let txn = match self {
             // A waiter may act between two events of one transaction, so the creation is first.
             Self::Place(..) => Txn::all([create(parent.join(&placeholder(path.name()))?), delete]),
-            Self::Partition(..) => Txn::all([delete, create(path.clone())]),
+            Self::Partition(..) => {
+                let mark = Op::Set { path: path.clone(), data: data.clone(), version: None };
+                Txn::all([delete, create(path.clone()), mark])
+            }
             Self::Membership(..) => Txn::all([delete]),
         };
-        Ok(txn.guard(Guard { path: path.clone(), check: Check::Czxid(*czxid) }))
+        Ok(Some(txn.guard(Guard { path: path.clone(), check: Check::Czxid(*czxid) })))
     }
 }
 

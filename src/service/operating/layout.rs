@@ -1,6 +1,7 @@
 //! The paths of the operator's znodes, and the recognition of recipes by their names and data.
 
 use crate::{
+    op::Stat,
     path::{Path, PathError},
     recipes::layout::{is_curator_writer, is_reader, sequence},
     service::recipes::Size,
@@ -166,9 +167,11 @@ pub fn drain_marker(name: &str) -> Result<Path, PathError> {
     drain_markers().join(name)
 }
 
-/// Returns whether the znode stands in for one that was evicted.
-pub fn is_placeholder(name: &str) -> bool {
-    name.contains(PLACEHOLDER)
+/// Returns whether the znode stands in for one that was evicted. That of a partition cannot have a
+/// name of its own, and differs from a claim in having been written twice.
+pub fn is_placeholder(path: &Path, stat: &Stat) -> bool {
+    let is_partition = || path.parent().is_some_and(|parent| parent.name() == Part::Owners.name());
+    path.name().contains(PLACEHOLDER) || (stat.version > 0 && is_partition())
 }
 
 /// Returns the name of the znode that stands in for a contender or a permit. It has the same
@@ -198,7 +201,10 @@ mod tests {
             "\u{e9}-lock-0000000002",
         ] {
             let placeholder = placeholder(name);
-            assert!(placeholder.as_str() > name && is_placeholder(&placeholder), "{placeholder}");
+            assert!(
+                placeholder.as_str() > name && placeholder.contains(PLACEHOLDER),
+                "{placeholder}"
+            );
             assert_eq!(Contender::parse(&placeholder).unwrap(), Contender::parse(name).unwrap());
         }
     }

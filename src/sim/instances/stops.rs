@@ -2,13 +2,12 @@
 
 use std::{
     pin::pin,
-    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use super::run::Run;
-use crate::driver::probes::stopping::Releases;
+use crate::{op::reserved, path::Path};
 
 impl Run {
     /// A rolling restart. Each founder gets permission at its first request, while no other does.
@@ -22,10 +21,15 @@ impl Run {
             }
             self.crash(at);
             self.wait("the founder is ready again", |world| world.is_ready(at).then_some(()))?;
-            let id = self.world.cluster.machines[at].accepted_id().ok_or("the founder is down")?;
-            let releases = Arc::new(Releases::default());
-            releases.member_is_ready(&self.world.client(at)?, id);
-            self.complete("the permission is released", releases.all_ended())?;
+            let ready_at = self.world.cluster.now();
+            let permission = Path::new(reserved::STOPPING).expect("the constant is a valid path");
+            self.wait("the permission is released", |world| {
+                let view = world.cluster.machines[at].node()?.view();
+                matches!(view.stat(&permission), Ok(None)).then_some(())
+            })?;
+            if self.world.cluster.now() > ready_at + RELEASE_MAX {
+                return Err(format!("the permission of machine {at} was left to expire"));
+            }
         }
         Ok(())
     }
@@ -63,3 +67,6 @@ impl Run {
         })
     }
 }
+
+/// A read and a write on the longest links and the slowest disks.
+const RELEASE_MAX: Duration = Duration::from_secs(10);

@@ -318,7 +318,8 @@ impl InstanceLoop {
         let controller = Arc::clone(&self.instance.controller);
         // A simulated controller never sleeps for longer than a turn.
         let request = stop_request(&self.context.client(), controller, || {});
-        Box::pin(async move { request.run(id, &Arc::default()).await })
+        let permission = Arc::clone(&self.context.permission);
+        Box::pin(async move { request.run(id, &permission).await })
     }
 }
 

@@ -19,6 +19,7 @@ mod responsiveness;
 mod scans;
 pub(super) mod services;
 mod single_faults;
+mod slow_turns;
 mod stops;
 mod subtrees;
 mod throughput;

@@ -8,7 +8,7 @@ use super::{
     records::Records,
     responsiveness,
     services::Workload,
-    single_faults, stops,
+    single_faults, slow_turns, stops,
 };
 use crate::{
     client::{Completion, Error, Written},
@@ -59,6 +59,10 @@ impl Recovery<'_> {
                     self.bounds,
                     rng,
                 )?;
+                let is_fast = self.bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX;
+                if is_fast && rng.chance(500_000) {
+                    slow_turns::check(cluster, &self.live(cluster), self.bounds, rng)?;
+                }
                 if cluster.voters().len() % 2 == 0 || rng.chance(125_000) {
                     stops::check(cluster, &self.live(cluster), self.bounds, rng)?;
                 }

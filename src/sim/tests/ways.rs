@@ -76,8 +76,10 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     let has_healed = |cluster: &Cluster| {
         cluster.machines[at].member != member && cluster.node(id).is_some_and(Node::is_ready)
     };
-    while !has_healed(&cluster) {
+    let mut is_last = false;
+    while !is_last {
         assert!(cluster.now() < 60 * second, "it does not heal");
+        is_last = has_healed(&cluster);
         let read = ReadOp::Exists(Path::root());
         reads.extend(cluster.client(id).map(|client| client.read(read, Consistency::Local)));
         let root = || Filter::Node(Path::root());

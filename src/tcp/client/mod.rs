@@ -33,6 +33,7 @@ pub struct Connect {
     cluster: Option<ClusterId>,
     login: Option<(String, String)>,
     stale_images: bool,
+    link: LinkOptions,
     options: TcpOptions,
 }
 
@@ -69,7 +70,8 @@ impl Client {
     pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
         let addresses = addresses.into_iter().map(|it| it.to_string()).collect();
         let options = TcpOptions::default();
-        Connect { addresses, cluster: None, login: None, stale_images: false, options }
+        let link = LinkOptions::DEFAULT;
+        Connect { addresses, cluster: None, login: None, stale_images: false, link, options }
     }
 }
 
@@ -127,6 +129,17 @@ impl Connect {
         self
     }
 
+    /// Sets the time after which a request fails, including the wait for a connection. It is
+    /// clamped to between 100 ms and an hour. Default: 10 s.
+    ///
+    /// A member also fails a request after its own
+    /// [timeout](crate::Limits::request_ticks_max). A write that times out may still be applied.
+    #[must_use]
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.link = self.link.with_request_timeout(timeout);
+        self
+    }
+
     /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
     /// enabled.
     #[must_use]
@@ -152,7 +165,7 @@ impl Connect {
         let failed = |source| TcpError::Thread { source };
         let host_context = HostContext::remote();
         host_context.shared.set_logger(self.options.logger.clone());
-        let mut host = RemoteHost::new(LinkOptions::DEFAULT, &host_context, crate::random::bytes);
+        let mut host = RemoteHost::new(self.link, &host_context, crate::random::bytes);
         if let Some(cluster) = self.cluster {
             host.link.expect_cluster(cluster);
         }

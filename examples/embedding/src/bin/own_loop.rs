@@ -54,7 +54,7 @@ async fn run() -> Result<(), BoxError> {
     let socket = UdpSocket::bind(servers[&number]).await?;
     let listener = TcpListener::bind(servers[&number]).await?;
     let runtime = Handle::current();
-    let mut host = Host::builder(config)
+    let host = Host::builder(config)
         .self_healing()
         .disk_jobs(move |job| drop(runtime.spawn_blocking(job)))
         .open_async(RedbStore::open(file.as_ref())?)
@@ -63,7 +63,7 @@ async fn run() -> Result<(), BoxError> {
     let application = counter::run(host.client(), |event, value| println!("{event} {value}"));
     let probes = axum::serve(listener, probes(host.probes()));
     // The loop has a task of its own, so that the application's work cannot delay it.
-    let member = tokio::spawn(async move { udp::run_member(&mut host, socket, &servers).await });
+    let member = tokio::spawn(udp::run(host, socket, servers));
     tokio::select! {
         ended = member => Err(ended?.into()),
         result = probes => Ok(result?),

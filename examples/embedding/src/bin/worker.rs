@@ -23,6 +23,6 @@ async fn run() -> Result<(), BoxError> {
     let cluster = ClusterId::named("own loop");
     let host = ClientHost::new(cluster, servers.keys().copied(), udp::DATAGRAM_BYTES)?;
     let client = host.client();
-    tokio::spawn(udp::run_worker(host, UdpSocket::bind("0.0.0.0:0").await?, servers));
+    tokio::spawn(udp::run(host, UdpSocket::bind("0.0.0.0:0").await?, servers));
     counter::run(client, |event, value| println!("{event} {value}")).await
 }

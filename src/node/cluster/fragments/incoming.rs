@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, transfer_ticks};
+use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, stale::StaleIds, transfer_ticks};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, check_total, ensure};
 use crate::{
@@ -28,6 +28,7 @@ pub(super) struct Incoming {
     arrivals: Arrivals,
     /// The frames that were completed last. Late duplicates of their pieces are ignored.
     completed: VecDeque<(NodeId, Split)>,
+    stale: StaleIds,
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +87,8 @@ impl Incoming {
         out: &mut Vec<Message>,
     ) -> Option<Bytes> {
         let (from, split) = key;
-        if !self.frames.contains_key(&key) && self.completed.contains(&key) {
+        let is_late = || self.stale.contains(from, split.id) || self.completed.contains(&key);
+        if !self.frames.contains_key(&key) && is_late() {
             return None;
         }
         let frame = self.frames.entry(key).or_default();
@@ -98,6 +100,9 @@ impl Incoming {
         frame.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
         self.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
         frame.progress_tick = self.tick;
+        if frame.pieces.len() == 2 {
+            self.stale.note(from, split.id, self.tick);
+        }
         // A sender that waits for requests sends only the last piece. That of a burst can also
         // arrive first.
         let is_announced = split.is_marked_pulled()
@@ -135,6 +140,7 @@ impl Incoming {
     pub(super) fn tick(&mut self, out: &mut Vec<Message>) {
         self.tick += 1;
         let tick = self.tick;
+        self.stale.tick(tick);
         self.pulls.retain(|_, pull| tick - pull.active_tick <= RETAINED_TICKS);
         self.arrivals.0.retain(|_, arrival| tick - *arrival <= RETAINED_TICKS);
         let mut abandoned = Vec::new();

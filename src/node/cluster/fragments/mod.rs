@@ -12,6 +12,7 @@
 
 mod incoming;
 mod outgoing;
+mod stale;
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -186,6 +187,37 @@ mod tests {
             }
         }
         panic!("the frame never arrived");
+    }
+
+    #[test]
+    fn late_copies_do_not_delay_the_repair_of_current_frames() {
+        let mut sender = Fragments::new(Some(256), 0);
+        let mut receiver = Fragments::new(None, 0);
+        let old: Vec<Message> = (0..400)
+            .map(|bytes| split(&mut sender, &frame(5_000 + bytes)).swap_remove(3))
+            .collect();
+        for piece in split(&mut sender, &frame(300)) {
+            receiver.receive(id(1), piece.bytes, &mut Vec::new()).unwrap();
+        }
+        for _ in 0..2 * RETAINED_TICKS {
+            sender.tick(&mut Vec::new());
+            receiver.tick(&mut Vec::new());
+        }
+        let mut pieces = split(&mut sender, &frame(4_000));
+        pieces.remove(5);
+        for late in old.chunks(80) {
+            let mut requests = Vec::new();
+            for piece in late.iter().cloned().chain(pieces.drain(..)) {
+                if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    return assert_eq!(whole, frame(4_000));
+                }
+            }
+            receiver.tick(&mut requests);
+            for request in requests {
+                sender.receive(id(2), request.bytes, &mut pieces).unwrap();
+            }
+        }
+        panic!("the frame was not repaired within five ticks");
     }
 
     #[test]

@@ -17,7 +17,8 @@ use crate::{
 pub(super) struct Outgoing {
     /// The transport's size limit.
     limit: Option<usize>,
-    /// It starts at the boot nonce, so that ids differ between boots. Invariant: it is even.
+    /// It starts at a hash of the boot nonce, so that the ids of two boots are far apart even in a
+    /// simulation whose nonces count up. Invariant: it is even.
     /// Checked by `check_invariants`.
     next_id: u64,
     tick: u64,
@@ -44,7 +45,7 @@ impl Outgoing {
     pub(super) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
             limit,
-            next_id: nonce & !1,
+            next_id: nonce.wrapping_mul(0x9e37_79b9_7f4a_7c15) & !1,
             tick: 0,
             frames: VecDeque::new(),
             bytes: 0,

@@ -163,6 +163,13 @@ impl PendingCommands {
         }
     }
 
+    /// Records that the command `seq`, which was just submitted, closes the session.
+    pub(crate) fn closes_at(&mut self, session: SessionId, seq: u64) {
+        if let Some(queue) = self.sessions.get_mut(&session) {
+            queue.closing_seq.get_or_insert(seq);
+        }
+    }
+
     /// Pauses a session whose command `seq` had no effect because its window of replies is full.
     pub(crate) fn pause(&mut self, session: SessionId, seq: u64) {
         let Some(queue) = self.sessions.get_mut(&session) else { return };
@@ -196,7 +203,7 @@ impl PendingCommands {
             self.send_plain(ticket, term, &mut outbox);
         }
         let mut queue = mem::take(&mut self.outbox);
-        if self.window.take_has_less_work() | reads.take_has_fewer_pages() {
+        if self.window.take_has_less_work() | reads.take_has_fewer_reads() {
             queue.unpark();
         }
         while let Some(key) = queue.pop(|_, key| self.admission(*key, reads)) {
@@ -217,7 +224,13 @@ impl PendingCommands {
     fn admission(&self, key: CommandKey, reads: &Reads) -> Admission {
         let (load, reading) = match key {
             CommandKey::Session { session, seq } => {
-                let load = self.sessions.get(&session).and_then(|queue| queue.sendable(seq));
+                let queue = self.sessions.get(&session);
+                let load = queue.and_then(|queue| queue.sendable(seq));
+                // The reads of a session that is closed have no identities left.
+                let closes = queue.is_some_and(|queue| queue.closing_seq == Some(seq));
+                if closes && load.is_some() && reads.has_any_before(session, seq) {
+                    return Admission::Park;
+                }
                 (load, reading_time(reads, session, seq))
             }
             CommandKey::Plain { ticket } => {
@@ -451,7 +464,7 @@ mod tests {
 
     fn clock(tick: u64) -> Clock {
         let now = Now { mono: Duration::from_millis(50 * tick), wall_ms: 0 };
-        Clock { now, tick, last_index: 0 }
+        Clock { now, tick, last_index: 0, counted_until: now.mono }
     }
 
     /// What leaves now, as numbers.

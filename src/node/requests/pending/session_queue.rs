@@ -34,6 +34,8 @@ pub(crate) struct SessionQueue {
     in_flight: usize,
     /// Whether nothing is sent until an acknowledgement has made room for replies.
     pub(super) is_paused: bool,
+    /// The sequence number of the command that closes the session, once it is submitted.
+    pub(super) closing_seq: Option<u64>,
     pub(super) bucket: Bucket,
     /// The tick at which the retry timer started: the first send, the last resend or the last
     /// reply.

@@ -2,6 +2,7 @@
 
 mod failures;
 mod operating;
+mod schedule_commands;
 mod table;
 mod takeover;
 mod thresholds;

@@ -13,11 +13,11 @@ use crate::{
     request::Consistency,
     service::{
         Schedule,
-        operating::{Eviction, RESUME, Run, RunOutcome, SessionRecord, evict},
+        operating::{Eviction, SessionRecord, evict},
     },
 };
 
-const TTL: Duration = Duration::from_secs(3);
+pub(super) const TTL: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
@@ -171,7 +171,7 @@ fn path(text: &str) -> Path {
     text.parse().unwrap()
 }
 
-fn each_way(test: impl Fn(Builder, u64)) {
+pub(super) fn each_way(test: impl Fn(Builder, u64)) {
     for seed in 0..length::pick(2, 24) {
         println!("seed {seed}");
         test(Fleet::members().seed(seed).outside(seed % 2 == 1), seed);
@@ -422,185 +422,43 @@ fn a_changed_ttl_a_failure_and_a_bad_setting_are_logged() {
     }
 }
 
-/// A schedule on two instances, whose runs take 300 ms and must not overlap.
-struct Scheduled {
-    fleet: Fleet,
-    operator: Service,
-    /// The due time of each run, in milliseconds.
-    runs: Log<u64>,
-    _calls: [Task<Result<(), Error>>; 2],
-}
-
-impl Scheduled {
-    fn new(builder: Builder, schedule: Schedule) -> Self {
-        let mut fleet = Fleet::of(builder);
-        let runs = Log::new();
-        let calls = Self::start(&mut fleet, &schedule, &runs);
-        fleet.until(|| runs.len() == 2);
-        Self { operator: fleet.service(0), fleet, runs, _calls: calls }
-    }
-
-    fn start(
-        fleet: &mut Fleet,
-        schedule: &Schedule,
-        runs: &Log<u64>,
-    ) -> [Task<Result<(), Error>>; 2] {
-        let terms = Log::<Term>::new();
-        [0, 1].map(|index| {
-            let service = fleet.service(index);
-            let (runs, terms, clock) = (runs.clone(), terms.clone(), service.clone());
-            let job = move |due: SystemTime, term: Term| {
-                let overlaps = terms.entries().iter().any(Term::is_held);
-                terms.push(term);
-                let due = due.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64;
-                runs.push(if overlaps { 0 } else { due });
-                async move { drop(clock.sleep(300 * MS).await) }
-            };
-            fleet.spawn(service.schedule("/job", schedule.clone(), job))
-        })
-    }
-
-    fn put(&mut self, name: &str, data: &'static [u8]) {
-        self.fleet.wait(self.operator.put(format!("/job/quorate-{name}"), data)).unwrap();
-    }
-
-    fn get(&mut self, name: &str) -> Option<bytes::Bytes> {
-        self.fleet.wait(self.operator.get(format!("/job/{name}"))).unwrap()
-    }
-
-    /// Returns the distances between the due times so far, in seconds.
-    fn gaps(&self) -> Vec<u64> {
-        self.runs.entries().windows(2).map(|pair| (pair[1] - pair[0]) / 1_000).collect()
-    }
+#[test]
+fn an_eviction_spares_a_successor_and_the_placeholders_of_another() {
+    let mut pair = Pair::new(Fleet::members());
+    let outdated = pair.jobs[0].evictions(&mut pair.fleet);
+    let client = pair.fleet.client(2);
+    let _first = pair.evict();
+    pair.run(true, |jobs| KINDS.iter().all(|kind| !jobs[0].holds(*kind)));
+    let claim = path("/group/owners/0");
+    let stat = pair.fleet.wait(client.exists(&claim, Consistency::Linearizable)).unwrap().unwrap();
+    let placeholder = vec![Eviction::Partition(claim, stat.czxid)];
+    assert_eq!(pair.fleet.wait(evict(&client, placeholder, MS)), Ok(0));
+    pair.await_takeover();
+    assert_eq!(pair.fleet.wait(evict(&client, outdated, MS)), Ok(0));
+    assert!(KINDS.iter().all(|kind| pair.jobs[1].holds(*kind)));
 }
 
 #[test]
-fn a_pause_lets_the_run_finish_and_its_times_are_skipped_or_caught_up() {
-    for schedule in [Schedule::every(SECOND), Schedule::every(SECOND).at_most_once()] {
-        let mut test = Scheduled::new(Fleet::members(), schedule);
-        test.put("paused", b"");
-        test.fleet.run_for(5_500 * MS);
-        assert_eq!(test.runs.len(), 2);
-        let history = Run::parse_all(&test.get("quorate-runs").unwrap());
-        assert_eq!(history.iter().map(|run| run.outcome).collect::<Vec<_>>(), [RunOutcome::Ok; 2]);
-        assert!(about(300 * MS).contains(&history[1].duration));
-
-        test.put("paused", RESUME);
-        test.fleet.until(|| test.runs.len() == 3);
-        assert_eq!((test.gaps(), test.get("quorate-paused")), (vec![1, 6], None));
-
-        test.put("paused", b"");
-        test.fleet.run_for(5 * SECOND);
-        test.fleet.wait(test.operator.delete("/job/quorate-paused")).unwrap();
-        test.fleet.expect(Duration::ZERO..=PROMPT, || test.runs.len() == 4);
-        test.fleet.until(|| test.runs.len() == 10);
-        assert_eq!(test.gaps()[2..], [1; 7]);
-    }
+fn a_queue_is_never_seen_without_the_claim_and_its_placeholder() {
+    let mut pair = Pair::new(Fleet::members());
+    let watch = pair.fleet.client(2).watch(crate::op::Filter::Subtree(path("/lock")), None);
+    let mut watcher = pair.fleet.wait(watch).unwrap();
+    let _eviction = pair.evict();
+    let changes = pair.fleet.wait(async move { watcher.next_async().await }).unwrap().unwrap();
+    let first = format!("{:?}", changes.events[0]);
+    assert!(first.contains("~evicted-"), "{first}");
 }
 
 #[test]
-fn a_requested_run_happens_once_during_a_pause_and_leaves_the_record_alone() {
-    let mut test = Scheduled::new(Fleet::members(), Schedule::every(SECOND));
-    test.put("paused", b"");
-    test.fleet.run_for(1_400 * MS);
-    let last = test.get("last");
-    test.put("run", b"");
-    test.fleet.expect(Duration::ZERO..=PROMPT, || test.runs.len() == 3);
-    test.fleet.run_for(8 * SECOND);
-    assert_eq!((test.runs.len(), test.get("quorate-run"), test.get("last")), (3, None, last));
-    let run = Run::parse_all(&test.get("quorate-runs").unwrap()).pop().unwrap();
-    assert!(
-        run.is_requested && run.due_ms == test.runs.last() && run.due_ms % 1_000 != 0,
-        "{run:?}"
-    );
-}
-
-#[test]
-fn requested_runs_never_overlap_others_also_during_a_failover() {
-    each_way(|builder, seed| {
-        let mut test = Scheduled::new(builder, Schedule::every(SECOND));
-        for request in 0..8 {
-            test.fleet.run_for(MS * (50 + 137 * (request + seed) % 900) as u32);
-            test.put("run", b"");
-            if request == 3 {
-                test.fleet.cluster.crash(test.fleet.nodes[2], None, SECOND);
-            }
-            test.fleet.run_for(SECOND);
-        }
-        test.fleet.run_for(3 * SECOND);
-        let runs = test.runs.entries();
-        assert!(!runs.contains(&0), "{runs:?}");
-        let (due, requested): (Vec<u64>, Vec<u64>) = runs.iter().partition(|due| *due % 1_000 == 0);
-        assert!(requested.len() >= 6 && requested.is_sorted_by(|one, next| one < next), "{runs:?}");
-        assert!(due.windows(2).all(|pair| pair[1] - pair[0] <= 1_000), "{runs:?}");
-    });
-}
-
-#[test]
-fn a_restore_does_not_repeat_a_requested_run() {
-    let schedule = Schedule::every(SECOND).at_most_once();
-    let mut test = Scheduled::new(Fleet::members(), schedule.clone());
-    test.put("paused", b"");
-    test.put("run", b"");
-    let backup = test.fleet.backup();
-    test.fleet.until(|| test.runs.len() == 3);
-    test.fleet.restore(&backup);
-    let _calls = Scheduled::start(&mut test.fleet, &schedule, &test.runs);
-    test.fleet.run_for(15 * SECOND);
-    test.operator = test.fleet.service(0);
-    assert_eq!((test.runs.len(), test.get("quorate-run")), (3, None));
-}
-
-#[test]
-fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
-    let mut fleet = Fleet::new();
-    let policy = Log::new().policy().run_attempts(2).run_timeout(SECOND);
-    let service = Service::with_ttl(fleet.client(0), TTL).with_failure_policy(policy);
-    service.set_name("web 1").unwrap();
-    let attempts = Log::new();
-    let seen = attempts.clone();
-    let job = move |_, term: Term| async move {
-        seen.push(());
-        match seen.len() {
-            1 => term.fail("no\tdisk"),
-            2 => pending().await,
-            _ => {}
-        }
-    };
-    let _call = fleet.spawn(service.schedule("/job", Schedule::every(10 * SECOND), job));
-    fleet.until(|| attempts.len() == 3);
+fn a_drained_instance_does_not_campaign_before_it_has_read_its_marker() {
+    let mut fleet = Fleet::of(Fleet::members().outside(true).round_trips(|_, _| 40 * MS));
+    let service = fleet.service(0);
+    service.set_name("drained").unwrap();
+    fleet.wait(service.put("/quorate/drained/drained", "")).unwrap();
+    let _call = fleet.lead(&service, "/job", &Log::new());
     fleet.run_for(SECOND);
-    let runs = Run::parse_all(&fleet.wait(service.get("/job/quorate-runs")).unwrap().unwrap());
-    let outcomes: Vec<&str> = runs.iter().map(|run| run.outcome.name()).collect();
-    assert_eq!(outcomes, ["failed", "timed_out", "given_up", "ok"]);
-    assert_eq!((&*runs[0].instance, &*runs[0].message), ("web 1", "no\\tdisk"));
-}
-
-#[test]
-fn each_member_knows_why_it_has_lost_its_leader() {
-    let causes = |fault: fn(&mut Fleet)| {
-        let mut fleet = Fleet::new();
-        fault(&mut fleet);
-        fleet.run_for(6 * SECOND);
-        let first = |node: &NodeId| fleet.cluster.node(*node)?.status().elections.first().cloned();
-        fleet.nodes.iter().filter_map(first).collect::<Vec<_>>()
-    };
-    let labels = |elections: &[crate::node::Election]| {
-        elections.iter().map(|election| election.cause.clone()).collect::<Vec<_>>()
-    };
-    assert_eq!(causes(|_| {}), []);
-    let transfer = causes(|fleet| {
-        let successor = fleet.wait(fleet.client(0).status()).unwrap().id;
-        fleet.wait(fleet.client(2).transfer_leader(successor)).unwrap();
-    });
-    assert_eq!(labels(&transfer), ["transfer"; 3]);
-    assert!(transfer[2].why.ends_with("on request") && transfer[2].successor.is_some());
     assert_eq!(
-        labels(&causes(|fleet| fleet.cluster.crash(fleet.nodes[2], None, 60 * SECOND))),
-        ["disconnected"; 2]
+        fleet.wait(service.client().exists(&path("/job"), Consistency::Linearizable)),
+        Ok(None)
     );
-    assert_eq!(labels(&causes(|fleet| fleet.isolate(2))), ["silent", "silent", "no_quorum"]);
-    let pause = causes(|fleet| fleet.cluster.pause(fleet.nodes[2], 3 * SECOND));
-    assert_eq!(labels(&pause)[..2], ["silent"; 2]);
-    assert!(pause[2].why.contains("this member had not run for"), "{pause:?}");
 }

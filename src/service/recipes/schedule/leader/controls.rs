@@ -5,14 +5,14 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures_lite::future::or;
 use futures_util::future::try_join;
-use slog::info;
+use slog::{info, warn};
 
 use super::{Attempt, Count, Ended, Leader, Occasion, Scheduler};
 use crate::{
     client::Error,
     mutant::Mutant,
     namespace::may_have_been_restored,
-    op::{Op, Stat, Txn},
+    op::{Op, OpError, Stat, Txn},
     path::Path,
     service::{Followed, Term, failure::Failure, operating::RESUME, writes::unchanged},
 };
@@ -44,7 +44,8 @@ impl Leader<'_> {
         if self.controls.request.get().is_none() {
             return Ok(None);
         }
-        Ok(self.read_control(&self.scheduler.paths.request).await?.map(|(_, stat)| stat))
+        let request = self.read_control(&self.scheduler.paths.request).await?;
+        Ok(request.map(|(_, stat)| stat).filter(|stat| self.kept_request != Some(stat.mzxid)))
     }
 
     /// Returns whether the schedule is paused, after ending a pause that is over.
@@ -56,13 +57,21 @@ impl Leader<'_> {
         }
         let marker = self.read_control(&paths.paused).await?;
         let Some((_, stat)) = marker.filter(|(data, _)| *data == RESUME) else { return Ok(true) };
+        if self.kept_resume == Some(stat.mzxid) {
+            return Ok(false);
+        }
         let until = self.time_of(&stat);
         self.record.skip_until(schedule, until);
-        self.save_with(Some((&paths.paused, &stat))).await?;
+        let saved = self.save_with(Some((&paths.paused, &stat))).await;
+        let is_kept = self.is_deletion_refused(saved)?;
+        if is_kept {
+            self.save().await?;
+            self.kept_resume = Some(stat.mzxid);
+        }
         info!(self.guard.term().logger(), "a schedule resumes, and skips the times of its pause";
             "path" => %path, "until_ms" => until);
         // The deletion of the znode ends the wait.
-        Ok(true)
+        Ok(!is_kept)
     }
 
     /// Gives a requested run its one attempt. Returns whether this instance can go on.
@@ -75,7 +84,12 @@ impl Leader<'_> {
         let _running = service.inner.drain.delay()?;
         let txn = Txn::all([self.set_own_data(self.candidates.data())]);
         if !Mutant::RepeatsRequest.active() {
-            self.write(consume(txn, &paths.request, &request)).await?;
+            let written = self.write(consume(txn, &paths.request, &request)).await;
+            if self.is_deletion_refused(written.map(drop))? {
+                // Each later leader would run it again.
+                self.kept_request = Some(request.mzxid);
+                return Ok(true);
+            }
         }
         // It may have run after the backup was taken.
         if may_have_been_restored(request.mzxid, self.guard.term().token()) {
@@ -101,6 +115,20 @@ impl Leader<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Returns whether an ACL has refused a write that consumes a znode of the operator. That must
+    /// not end the schedule.
+    fn is_deletion_refused(&self, written: Result<(), Error>) -> Result<bool, Error> {
+        match written {
+            Err(error) if matches!(error.op_cause(), Some(OpError::NoAuth { .. })) => {
+                warn!(self.guard.term().logger(), "a schedule cannot delete an operator's command, \
+                    and ignores requests for a run: give its instances DELETE on its path";
+                    "path" => %self.scheduler.path, "why" => %error);
+                Ok(true)
+            }
+            result => result.map(|()| false),
+        }
     }
 
     /// Reads a znode of the operator. One with children could not be deleted, and is ignored.

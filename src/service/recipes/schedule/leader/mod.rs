@@ -63,6 +63,9 @@ pub(super) struct Leader<'a> {
     asked: Vec<Path>,
     /// The time at which this leader began, or last looked for a successor.
     tenure_from: Duration,
+    /// The mzxids of an operator's commands that this leader has seen, and may not delete.
+    kept_request: Option<Zxid>,
+    kept_resume: Option<Zxid>,
 }
 
 /// The next thing to do.
@@ -130,6 +133,8 @@ impl<'a> Leader<'a> {
             tenure_from: scheduler.service.now(),
             renewed: guard.term().token(),
             token: None,
+            kept_request: None,
+            kept_resume: None,
             compared_at: Duration::ZERO,
             asked: Vec::new(),
         })

@@ -1,0 +1,77 @@
+//! The calls that the loop of a server and that of a worker have in common.
+
+use std::time::Duration;
+
+use super::{ClientHost, Host, Inbox, Turn, Woken};
+use crate::time::Now;
+
+/// A [`Host`] or a [`ClientHost`], so that servers and workers can share one loop.
+///
+/// ```
+/// use quorate::{Bytes, NodeId, driver::AnyHost, node::Ended};
+///
+/// /// Other tasks deliver the incoming messages to the host's inbox.
+/// async fn run(mut host: impl AnyHost, send: impl Fn(NodeId, Bytes)) -> Ended {
+///     loop {
+///         let turn = host.turn(host.now());
+///         turn.messages.into_iter().for_each(|message| send(message.to, message.bytes));
+///         if let Some(ended) = turn.ended {
+///             return ended;
+///         }
+///         let _ = tokio::time::timeout(turn.timeout, host.woken()).await;
+///     }
+/// }
+/// ```
+///
+/// This trait is sealed.
+pub trait AnyHost: sealed::Sealed + Send + 'static {
+    /// Reads the clocks. See [`Host::now`].
+    fn now(&self) -> Now;
+
+    /// Runs one iteration of the loop. See [`Host::turn`].
+    fn turn(&mut self, now: Now) -> Turn;
+
+    /// Waits until there is work. See [`Host::woken`].
+    fn woken(&self) -> Woken;
+
+    /// Blocks until there is work, at most for `timeout`. See [`Host::wait`].
+    fn wait(&self, timeout: Duration);
+
+    /// Returns the queue for incoming messages. See [`Host::inbox`].
+    fn inbox(&self) -> Inbox;
+}
+
+mod sealed {
+    pub trait Sealed {}
+}
+
+macro_rules! impl_any_host {
+    ($host:ty) => {
+        impl sealed::Sealed for $host {}
+
+        impl AnyHost for $host {
+            fn now(&self) -> Now {
+                <$host>::now(self)
+            }
+
+            fn turn(&mut self, now: Now) -> Turn {
+                <$host>::turn(self, now)
+            }
+
+            fn woken(&self) -> Woken {
+                <$host>::woken(self)
+            }
+
+            fn wait(&self, timeout: Duration) {
+                <$host>::wait(self, timeout);
+            }
+
+            fn inbox(&self) -> Inbox {
+                <$host>::inbox(self)
+            }
+        }
+    };
+}
+
+impl_any_host!(Host);
+impl_any_host!(ClientHost);

@@ -1,0 +1,122 @@
+//! Other ways to do what the builder and the inbox do.
+
+use std::{io, path::Path, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{Host, HostError};
+use crate::{
+    config::Config,
+    driver::{Inbox, Log, Storage, Transport, disk::Executor, random::RandomSource},
+    id::NodeId,
+    node::Restored,
+    op::Identities,
+    task::Clock,
+};
+
+/// # Rarely needed
+///
+/// [`Host::builder`] and [`Inbox::deliver_from_worker`] cover these in most programs.
+impl Host {
+    /// Opens a host like `Host::builder(config).open(storage)`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be opened, or does not match the configuration.
+    pub fn manual(config: Config, storage: impl Into<Storage>) -> Result<Self, HostError> {
+        Self::builder(config).open(storage)
+    }
+
+    /// Opens a host for the member that `config` describes, creating the data directory `dir` if it
+    /// does not exist. `inbox` must be the inbox to which `transport` delivers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn open(
+        config: Config,
+        dir: &Path,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        Self::with_storage(config, dir, transport, inbox)
+    }
+
+    /// Opens a host like [`open`](Self::open), on any [`Storage`], such as a
+    /// [`Store`](crate::store::Store) of the application.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn with_storage(
+        config: Config,
+        storage: impl Into<Storage>,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        let (log, restored) = storage.into().open(&config, None, Arc::default())?;
+        Self::new(config, log, restored, transport, inbox)
+    }
+
+    /// Creates a host for the member that `config` describes, from the state restored from `log`.
+    /// `inbox` must be the inbox to which `transport` delivers.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`HostError`] if the restored state or the transport does not match the
+    /// configuration, or if the inbox was already used by a host.
+    pub fn new(
+        config: Config,
+        log: Log,
+        restored: Restored,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        Self::standalone(config, log, restored, Box::new(transport), inbox, false)
+    }
+
+    /// Moves all disk access to two threads, so that [`turn`](Self::turn) never blocks.
+    ///
+    /// Concurrent writes then also share an fsync. Dropping the host waits up to 5 s for the
+    /// threads to close the storage, which [`close`](Self::close) does not. To use threads of the
+    /// application instead, see [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This has
+    /// no effect on a host that has that option or a transport.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a thread cannot be started.
+    pub fn with_disk_threads(mut self) -> io::Result<Self> {
+        if self.is_manual() && !self.disk.is_offloaded() {
+            self.disk.spawn_on(Executor::threads(self.id)?, &self.shared.signal);
+        }
+        Ok(self)
+    }
+
+    /// Replaces the handles' clock and the source of session secrets and recipe ids, for
+    /// simulation. The clock must be the one that supplies the time of each turn. Call this before
+    /// [`client`](Self::client).
+    ///
+    /// The store is already open, so its id and boot nonce have come from the system. For runs that
+    /// repeat byte for byte, use [`HostBuilder::simulated`](super::HostBuilder::simulated).
+    ///
+    /// The handles must be used on the thread that turns the host. Blocking on a pending result
+    /// there would deadlock, so it panics instead.
+    #[must_use]
+    pub fn simulated(
+        mut self,
+        clock: Clock,
+        entropy: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
+        self.simulate(clock, RandomSource::new(entropy));
+        self
+    }
+
+    /// Queues a message from a [`ClientHost`](crate::driver::ClientHost) to which you have given an
+    /// id. Its responses are in [`Turn::messages`](super::Turn::messages), addressed to `from`.
+    ///
+    /// No member or other client may have that id. It need not survive a restart. The rest is as
+    /// for [`Inbox::deliver_from_worker`], which needs no id.
+    pub fn step_client(&self, from: NodeId, identities: Identities, message: Bytes) {
+        self.inbox.deliver_from_client(from, identities, message);
+    }
+}

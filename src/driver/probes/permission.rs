@@ -1,0 +1,148 @@
+//! What a process knows of its own permission to stop (docs/design/instances.md, "Permission to
+//! stop").
+//!
+//! Invariant: no release is in flight while a request is. It could end the permission that the
+//! request is granted, and two voters would then stop at once.
+
+use std::{
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use super::reserved::ReservedZnodes;
+use crate::{
+    client::Client,
+    id::NodeId,
+    namespace::View,
+    node::Consistency,
+    op::{Check, Guard, Op, Txn, reserved},
+    path::Path,
+    task::Notify,
+    time::as_micros,
+};
+
+/// The state of the permission, which the successive hosts of a member share with its probes.
+#[derive(Debug, Default)]
+pub(crate) struct Permission {
+    state: Mutex<State>,
+    release_ended: Notify,
+    /// Whether the disk has hung for so long that the member is of no use to the quorum.
+    is_disk_hung: AtomicBool,
+    /// The time until which the member takes no part, because it may stop without the permission.
+    withdrawn_until_us: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    requests: usize,
+    /// Whether the last request that has tried to acquire the permission was granted.
+    is_granted: bool,
+    is_releasing: bool,
+}
+
+/// A request that is in progress until this is dropped.
+pub(super) struct Asking<'a>(&'a Permission);
+
+/// A release that is in flight until this is dropped.
+struct Releasing(Arc<Permission>);
+
+impl Permission {
+    /// Returns whether `view` names the member `id` as the holder, although this process was not
+    /// told so. The permission is then one from before its start, or that of a failed request.
+    pub(crate) fn is_stale(&self, view: &View, id: NodeId) -> bool {
+        let is_own = view.read(&STOPPING).is_ok_and(|(holder, _)| is_holder(&holder, id));
+        is_own && !self.state.lock().is_wanted()
+    }
+
+    /// Releases the permission if the member `id` has it, unless this process wants it.
+    pub(crate) fn release(self: &Arc<Self>, client: &Client, id: NodeId) {
+        let mut state = self.state.lock();
+        if state.is_wanted() || state.is_releasing {
+            return;
+        }
+        state.is_releasing = true;
+        drop(state);
+        let releasing = Releasing(Arc::clone(self));
+        let znodes = ReservedZnodes::new(client);
+        let read = znodes.client().get(&STOPPING, Consistency::Linearizable);
+        client.spawn(async move {
+            if let Some((_, stat)) = read.await.ok().filter(|(holder, _)| is_holder(holder, id)) {
+                // A copy that arrives after its timeout must not end a later permission.
+                let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
+                let delete = Op::Delete { path: STOPPING.clone(), version: Some(stat.version) };
+                let _ = znodes.txn(Txn::new(delete).guard(unchanged)).await;
+            }
+            drop(releasing);
+        });
+    }
+
+    /// Waits until no release is in flight.
+    pub(crate) async fn released(&self) {
+        self.release_ended.wait_for(|| (!self.state.lock().is_releasing).then_some(())).await;
+    }
+
+    /// Prevents further releases while the result exists.
+    pub(super) fn ask(&self) -> Asking<'_> {
+        self.state.lock().requests += 1;
+        Asking(self)
+    }
+
+    pub(crate) fn set_disk_hung(&self, is_hung: bool) {
+        self.is_disk_hung.store(is_hung, Ordering::SeqCst);
+    }
+
+    /// Keeps the member from taking part until `until`, if its disk hangs. Returns whether it does.
+    pub(super) fn withdraw_if_hung(&self, until: Duration) -> bool {
+        let is_hung = self.is_disk_hung();
+        if is_hung {
+            self.withdrawn_until_us.store(as_micros(until), Ordering::SeqCst);
+        }
+        is_hung
+    }
+
+    pub(super) fn is_disk_hung(&self) -> bool {
+        self.is_disk_hung.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_withdrawn(&self, now: Duration) -> bool {
+        as_micros(now) < self.withdrawn_until_us.load(Ordering::SeqCst)
+    }
+}
+
+impl State {
+    fn is_wanted(&self) -> bool {
+        self.requests > 0 || self.is_granted
+    }
+}
+
+impl Asking<'_> {
+    pub(super) fn set_granted(&self, is_granted: bool) {
+        self.0.state.lock().is_granted = is_granted;
+    }
+}
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().requests -= 1;
+    }
+}
+
+impl Drop for Releasing {
+    fn drop(&mut self) {
+        self.0.state.lock().is_releasing = false;
+        self.0.release_ended.notify_all();
+    }
+}
+
+fn is_holder(data: &[u8], id: NodeId) -> bool {
+    data == id.to_string().as_bytes()
+}
+
+/// The znode that names the holder.
+pub(super) static STOPPING: LazyLock<Path> =
+    LazyLock::new(|| Path::new(reserved::STOPPING).expect("the constant is a valid path"));

@@ -1,0 +1,53 @@
+//! Recognizes late copies of the pieces of frames that their sender has long forgotten.
+//!
+//! Each would begin a frame whose other pieces are requested in vain, and a steady trickle of them
+//! would keep the requests of all current frames waiting.
+
+use std::collections::BTreeMap;
+
+use super::{FRAMES_MAX, RETAINED_TICKS};
+use crate::id::NodeId;
+
+/// The progress of the ids of each boot of each sender. The ids of a boot count up from a random
+/// number, so their upper half tells the boots apart.
+#[derive(Debug, Default)]
+pub(super) struct StaleIds(BTreeMap<(NodeId, u64), Marks>);
+
+#[derive(Debug)]
+struct Marks {
+    newest: u64,
+    /// The newest id at the start of the current period of [`RETAINED_TICKS`].
+    aging: Option<u64>,
+    /// The newest id at the start of the period before it.
+    stale_below: Option<u64>,
+    used_tick: u64,
+}
+
+impl StaleIds {
+    /// Records a frame of which two pieces have arrived. The id of a single one may be damaged.
+    pub(super) fn note(&mut self, from: NodeId, id: u64, tick: u64) {
+        let fresh = Marks { newest: id, aging: None, stale_below: None, used_tick: tick };
+        let marks = self.0.entry((from, id >> 32)).or_insert(fresh);
+        marks.newest = marks.newest.max(id);
+        marks.used_tick = tick;
+        if self.0.len() > FRAMES_MAX {
+            let oldest = self.0.iter().min_by_key(|(_, marks)| marks.used_tick);
+            let (&oldest, _) = oldest.expect("it is not empty");
+            self.0.remove(&oldest);
+        }
+    }
+
+    /// Returns whether a later frame of the sender has arrived at least [`RETAINED_TICKS`] ago.
+    pub(super) fn contains(&self, from: NodeId, id: u64) -> bool {
+        let stale_below = self.0.get(&(from, id >> 32)).and_then(|marks| marks.stale_below);
+        stale_below.is_some_and(|limit| id < limit)
+    }
+
+    pub(super) fn tick(&mut self, tick: u64) {
+        if tick % RETAINED_TICKS == 0 {
+            for marks in self.0.values_mut() {
+                marks.stale_below = marks.aging.replace(marks.newest);
+            }
+        }
+    }
+}

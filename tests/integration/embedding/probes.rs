@@ -1,0 +1,147 @@
+//! Readiness, the permission to stop, and the numbers of servers.
+
+use quorate::{
+    Consistency, CreateMode, Path,
+    client::LeaseState,
+    node::{Detach, NotReady},
+};
+
+use super::world::{SECOND, World, numbers};
+
+#[test]
+fn a_rolling_restart_needs_no_readiness_probe() {
+    let mut world = World::ready();
+    for number in numbers() {
+        world.may_stop(number).unwrap();
+        world.run_for(3 * SECOND);
+        let other = numbers().into_iter().find(|other| *other != number).unwrap();
+        assert!(world.may_stop(other).unwrap_err().contains("has permission"));
+        world.start(number);
+        world.await_ready();
+        world.run_for(SECOND / 4);
+    }
+}
+
+#[test]
+fn a_request_that_has_failed_leaves_no_permission_behind() {
+    let mut world = World::ready();
+    let [_, first, second] = world.roles();
+    world.servers.values_mut().for_each(|server| server.is_disk_hung = true);
+    world.may_stop(first).unwrap_err();
+    world.run_for(15 * SECOND);
+    world.servers.values_mut().for_each(|server| server.is_disk_hung = false);
+    world.run_for(4 * SECOND);
+    world.may_stop(second).unwrap();
+}
+
+#[test]
+fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
+    for hung in [0, 1] {
+        let mut world = World::ready();
+        let roles = world.roles();
+        let (hung, healthy) = (roles[hung], roles[2]);
+        world.server(hung).is_disk_hung = true;
+        let refusal = world.may_stop(hung).unwrap_err();
+        assert!(refusal.contains("disk") && !refusal.contains("start"), "{refusal}");
+        world.may_stop(hung).unwrap();
+        world.server(hung).is_disk_hung = false;
+        world.run_for(5 * SECOND);
+        world.may_stop(healthy).unwrap_err();
+        // It has not stopped after all.
+        world.run_for(60 * SECOND);
+        world.may_stop(healthy).unwrap();
+    }
+}
+
+#[test]
+fn a_voter_whose_disk_hangs_may_not_stop_without_a_quorum() {
+    let mut world = World::ready();
+    let [_, hung, down] = world.roles();
+    world.server(hung).is_disk_hung = true;
+    world.may_stop(hung).unwrap_err();
+    world.servers.remove(&down);
+    world.may_stop(hung).unwrap_err();
+}
+
+#[test]
+fn no_member_is_ready_while_no_write_commits() {
+    let mut world = World::ready();
+    let [leader, ..] = world.roles();
+    world.drops_above = Some(65_000);
+    let _write = world.client(leader).set(&Path::root(), vec![1; 100_000], None);
+    world.run_for(10 * SECOND);
+    for number in numbers() {
+        let cause = world.status(number).check_ready().unwrap_err();
+        assert!(matches!(cause, NotReady::Unconfirmed { stalled_bytes: Some(100_000..), .. }));
+        let text = world.server(number).probes.health().ready.unwrap_err();
+        assert!(text.contains("frame_bytes_max") && text.contains("has 1000"), "{text}");
+    }
+    world.drops_above = None;
+    let start = world.now();
+    world.await_ready();
+    assert!(world.now() - start < SECOND);
+}
+
+#[test]
+fn a_server_that_has_healed_is_found_by_its_number() {
+    let mut world = World::ready();
+    let [leader, healed, _] = world.roles();
+    world.stores.remove(&healed);
+    world.start(healed);
+    world.until(|world| world.status(healed).id != healed);
+    world.await_ready();
+    let member = world.status(healed).id;
+    let worker = world.start_worker("worker");
+    for status in [world.status(leader), world.finish(worker.status()).unwrap()] {
+        assert_eq!(
+            (status.member_id(healed), status.server_number(member)),
+            (Some(member), healed)
+        );
+        assert_eq!(status.member_id(leader), Some(leader));
+    }
+    world.finish(world.client(leader).remove(healed)).unwrap_err();
+    world.finish(world.client(leader).remove(member)).unwrap();
+    assert_eq!(world.status(leader).member_id(healed), None);
+}
+
+#[test]
+fn a_session_whose_host_is_gone_says_so_in_every_way() {
+    let mut world = World::ready();
+    let [_, follower, _] = world.roles();
+    let clients = [world.client(follower), world.start_worker("worker")];
+    let handles = clients.map(|client| {
+        let session = world.finish(client.open_session(10 * SECOND)).unwrap();
+        let lease = world.finish(session.grant_lease(10 * SECOND)).unwrap();
+        let lock = format!("/lock-{}", session.id()).parse().unwrap();
+        (world.finish(session.lock(&lock)).unwrap(), lease, session)
+    });
+    world.servers.remove(&follower);
+    world.workers.clear();
+    for (guard, lease, session) in handles {
+        assert_eq!(session.over(), Some(Detach::NodeEnded));
+        assert_eq!([session.state(), lease.state()], [LeaseState::Lost; 2]);
+        assert_eq!(guard.state(), quorate::recipes::State::Lost);
+        assert_eq!(session.states().last(), Some(LeaseState::Lost));
+        let mut write = session.create(&"/a".parse().unwrap(), "", CreateMode::Ephemeral);
+        assert!(matches!(write.try_take(), Some(Err(quorate::Error::Closed { .. }))));
+    }
+}
+
+#[test]
+fn a_close_waits_for_the_reads_before_it() {
+    let mut world = World::ready();
+    let clients = numbers().map(|number| world.client(number));
+    for client in clients.into_iter().chain([world.start_worker("worker")]) {
+        let session = world.finish(client.open_session(10 * SECOND)).unwrap();
+        let write = session.set(&Path::root(), "new", None);
+        let kinds = [Consistency::Linearizable, Consistency::Local, Consistency::Linearizable];
+        let reads = kinds.map(|kind| session.get(&Path::root(), kind));
+        let start = world.now();
+        world.finish(session.close()).unwrap();
+        assert!(world.now() - start < SECOND / 2);
+        world.finish(write).unwrap();
+        for read in reads {
+            assert_eq!(world.finish(read).unwrap().0, "new");
+        }
+    }
+}

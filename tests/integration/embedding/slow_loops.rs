@@ -1,0 +1,147 @@
+//! Leases and elections on loops that do other work between their turns, or block in them.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use quorate::{
+    Bytes, ClusterId, Config, CreateMode, Host, Path, Service,
+    client::LeaseState,
+    store::{Batch, BoxError, MemoryStore, Store},
+};
+
+use super::world::{Job, SECOND, STEP, World, numbers};
+
+const WORK: Duration = Duration::from_millis(400);
+
+fn slow_down(world: &mut World, work: Duration) {
+    world.servers.values_mut().for_each(|server| server.work = work);
+}
+
+#[test]
+fn a_lease_ends_after_its_ttl_however_slow_the_loops_are() {
+    for work in [Duration::ZERO, WORK / 4, WORK, 2 * WORK] {
+        let mut world = World::ready();
+        let [leader, follower, _] = world.roles();
+        let term = world.status(leader).term;
+        slow_down(&mut world, work);
+        let asked_at = world.now();
+        let key = world.finish(world.client(follower).open_session(30 * SECOND)).unwrap().leave();
+        let lease = key.session.lease();
+        let late = world
+            .until(|world| world.servers[&leader].host.node().view().lease(lease).is_none())
+            .saturating_sub(30 * SECOND);
+        assert!(world.now() >= asked_at + 30 * SECOND, "{work:?}: it is early");
+        assert!(late <= 2 * SECOND + 6 * work, "{work:?}: it is {late:?} late");
+        assert_eq!(world.status(leader).term, term, "{work:?}");
+    }
+}
+
+#[test]
+fn a_slow_leader_keeps_its_fast_followers() {
+    let mut world = World::ready();
+    let [leader, ..] = world.roles();
+    world.server(leader).work = WORK;
+    let end = world.now() + 30 * SECOND;
+    world.until(|world| {
+        assert!(numbers().iter().all(|number| world.status(*number).leader == Some(leader)));
+        world.now() >= end
+    });
+}
+
+#[test]
+fn slow_followers_notice_a_silent_leader_in_real_time() {
+    let mut world = World::ready();
+    let [leader, ..] = world.roles();
+    slow_down(&mut world, WORK);
+    world.run_for(2 * SECOND);
+    world.servers.remove(&leader);
+    let noticed = world
+        .until(|world| world.servers.keys().any(|number| world.status(*number).leader.is_none()));
+    assert!(noticed <= SECOND + 4 * WORK, "{noticed:?}");
+    world.until(|world| world.servers.values().any(|server| server.host.node().is_leader()));
+}
+
+#[test]
+fn a_pause_of_all_processes_expires_no_session() {
+    // The second is longer than a slow turn can be.
+    for pause in [Duration::from_millis(950), 60 * SECOND] {
+        for phase in 0..8 {
+            let mut world = World::ready();
+            let worker = world.start_worker("worker");
+            let session = world.finish(worker.open_session(2 * SECOND)).unwrap();
+            world.run_for(SECOND + phase * SECOND / 12);
+            // The worker resumes later than the servers.
+            let host = world.workers.remove("worker").unwrap();
+            world.micros.fetch_add(pause.as_micros() as u64, SeqCst);
+            world.run_for(Duration::from_millis(800));
+            world.workers.insert("worker", host);
+            world.run_for(5 * SECOND);
+            assert!(matches!(session.state(), LeaseState::Held { .. }), "{pause:?}, {phase}");
+        }
+    }
+}
+
+/// A store whose next commit takes 900 ms, at whose end a request arrives.
+#[derive(Clone)]
+struct Blocking {
+    store: MemoryStore,
+    micros: Arc<AtomicU64>,
+    request: Arc<Mutex<Option<Job>>>,
+}
+
+impl Store for Blocking {
+    fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+        self.store.load()
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+        if let Some(request) = self.request.lock().unwrap().take() {
+            self.micros.fetch_add(900_000, SeqCst);
+            request();
+        }
+        self.store.commit(batch)
+    }
+}
+
+#[test]
+fn a_ttl_does_not_include_the_commit_that_preceded_its_request() {
+    let world = World::default();
+    let [id, ..] = numbers();
+    let config = Config::founding(ClusterId::named("alone"), id, [id]).found_at_once(true);
+    let micros = Arc::clone(&world.micros);
+    let store = Blocking { store: MemoryStore::new(), micros, request: Arc::default() };
+    let builder = Host::builder(config.build().unwrap()).simulated(world.clock(), world.entropy());
+    let mut host = builder.open(store.clone()).unwrap();
+    let client = host.client();
+    let mut run_until = |is_done: &dyn Fn(&Host) -> bool| {
+        while !is_done(&host) {
+            assert!(world.now() < 60 * SECOND);
+            world.micros.fetch_add(STEP.as_micros() as u64, SeqCst);
+            host.turn(host.now());
+        }
+    };
+    // Its session makes the cluster's clock run.
+    let service = Service::new(client.clone());
+    let _first = service.put("/first", "");
+    run_until(&|_| world.now() >= 3 * SECOND);
+
+    let path: Path = "/ttl".parse().unwrap();
+    let exists = |host: &Host| host.node().view().stat(&path).unwrap().is_some();
+    let asked_at = Arc::new(AtomicU64::new(0));
+    let captured = (path.clone(), Arc::clone(&asked_at), Arc::clone(&world.micros));
+    *store.request.lock().unwrap() = Some(Box::new(move || {
+        let (path, asked_at, micros) = captured;
+        asked_at.store(micros.load(SeqCst), SeqCst);
+        drop(client.create(&path, "", CreateMode::Ttl(5 * SECOND)));
+    }));
+    run_until(&exists);
+    run_until(&|host| !exists(host));
+    let lifetime = world.now() - Duration::from_micros(asked_at.load(SeqCst));
+    assert!((5 * SECOND..6 * SECOND).contains(&lifetime), "{lifetime:?}");
+}

@@ -1,0 +1,76 @@
+//! Workers: their routes, their options, and the hint of a closed connection.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use quorate::{Client, Consistency, Path, tree::Filter};
+use testkit::ports;
+
+use super::world::{SECOND, World};
+
+#[test]
+fn a_worker_leaves_a_server_whose_connection_has_closed() {
+    let mut world = World::ready();
+    let worker = world.start_worker("worker");
+    let mut watcher = world.finish(worker.watch(Filter::Node(Path::root()), None)).unwrap();
+    let killed = world.finish(worker.status()).unwrap().id;
+    world.servers.remove(&killed);
+    world.servers.values().for_each(|server| server.host.inbox().disconnected(killed));
+    world.workers["worker"].inbox().disconnected(killed);
+    let survivor = *world.servers.keys().next().unwrap();
+    world.finish(world.client(survivor).set(&Path::root(), "new", None)).unwrap();
+    let start = world.now();
+    world.finish(watcher.next_async()).unwrap().unwrap();
+    assert!(world.now() - start <= SECOND / 2, "{:?}", world.now() - start);
+}
+
+#[test]
+fn a_server_names_its_workers_and_forgets_their_routes() {
+    let mut world = World::ready();
+    let worker = world.start_worker("10.0.0.7:4242");
+    let loads = world.finish(worker.client_loads()).unwrap();
+    assert!(format!("{loads:?}").contains("10.0.0.7:4242"), "{loads:?}");
+    assert!(Arc::strong_count(&world.routes) > 1);
+    world.workers.clear();
+    world.until(|world| Arc::strong_count(&world.routes) == 1);
+}
+
+struct Messages(Arc<Mutex<String>>);
+
+impl slog::Drain for Messages {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        *self.0.lock().unwrap() += &record.msg().to_string();
+        Ok(())
+    }
+}
+
+#[test]
+fn a_worker_has_its_own_logger_and_request_timeout() {
+    for (timeout, expected) in [(2 * SECOND, 2), (30 * SECOND, 30), (Duration::ZERO, 0)] {
+        let mut world = World::default();
+        let messages = Arc::<Mutex<String>>::default();
+        let logger = slog::Logger::root(Messages(Arc::clone(&messages)), slog::o!());
+        let host = world.new_worker().logger(logger).request_timeout(timeout);
+        // The options survive a later call.
+        let host = host.simulated(world.clock(), world.entropy());
+        let read = host.client().get(&Path::root(), Consistency::Linearizable);
+        world.workers.insert("worker", host);
+        world.finish(read).unwrap_err();
+        assert_eq!(world.now().as_secs(), expected);
+        world.run_for(20 * SECOND);
+        assert!(messages.lock().unwrap().contains("no member is reachable"));
+    }
+}
+
+#[test]
+fn a_remote_client_has_its_own_request_timeout() {
+    let addresses: [String; 1] = ports::addresses();
+    let client = Client::connect(addresses).request_timeout(SECOND / 5).start().unwrap();
+    let mut read = client.get(&Path::root(), Consistency::Linearizable);
+    read.wait_timeout(9 * SECOND).expect("the default is longer").unwrap_err();
+}
