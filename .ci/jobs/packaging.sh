@@ -41,16 +41,11 @@ fuzzed_code() {
         cargo check --package quorate --features zookeeper,tls --target-dir "$output/fuzzing"
 }
 
-# Checks that the command line's package has the unit. systemd only warns of most mistakes.
+# Checks that the command line's package has its unit, and verifies all units.
 systemd_unit() {
     command -v systemd-analyze >/dev/null || missing "systemd-analyze" "apt-get install systemd"
     cargo package --allow-dirty --list --package quorate-cli | grep -x systemd/quorate.service
-    local messages
-    if ! messages=$(systemd-analyze verify cli/systemd/quorate.service 2>&1) ||
-        grep -q quorate.service <<<"$messages"; then
-        echo "$messages" >&2
-        return 1
-    fi
+    python3 -B tests/deploy/test_units.py --verbose
 }
 
 # The raft-rs codec that Apple Silicon and `--cfg quorate_prost` select (docs/building.md).
@@ -156,7 +151,7 @@ step fuzzed-code --reads library fuzzed_code
 step package --reads all_files cargo package --package quorate --allow-dirty
 step consumer --reads all_files .ci/consumer.sh
 step packaged-cli --reads all_files .ci/packaged-cli.sh
-step systemd-unit --reads code systemd_unit
+step systemd-unit --reads all_files systemd_unit
 step other-codec --reads library other_codec
 step oldest-rust --reads library oldest_rust
 step oldest-rust-tests --reads code_and_manual oldest_rust_for_tests
