@@ -31,6 +31,16 @@ install_actionlint() {
         tar --extract --gzip --directory /usr/local/bin actionlint
 }
 
+install_kubernetes() {
+    local releases=https://dl.k8s.io/release/v1.34.3/bin/linux/amd64 program
+    for program in kube-apiserver kube-controller-manager kubectl; do
+        ! command -v "$program" >/dev/null || continue
+        curl --fail --location --remove-on-error --output "/usr/local/bin/$program" \
+            "$releases/$program"
+        chmod +x "/usr/local/bin/$program"
+    done
+}
+
 usage="usage: $0 run|simulation|compatibility|before-release|packaging|platforms|systems ..."
 [ $# -gt 0 ] || { echo "$usage" >&2 && exit 2; }
 packages python3 python3-pip curl
@@ -65,6 +75,7 @@ for job in "$@"; do
             zookeeper libzookeeper-mt-dev default-jdk-headless libcurator-recipes-java \
             libcurator-discovery-java libslf4j-java libnetty-java libsnappy-java
         python3 -c "import kazoo" 2>/dev/null || python3 -m pip install --break-system-packages kazoo
+        install_kubernetes
         ;;
     *) echo "$usage" >&2 && exit 2 ;;
     esac

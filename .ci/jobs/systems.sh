@@ -36,10 +36,32 @@ operating() {
     QUORATE_BUILD=$output/checked python3 -B -m unittest discover --verbose -s tests/operating
 }
 
+# Applies and updates the files in docs/deploy on a control plane that the test starts on loopback.
+kubernetes() {
+    command -v etcd >/dev/null || missing "etcd" "apt-get install etcd-server"
+    command -v openssl >/dev/null || missing "openssl" "apt-get install openssl"
+    local prefix
+    prefix=$(realpath --canonicalize-missing "$output/kubernetes")
+    PATH=$prefix/bin:$PATH
+    if ! type -P kube-apiserver kube-controller-manager kubectl; then
+        command -v micromamba >/dev/null ||
+            missing "kube-apiserver, kube-controller-manager or kubectl" \
+                ".ci/install.sh systems, or micromamba, with which this step installs them"
+        micromamba create --yes --quiet --prefix "$prefix" --override-channels \
+            --channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34
+    fi
+    python3 -B tests/deploy/test_kubernetes.py --verbose
+}
+
+deployment_files() {
+    files docs/deploy tests/deploy .ci/jobs/systems.sh
+}
+
 job systems
 step processes --reads code processes
 step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
 step deploying --reads code chaos --scenarios deploying --jobs 4
+step kubernetes --reads deployment_files kubernetes
 step regressions --reads code chaos --scenarios regressions --jobs 4
 # Every kind of fault once per seed.
 step chaos --reads code chaos --seed 1 2 --longest 15

@@ -1,6 +1,8 @@
-# examples/service with Docker Compose. To avoid an outage, update one service at a time:
+# examples/service with Docker Compose. To keep the quorum, update one service at a time, and only
+# with its permission:
 #
-#   docker compose up -d --no-deps --wait orders-0
+#   docker compose exec orders-0 curl -sf http://127.0.0.1:8080/may_stop &&
+#       docker compose up -d --no-deps --wait orders-0
 x-orders: &orders
   image: orders:1
   command: ["0.0.0.0:7001", /data, "orders-0:7001,orders-1:7001,orders-2:7001"]

@@ -1,7 +1,10 @@
 # The founders of examples/service on Kubernetes. Create its secret first:
 #
-#   (umask 077; for name in secret client-secret admin.password; do openssl rand -hex 32 > $name; done)
-#   kubectl create secret generic orders --from-file=secret --from-file=client-secret --from-file=admin.password
+#   umask 077
+#   for name in secret client-secret admin.password; do openssl rand -hex 32 > $name; done
+#   kubectl create secret generic orders --from-file={secret,client-secret,admin.password}
+#
+# A change to this file restarts no pod. After you apply it, run `update-founders.sh orders`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,7 +30,8 @@ kind: PodDisruptionBudget
 metadata:
   name: orders
 spec:
-  # Draining nodes evicts one pod at a time. With five founders, this can be 2.
+  # Updates and node drains evict one pod at a time. With five founders, this can be 2.
+  # Do not set unhealthyPodEvictionPolicy to AlwaysAllow: a pod that is not ready may still vote.
   maxUnavailable: 1
   selector:
     matchLabels: { app: orders }
@@ -39,10 +43,12 @@ metadata:
 spec:
   serviceName: orders
   replicas: 3
-  # OrderedReady would wait for the first pod, which needs the others to bootstrap. Updates still
-  # replace one pod at a time. The preStop hook paces them, and not minReadySeconds, which many
-  # versions of Kubernetes ignore with this policy.
+  # OrderedReady would wait for the first pod, which needs the others to bootstrap.
   podManagementPolicy: Parallel
+  # RollingUpdate ignores the PodDisruptionBudget, and stops a founder while another is down.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null # removes the default from an existing StatefulSet
   selector:
     matchLabels: { app: orders }
   template:
@@ -60,11 +66,19 @@ spec:
               labelSelector:
                 matchLabels: { app: orders }
       # A new volume belongs to root, and fsGroup makes it writable.
-      securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001 }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        seccompProfile: { type: RuntimeDefault }
       containers:
         - name: orders
           image: orders:1
-          args: ["0.0.0.0:7001", /data, "orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001"]
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+          args:
+            - 0.0.0.0:7001
+            - /data
+            - orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001
           env:
             # After the first start, change this to "yes". Empty volumes then never start a second
             # cluster.
@@ -84,11 +98,13 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 6
           lifecycle:
-            # Waits until the cluster has a quorum without this pod. If the image lacks curl, call
-            # may_stop in the SIGTERM handler. If all pods are deleted, the last ones stop after 75 s.
+            # Waits until the cluster has a quorum without this pod. A hook cannot refuse, so the
+            # pod stops after 75 s in any case. If the image lacks curl, call may_stop in the
+            # SIGTERM handler.
             preStop:
               exec:
-                command: [curl, -sf, --retry, "75", --retry-delay, "1", --retry-max-time, "75", "http://127.0.0.1:8080/may_stop"]
+                command: [curl, -sf, --retry, "75", --retry-delay, "1", --retry-max-time, "75",
+                          "http://127.0.0.1:8080/may_stop"]
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }

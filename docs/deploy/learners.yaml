@@ -1,4 +1,5 @@
 # Further instances beside those of founders.yaml. They need neither stable names nor disks.
+# An ordinary rollout can update them, except while you replace founders, when one may hold a vote.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -12,12 +13,21 @@ spec:
       labels: { app: orders-web, service: orders }
     spec:
       terminationGracePeriodSeconds: 60 # longer than the timeout of `leave`
-      securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001 }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        seccompProfile: { type: RuntimeDefault }
       containers:
         - name: orders
           image: orders:1
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           # With `leave`, the example calls Builder::leave_on_stop.
-          args: ["0.0.0.0:7001", /data, "orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001", leave]
+          args:
+            - 0.0.0.0:7001
+            - /data
+            - orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001
+            - leave
           env:
             # Learners are no founders, so they can have this from the first start.
             - { name: NEVER_FOUND, value: "yes" }

@@ -1,0 +1,142 @@
+"""A Kubernetes control plane on loopback, without nodes.
+
+Needs etcd, kube-apiserver, kube-controller-manager, kubectl and openssl in PATH.
+"""
+
+import json
+import os
+import secrets
+import socket
+import ssl
+import subprocess
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+Object = dict[str, Any]
+WAIT_SECONDS_MAX = 120
+CONTROLLERS = ("statefulset", "disruption", "deployment", "replicaset", "serviceaccount")
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.2)
+
+
+def free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        address = ("127.0.0.1", 0)
+        listeners = [stack.enter_context(socket.create_server(address)) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in listeners]
+
+
+class ControlPlane:
+    """etcd, the API server and the controller manager, which run until `cleanup` is closed."""
+
+    def __init__(self, cleanup: ExitStack) -> None:
+        self.cleanup = cleanup
+        self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        self.servers: dict[str, subprocess.Popen[bytes]] = {}
+        self.token = secrets.token_hex()
+        self.certificate = self.directory / "certs/apiserver.crt"
+        api_port, etcd_port, peer_port = free_ports(3)
+        self.url = f"https://127.0.0.1:{api_port}"
+        config = self.write_config()
+        # With these, kubectl cannot reach a cluster of the user.
+        self.environment = os.environ | {"KUBECONFIG": str(config), "HOME": str(self.directory)}
+
+        etcd = f"http://127.0.0.1:{etcd_port}"
+        self.start(
+            "etcd",
+            f"--data-dir={self.directory}/etcd",
+            f"--listen-client-urls={etcd}",
+            f"--advertise-client-urls={etcd}",
+            f"--listen-peer-urls=http://127.0.0.1:{peer_port}",
+        )
+        self.start_api_server(api_port, etcd)
+        until("the API server", self.is_ready)
+        self.tls = ssl.create_default_context(cafile=self.certificate)
+        self.start(
+            "kube-controller-manager",
+            f"--kubeconfig={config}",
+            "--leader-elect=false",
+            "--secure-port=0",
+            "--controllers=" + ",".join(f"{name}-controller" for name in CONTROLLERS),
+        )
+
+    def kubectl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            ["kubectl", *arguments],
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=WAIT_SECONDS_MAX,
+        )
+
+    def request(self, method: str, path: str, body: Object | None = None) -> Object:
+        self.check_servers()
+        content = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        request = urllib.request.Request(
+            self.url + path,
+            method=method,
+            data=None if body is None else json.dumps(body).encode(),
+            headers={"Authorization": f"Bearer {self.token}", "Content-Type": content},
+        )
+        with urllib.request.urlopen(request, context=self.tls, timeout=WAIT_SECONDS_MAX) as reply:
+            return json.load(reply)
+
+    def write_config(self) -> Path:
+        cluster = {"server": self.url, "certificate-authority": str(self.certificate)}
+        config = {
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "test",
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": self.token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        }
+        path = self.directory / "config"
+        path.write_text(json.dumps(config))
+        return path
+
+    def start_api_server(self, port: int, etcd: str) -> None:
+        key = self.directory / "key"
+        subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
+        tokens = self.directory / "tokens"
+        tokens.write_text(f"{self.token},test,1\n")
+        self.start(
+            "kube-apiserver",
+            f"--etcd-servers={etcd}",
+            "--bind-address=127.0.0.1",
+            f"--secure-port={port}",
+            "--advertise-address=127.0.0.1",
+            "--endpoint-reconciler-type=none",
+            f"--cert-dir={self.certificate.parent}",
+            f"--token-auth-file={tokens}",
+            f"--service-account-issuer={self.url}",
+            f"--service-account-key-file={key}",
+            f"--service-account-signing-key-file={key}",
+            "--service-cluster-ip-range=10.96.0.0/24",
+        )
+
+    def start(self, program: str, *arguments: str) -> None:
+        with (self.directory / f"{program}.log").open("w") as log:
+            server = subprocess.Popen([program, *arguments], stdout=log, stderr=log)
+        self.cleanup.callback(server.wait)
+        self.cleanup.callback(server.kill)
+        self.servers[program] = server
+
+    def is_ready(self) -> bool:
+        self.check_servers()
+        return self.certificate.exists() and self.kubectl("get", "--raw=/readyz").returncode == 0
+
+    def check_servers(self) -> None:
+        for program, server in self.servers.items():
+            log = self.directory / f"{program}.log"
+            assert server.poll() is None, f"{program} has exited:\n{log.read_text()[-2000:]}"
