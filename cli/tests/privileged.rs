@@ -43,6 +43,25 @@ fn a_job_runs_without_proc() {
 }
 
 #[test]
+fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
+    let server = Server::start();
+    let lock = |prefix: &str, script: &str| {
+        let mut command = with_empty_mount(Path::new("/proc"), prefix);
+        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+        command.args([PROGRAM, "lock", "/job", "--grace=200ms", "--", "sh", "-c", script]);
+        command
+    };
+    assert_exit(&lock("nohup", "kill -HUP $$").output().unwrap(), 0, "/proc is missing");
+
+    let file = server.path("child");
+    let script = r#"sleep 100 >/dev/null 2>&1 & echo $! > "$0""#;
+    let terminal = fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+    assert_exit(&lock("env", script).arg(&file).stdin(terminal).output().unwrap(), 0, "");
+    let child = fs::read_to_string(file).unwrap();
+    assert!(!Path::new("/proc").join(child.trim()).exists());
+}
+
+#[test]
 fn a_full_disk_is_named_by_import() {
     let source = tempfile::tempdir().unwrap();
     let large = |path| Znode { data: Some(&[7; VALUE_BYTES]), ..znode(path) };

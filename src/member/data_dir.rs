@@ -99,6 +99,32 @@ impl DataDir {
         Ok(target)
     }
 
+    /// Like [`set_aside`](Self::set_aside), for the store of a member that was removed. It replaces
+    /// the previous such store, because an instance may leave its cluster at every stop.
+    pub(super) fn set_aside_removed(&self) -> Result<PathBuf, WalError> {
+        let previous = self.read_text(REMOVED)?.and_then(|text| text.parse().ok());
+        if let Some(previous) = previous.map(|number| self.aside(number)) {
+            let _lock = self.lock()?;
+            // An operator may have deleted that store, and the name may now be that of another.
+            let names = self.fs.list(&previous).unwrap_or_default();
+            if names.iter().any(|name| name == REMOVED) {
+                let store =
+                    names.iter().map(String::as_str).filter(|name| wal::is_store_file(name));
+                for file in store.chain([REMOVED]).map(|name| previous.join(name)) {
+                    self.fs.remove(&file).map_err(|error| WalError::io("remove", &file, error))?;
+                }
+                self.sync(&previous)?;
+            }
+        }
+        let number = self.free_number()?;
+        self.write(REMOVED, number.to_string().as_bytes())?;
+        let target = self.set_aside()?;
+        let marker = target.join(REMOVED);
+        self.fs.create(&marker).map_err(|error| WalError::io("create", &marker, error))?;
+        self.sync(&target)?;
+        Ok(target)
+    }
+
     /// Returns the first `bytes_max` bytes of a file, or `None` if it does not exist.
     pub(super) fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, WalError> {
         let path = self.path.join(name);
@@ -224,6 +250,9 @@ pub(super) const JOINS: &str = "JOINS";
 pub(super) const REPAIRS: &str = "REPAIRS";
 /// The state from which a rescued cluster starts.
 pub(super) const RESCUED: &str = "RESCUED";
+/// Holds the number of the subdirectory with the last store of a removed member. An empty file of
+/// this name marks that subdirectory.
+const REMOVED: &str = "REMOVED";
 /// Holds the number of the subdirectory while a store is being moved there.
 const MOVING: &str = "set-aside.pending";
 const TEXT_BYTES_MAX: usize = 128 << 10;
@@ -233,6 +262,37 @@ const ASIDE_MAX: u64 = 10_000;
 mod tests {
     use super::*;
     use crate::wal::{Fault, Keep, MemoryFs};
+
+    #[test]
+    fn a_removed_store_replaces_the_previous_one_and_no_other() {
+        let id = NodeId::new(1).expect("not 0");
+        let fs = MemoryFs::new();
+        let mut dir = DataDir {
+            fs: Arc::new(fs.clone()),
+            path: "/data".into(),
+            cluster: ClusterId::named("a"),
+            random: Box::new(|| Ok([7; 16])),
+        };
+        let mut replace = |is_removed: bool| {
+            drop(dir.create_store(id).expect("the disk works"));
+            let target = if is_removed { dir.set_aside_removed() } else { dir.set_aside() };
+            target.expect("the disk works")
+        };
+        let damaged = replace(false);
+        let removed = replace(true);
+        assert_ne!(removed, damaged);
+        assert_eq!([replace(true), replace(true)], [removed.clone(), removed.clone()]);
+
+        // An operator deletes it, and a damaged store takes its name.
+        for name in fs.list(&removed).expect("the disk works") {
+            fs.remove(&removed.join(name)).expect("the disk works");
+        }
+        assert_eq!(replace(false), removed);
+        assert_ne!(replace(true), removed);
+        for kept in [damaged, removed] {
+            assert!(fs.list(&kept).expect("the disk works").contains(&wal::MANIFEST.to_owned()));
+        }
+    }
 
     #[test]
     fn setting_aside_survives_a_power_cut_and_leaves_other_files_alone() {

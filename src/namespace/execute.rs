@@ -307,7 +307,21 @@ impl<'a> Run<'a> {
             Creation::Addition => 0,
             Creation::Move { version } => version,
         };
-        let new = New { prefix, numbering, data, version, owner, lifetime, acl, ignores_quotas };
+        // In ZooKeeper, this znode exists from the start, and the root's first number is 0.
+        let takes_number = self.state.release < Release::V0_5
+            || mode.is_sequential()
+            || prefix.as_str() != reserved::ZOOKEEPER[0];
+        let new = New {
+            prefix,
+            numbering,
+            takes_number,
+            data,
+            version,
+            owner,
+            lifetime,
+            acl,
+            ignores_quotas,
+        };
         let created = self.state.tree.create(&new, &self.actor.who, self.at)?;
         if let Some(owner) = owner {
             self.state.sessions.own(owner, created.1.path.shared());

@@ -168,7 +168,9 @@ impl Tree {
         let hash = self.place(znode);
         self.count(parent_path, usage, Usage::default());
         self.change(parent_path, |parent| {
-            parent.listing_mut().next_sequence = next_sequence;
+            if new.takes_number {
+                parent.listing_mut().next_sequence = next_sequence;
+            }
             parent.list(path.name());
             parent.children_changed(at);
         });
@@ -523,6 +525,8 @@ pub(super) struct New<'a> {
     pub(super) prefix: &'a PathPrefix,
     /// The numbering of a sequential znode, or `None` if the prefix is the whole path.
     pub(super) numbering: Option<Numbering>,
+    /// Whether it advances the parent's counter.
+    pub(super) takes_number: bool,
     /// `None` for null data.
     pub(super) data: Option<&'a [u8]>,
     /// 0, unless it continues the versions of a znode that it replaces.

@@ -271,6 +271,7 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
 
 /// Waits for a claim, and contends only while this instance can write and is not drained.
 pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Error> {
+    request.check()?;
     let service = request.service.inner.monitored();
     service.follow_drain_marker();
     request.prepare_metrics();

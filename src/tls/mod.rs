@@ -182,6 +182,8 @@ impl fmt::Debug for Current {
 pub struct MemberCertificates {
     certificates: Certificates,
     names: MemberNames,
+    /// Whether `names` includes the one under which the peers accept this member.
+    knows_own_name: bool,
 }
 
 impl MemberCertificates {
@@ -198,7 +200,7 @@ impl MemberCertificates {
         match name {
             Ok(name) if !cluster.is_empty() => {
                 let names = MemberNames { cluster: name, hosts: Vec::new(), any: false };
-                Ok(Self { certificates, names })
+                Ok(Self { certificates, names, knows_own_name: true })
             }
             _ => Err(TlsError::Name { cluster: cluster.to_owned() }),
         }
@@ -226,6 +228,14 @@ impl MemberCertificates {
         self
     }
 
+    /// Skips the check of this member's own name, which only its peers know. It is not part of the
+    /// API: `quorate serve` needs it for a server that lists itself with a wildcard address.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_unknown_own_name(self) -> Self {
+        Self { knows_own_name: false, ..self }
+    }
+
     pub(crate) fn certificates(&self) -> &Certificates {
         &self.certificates
     }
@@ -248,11 +258,13 @@ impl MemberCertificates {
     /// Checks that other members would accept the local certificate, and makes later reloads check
     /// that too. The error is the reason for which they would refuse it.
     pub(crate) fn check_as_member(&self) -> Result<(), String> {
+        let mut names = self.names.clone();
+        names.any |= !self.knows_own_name;
         if let Some(files) = &self.certificates.files {
-            *files.member_names.lock() = Some(self.names.clone());
+            *files.member_names.lock() = Some(names.clone());
         }
         let chain = self.certificates.current.lock().chain.clone();
-        chain.map_or(Ok(()), |it| it.check(Some(&self.names)))
+        chain.map_or(Ok(()), |chain| chain.check(Some(&names)))
     }
 
     /// Returns `true` if `certificate` has a name of a member. Its chain must already have been

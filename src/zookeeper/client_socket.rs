@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+#[cfg(feature = "tls-no-provider")]
+use crate::zookeeper::client_tls::{ClientTls, PacketCursor};
 use crate::{
     net::Stream,
     zookeeper::{connection::Connection, traffic::Traffic},
@@ -20,9 +22,8 @@ pub(super) struct ClientSocket {
     pub(super) since_ms: u64,
     /// Statistics since the accept or the last reset.
     pub(super) traffic: Traffic,
-    /// Whether this is a TLS connection whose certificate has not been examined yet.
     #[cfg(feature = "tls-no-provider")]
-    pub(super) certificate_pending: bool,
+    pub(super) tls: ClientTls,
     /// Whether the connection is in the listener's `touched` list.
     pub(super) touched: bool,
     /// The deadline for the client to close its side, once all output has been sent.
@@ -48,9 +49,10 @@ impl ClientSocket {
     /// Applies the client's certificate, which is available once the first data has arrived.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {
-        if !std::mem::take(&mut self.certificate_pending) {
+        if self.tls != ClientTls::Uncertified {
             return;
         }
+        self.tls = ClientTls::Certified(PacketCursor::default());
         if let Some(subject) = self.stream.certificate().map(crate::tls::subject) {
             match subject {
                 Some(subject) => self.connection.certify(&subject),
@@ -61,11 +63,16 @@ impl ClientSocket {
 
     /// Writes pending output, and returns the number of bytes written.
     pub(super) fn send(&mut self) -> io::Result<usize> {
-        match self.connection.has_parted() {
-            // The FIN follows immediately, and can share a TCP segment with this data.
-            true => self.stream.write_last(self.connection.output()),
-            false => self.stream.write(self.connection.output()),
+        let output = self.connection.output();
+        #[cfg(feature = "tls-no-provider")]
+        if let ClientTls::Certified(cursor) = &mut self.tls {
+            return cursor.write(&mut self.stream, output);
         }
+        if self.connection.has_parted() {
+            // The FIN follows immediately, and can share a TCP segment with this data.
+            return self.stream.write_last(output);
+        }
+        self.stream.write(output)
     }
 
     /// Returns whether the client has closed its session and all input has been read, so that the

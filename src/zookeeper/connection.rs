@@ -13,6 +13,7 @@ mod answers;
 mod life;
 mod pauses;
 mod requests;
+mod skipped_acls;
 mod turns;
 
 use std::{mem, net::IpAddr, sync::Arc, time::Duration};
@@ -75,6 +76,10 @@ pub struct Connection {
     hung_up: bool,
     /// Whether a request for a session closes the connection.
     denies_session: bool,
+    /// Whether the requests behind the handshake have to wait.
+    holds_requests: bool,
+    /// Whether the client has tried SASL since the owner last asked.
+    has_tried_sasl: bool,
     /// Whether the owner handles `reconfig` requests, and the request that it has yet to take.
     reconfigures: bool,
     reconfig: Option<Reconfig>,
@@ -138,6 +143,8 @@ impl Connection {
             parted: false,
             hung_up: false,
             denies_session: false,
+            holds_requests: false,
+            has_tried_sasl: false,
             reconfigures: false,
             reconfig: None,
             listings: Permit::Any,
@@ -199,9 +206,10 @@ impl Connection {
     /// Queues an event for one of this connection's watches, if the ACL lets the client see it.
     pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
         let (kind, path) = notification;
+        let who = &self.identities_at(path.as_str());
         let shown = match kind {
-            EventType::NodeChildrenChanged => event.shows_above_to(&self.identities),
-            _ => event.shows_to(&self.identities),
+            EventType::NodeChildrenChanged => event.shows_above_to(who),
+            _ => event.shows_to(who),
         };
         if !self.phase.has_session() || !shown {
             return;
@@ -258,6 +266,22 @@ impl Connection {
     /// Restricts a new connection to four-letter words.
     pub(super) fn deny_session(&mut self) {
         self.denies_session = true;
+    }
+
+    /// Makes requests wait until [`release_requests`](Self::release_requests).
+    pub(super) fn hold_requests(&mut self) {
+        self.holds_requests = true;
+    }
+
+    pub(super) fn release_requests(&mut self, watches: &mut Watches, now: Duration) {
+        self.holds_requests = false;
+        self.now = now;
+        self.advance(watches, now);
+    }
+
+    /// Returns whether the client has tried SASL since the last call.
+    pub(super) fn take_sasl_attempt(&mut self) -> bool {
+        mem::take(&mut self.has_tried_sasl)
     }
 
     /// Closes the connection immediately. The session survives until it times out.
@@ -396,7 +420,7 @@ impl Connection {
     }
 
     fn takes_requests(&self) -> bool {
-        matches!(self.phase, Phase::Handshake | Phase::Serving)
+        (self.phase == Phase::Handshake || self.phase == Phase::Serving && !self.holds_requests)
             && self.slots.len() < self.options.requests_max
             && self.slots.views < VIEWS_MAX
             && self.slots.kept_bytes < KEPT_BYTES_MAX

@@ -1,8 +1,9 @@
 //! The listener for ZooKeeper clients, which runs on the driver's event loop.
 //!
-//! It performs socket I/O and runs a [`Connection`] for each socket. Requests go to the member in
-//! one batch per turn, and responses and events also come back in batches.
+//! It performs socket I/O and runs a [`Connection`](super::Connection) for each socket. Requests go
+//! to the member in one batch per turn, and responses and events also come back in batches.
 
+mod accept;
 mod overflow;
 mod passing;
 mod serve;
@@ -23,7 +24,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender};
 use foldhash::fast::FixedState;
-use mio::{Interest, event::Event as Readiness, net::TcpStream};
+use mio::{Interest, event::Event as Readiness};
 use parking_lot::Mutex;
 
 use self::{overflow::Overflow, sockets::Port};
@@ -32,13 +33,13 @@ use crate::tls::Renewal;
 use crate::{
     client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
     driver::SystemClock,
-    id::{NodeId, Secret},
-    net::{DescriptorBudget, EventLoop, NextTurn, Registration, Service, ServiceWaker, Stream},
+    id::NodeId,
+    net::{EventLoop, LogRateLimiter, NextTurn, Registration, Service, ServiceWaker},
     node::ReadOutcome,
     zookeeper::{
         client_socket::ClientSocket,
-        connection::Connection,
         listings::Listings,
+        monitor::{Monitor, Scrapes},
         options::{ConnectionOptions, ListenerOptions, ServerAddress},
         reconfig::Reconfigs,
         status_query::StatusQueries,
@@ -74,6 +75,7 @@ pub struct Listener {
     /// The listener's own thread, if there is no driver event loop to run on.
     thread: Option<JoinHandle<()>>,
     servers: Arc<Mutex<Servers>>,
+    monitor: Monitor,
 }
 
 impl Listener {
@@ -108,7 +110,9 @@ impl Listener {
         let mut ports: Vec<Port> = Vec::new();
         #[cfg(feature = "tls-no-provider")]
         if let Some(secure) = &options.secure {
-            ports.extend(sockets::bind(&secure.addresses)?.into_iter().map(port(true)));
+            if !(secure.shares_plain_ports && secure.addresses.is_empty()) {
+                ports.extend(sockets::bind(&secure.addresses)?.into_iter().map(port(true)));
+            }
         }
         if ports.is_empty() || !addresses.is_empty() {
             ports.extend(sockets::bind(addresses)?.into_iter().map(port(false)));
@@ -123,14 +127,16 @@ impl Listener {
         let stopping = Arc::new(AtomicBool::new(false));
         let drain_max = options.drain_max;
         let (ends, serves) = crossbeam_channel::bounded(0);
-        let (stops, mut servers) = (Arc::clone(&stopping), Arc::default());
+        let stops = Arc::clone(&stopping);
+        let mut handles = None;
         let make = |registration: Registration| -> io::Result<Box<dyn Service>> {
             for port in &mut ports {
                 registration.register(&mut port.socket, LISTENER, Interest::READABLE)?;
             }
             let listens = (ports, plain_port, secure_port);
             let server = Server::new(registration, listens, client, options, (stops, ends));
-            servers = server.system_znodes.servers();
+            let monitor = server.scrapes.monitor(server.registration.service_waker());
+            handles = Some((server.system_znodes.servers(), monitor));
             Ok(Box::new(server))
         };
         let (service_waker, thread) = match client.signal().event_loop().filter(|it| it.is_open()) {
@@ -141,7 +147,18 @@ impl Listener {
                     .map(|(service_waker, thread)| (service_waker, Some(thread)))?
             }
         };
-        Ok(Self { addresses, secure, drain_max, stopping, service_waker, serves, thread, servers })
+        let (servers, monitor) = handles.expect("the server has been made");
+        Ok(Self {
+            addresses,
+            secure,
+            drain_max,
+            stopping,
+            service_waker,
+            serves,
+            thread,
+            servers,
+            monitor,
+        })
     }
 
     /// Returns the listening address, or the first one if there are several. Without a plaintext
@@ -172,6 +189,12 @@ impl Listener {
     /// Replaces [`ListenerOptions::servers`], the addresses to publish in `/zookeeper/config`.
     pub fn set_servers(&self, servers: BTreeMap<NodeId, ServerAddress>) {
         self.servers.lock().known = servers;
+    }
+
+    /// Returns a handle for probes and metrics. It is not part of the API.
+    #[doc(hidden)]
+    pub fn monitor(&self) -> Monitor {
+        self.monitor.clone()
     }
 
     /// Stops accepting connections and requests, waits up to [`ListenerOptions::drain_max`] for
@@ -206,8 +229,7 @@ struct Server {
     secure_port: Option<u16>,
     #[cfg(feature = "tls-no-provider")]
     renewal: Option<Renewal>,
-    #[cfg(feature = "tls-no-provider")]
-    log_limiter: crate::net::LogRateLimiter,
+    log_limiter: LogRateLimiter,
     client: Client,
     gateway: Gateway,
     stopping: Arc<AtomicBool>,
@@ -223,6 +245,7 @@ struct Server {
     watches: Watches,
     listings: Listings,
     status_queries: StatusQueries,
+    scrapes: Scrapes,
     reconfigs: Reconfigs,
     /// Connections that are being sent the response to a four-letter word.
     word_connections: BTreeSet<u64>,
@@ -272,8 +295,7 @@ impl Server {
             secure_port,
             #[cfg(feature = "tls-no-provider")]
             renewal,
-            #[cfg(feature = "tls-no-provider")]
-            log_limiter: crate::net::LogRateLimiter::default(),
+            log_limiter: LogRateLimiter::default(),
             client: client.clone(),
             gateway: gateway(client, registration.service_waker()),
             registration,
@@ -289,6 +311,7 @@ impl Server {
             watches: Watches::default(),
             listings: Listings::default(),
             status_queries: StatusQueries::new(client, waker.clone()),
+            scrapes: Scrapes::default(),
             reconfigs: Reconfigs::new(client, waker, allows_reconfig),
             word_connections: BTreeSet::new(),
             traffic: Traffic::default(),
@@ -306,88 +329,6 @@ impl Server {
             gone: false,
             draining: None,
         }
-    }
-
-    fn accept(&mut self, now: Duration) {
-        (self.accepts, self.accepts_later) = (false, false);
-        let mut at = 0;
-        while let Some(Port { socket, is_secure }) = self.ports.get(at) {
-            let is_secure = *is_secure;
-            match socket.accept() {
-                Ok((socket, peer)) => self.add_connection((socket, is_secure), peer, now),
-                Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => at += 1,
-                    // One aborted connection does not mean that the backlog is empty.
-                    io::ErrorKind::ConnectionAborted
-                    | io::ErrorKind::ConnectionReset
-                    | io::ErrorKind::Interrupted => {}
-                    // Out of descriptors or memory. No readiness event signals recovery.
-                    _ => return self.accepts_later = true,
-                },
-            }
-        }
-    }
-
-    #[cfg_attr(
-        not(feature = "tls-no-provider"),
-        expect(unused_variables, reason = "no port is secure")
-    )]
-    fn add_connection(
-        &mut self,
-        (socket, is_secure): (TcpStream, bool),
-        peer: SocketAddr,
-        now: Duration,
-    ) {
-        // As in ZooKeeper, an IPv4 client of a dual-stack socket keeps its IPv4 address.
-        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        let mut stream = Stream::new(socket);
-        let budget = DescriptorBudget::current();
-        let limit = self.limit_reached(peer.ip(), budget.admits_zookeeper_client(&stream));
-        if limit.is_some() {
-            self.make_room_in_overflow(budget.probes_max(), now);
-        }
-        let secret = if self.gone { None } else { crate::random::bytes().ok() };
-        let Some(secret) = secret else {
-            self.rejected += 1;
-            return;
-        };
-        let id = self.next;
-        let Ok(number) = usize::try_from(id) else {
-            return;
-        };
-        stream.set_nodelay();
-        if stream.register(&self.registration, number).is_err() {
-            return;
-        }
-        #[cfg(feature = "tls-no-provider")]
-        if let Some(secure) = self.options.secure.as_ref().filter(|_| is_secure) {
-            let Ok(session) = secure.certificates.accept(secure.takes_anybody) else {
-                return;
-            };
-            stream.secure(session);
-        }
-        self.next += 1;
-        let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
-        let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
-        let mut connection = connection.takes_reconfig().with_listings_in_turn();
-        if let Some(limit) = limit {
-            connection.deny_session();
-            self.overflow.insert(id, limit);
-        } else {
-            *self.connections_by_address.entry(peer.ip()).or_default() += 1;
-        }
-        let client_socket = ClientSocket {
-            stream,
-            connection,
-            peer,
-            since_ms: self.clock.now().wall_ms,
-            traffic: Traffic::default(),
-            #[cfg(feature = "tls-no-provider")]
-            certificate_pending: is_secure,
-            touched: false,
-            lingers: None,
-        };
-        self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
     }
 
     /// Dispatches gateway events to the connections. After slow listings or many notifications, the
@@ -458,6 +399,23 @@ impl Server {
         for (id, answer) in passing::take_passing(&mut self.gateway_events, &self.watches) {
             if let Some(client_socket) = self.client_sockets.get_mut(&id) {
                 client_socket.connection.answer(answer, &mut self.watches, now);
+                client_socket.touch(id, &mut self.touched);
+            }
+        }
+    }
+
+    /// Releases the requests that have been held back, once the system znodes are complete.
+    fn await_system_znodes(&mut self, now: Duration) {
+        if self.scrapes.is_established() {
+            return;
+        }
+        if self.system_znodes.is_being_established() {
+            self.system_znodes.tick(now);
+        }
+        if self.system_znodes.is_established() {
+            self.scrapes.set_established();
+            for (&id, client_socket) in &mut self.client_sockets {
+                client_socket.connection.release_requests(&mut self.watches, now);
                 client_socket.touch(id, &mut self.touched);
             }
         }
@@ -537,6 +495,7 @@ impl Service for Server {
             self.accept(now);
         }
         self.take_events(now);
+        self.await_system_znodes(now);
         self.answer_words(now);
         self.answer_reconfigs(now);
         if self.draining.is_none() && self.stopping.load(Ordering::Acquire) {
@@ -554,10 +513,11 @@ impl Service for Server {
         let is_idle = self.touched.is_empty()
             && self.gateway_events.is_empty()
             && !self.status_queries.has_more();
-        match is_idle {
-            true => NextTurn::Within(self.next_tick.saturating_sub(now)),
-            false => NextTurn::Again,
+        if !is_idle {
+            return NextTurn::Again;
         }
+        let longest = if self.system_znodes.is_being_established() { SETUP_INTERVAL } else { TICK };
+        NextTurn::Within(self.next_tick.saturating_sub(now).min(longest))
     }
 }
 
@@ -586,3 +546,6 @@ const STAGE_TIME_MAX: Duration = Duration::from_millis(20);
 const NOTIFICATIONS_MAX: usize = 1 << 17;
 /// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);
+/// The interval between the steps that create the system znodes. With ticks, the first request of a
+/// new cluster would wait for a second.
+const SETUP_INTERVAL: Duration = Duration::from_millis(2);

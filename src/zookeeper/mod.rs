@@ -10,7 +10,9 @@
 //! - `deleteContainer` and unknown operations return Unimplemented and close the connection. So
 //!   does an `auth` scheme other than `digest` and `ip`, with AuthFailed. A request that cannot be
 //!   decoded fails with MarshallingError.
-//! - The response to `sasl` has no token, as from a ZooKeeper server without SASL. ZooKeeper's
+//! - Over TLS, each packet ends a record.
+//! - The response to `sasl` has no token, as from a ZooKeeper server without SASL, and a listener
+//!   logs a warning. ZooKeeper's
 //!   mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made obsolete, and whose server
 //!   side no maintained library implements.
 //! - Children are sorted bytewise, `whoAmI` lists identities in the order of authentication, and an
@@ -36,6 +38,10 @@
 //! removes departing members, those that are down first. The application must connect its transport
 //! to the members that [`Listener::servers`] reports, or they cannot catch up.
 //!
+//! If servers take new member ids, as with
+//! [self-healing](crate::driver::HostBuilder::self_healing), a `reconfig` may name a server by its
+//! number. In a new cluster, a listener holds requests back until it has written the configuration.
+//!
 //! # Fixed limits
 //!
 //! The other limits are in [`ConnectionOptions`] and [`ListenerOptions`].
@@ -52,6 +58,8 @@
 
 mod acl;
 mod client_socket;
+#[cfg(feature = "tls-no-provider")]
+mod client_tls;
 mod code;
 mod connection;
 mod import;
@@ -59,6 +67,7 @@ mod jute;
 mod listener;
 pub(crate) mod listings;
 mod machine;
+mod monitor;
 mod options;
 mod outbox;
 mod quota;
@@ -104,6 +113,9 @@ pub use self::{
 // Not part of the API: these are for `quorate import`, whose package pins this exact version.
 #[doc(hidden)]
 pub use self::import::{ImportError, StoreBuilder};
+// Not part of the API either: this is for `quorate serve`.
+#[doc(hidden)]
+pub use self::monitor::Monitor;
 pub use self::{
     connection::Connection,
     listener::Listener,

@@ -33,6 +33,12 @@ pub struct ConnectionOptions {
     /// The superuser's digest: `super:` followed by the Base64 of the SHA-1 of `super:password`.
     /// Default: none.
     pub super_digest: Option<String>,
+    /// Whether every client may do what ACLs forbid, including `reconfig`. Default: `false`.
+    ///
+    /// ACLs still apply to reads at and below `/quorate`. Only the superuser may then write there,
+    /// or directly to `/zookeeper/config`. Other kinds of client are not affected.
+    #[doc(alias = "skipACL")]
+    pub skips_acls: bool,
 }
 
 impl Default for ConnectionOptions {
@@ -45,6 +51,7 @@ impl Default for ConnectionOptions {
             watches_max: usize::MAX,
             handshake_max: Duration::from_secs(10),
             super_digest: None,
+            skips_acls: false,
         }
     }
 }

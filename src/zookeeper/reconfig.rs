@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use crate::{
     client::{Client, Error},
+    driver::numbered,
     id::NodeId,
     node::{Consistency, MemberEntry, MembershipError, RequestError, Status},
     op::{Identities, OpError, Outcome, Rights, Stat},
@@ -122,9 +123,10 @@ impl Reconfigs {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
     add: Vec<NodeId>,
+    /// Server numbers, because a server may take a new member id meanwhile.
     promote: Vec<NodeId>,
     remove: Vec<NodeId>,
-    /// The addresses of the members that the request lists.
+    /// The addresses that the request lists, by server number.
     addresses: BTreeMap<NodeId, ServerAddress>,
 }
 
@@ -132,36 +134,28 @@ impl Plan {
     /// Returns `None` if the request is malformed or the resulting membership is invalid.
     fn of(
         asked: &Reconfig,
-        now: &BTreeMap<NodeId, MemberEntry>,
+        status: &Status,
         written: &BTreeMap<NodeId, ServerAddress>,
     ) -> Option<Self> {
-        let items = |text: &'_ str| -> Vec<String> {
-            let items = text.split([',', '\n']).map(str::trim).filter(|it| !it.is_empty());
-            items.map(str::to_owned).collect()
-        };
-        let servers = |text: &str| -> Option<Vec<Server>> {
-            items(text).iter().map(|it| Server::parse(it)).collect()
-        };
-        let (joining, stays): (Vec<Server>, BTreeSet<NodeId>) = match asked.members.is_empty() {
-            true => {
-                let leave = |it: &String| NodeId::new(it.parse().ok()?);
-                let leaving: Option<BTreeSet<NodeId>> =
-                    items(&asked.leaving).iter().map(leave).collect();
-                let leaving = leaving?;
-                let stays = now.keys().copied().filter(|id| !leaving.contains(id)).collect();
-                let joining = servers(&asked.joining)?;
-                // A joining server must have a client address.
-                if joining.iter().any(|it| it.address.client.is_none()) {
-                    return None;
-                }
-                (joining, stays)
-            }
-            false => (servers(&asked.members)?, BTreeSet::new()),
+        let now = &status.members;
+        let mut stays = BTreeSet::new();
+        let joining = if asked.members.is_empty() {
+            let leaving = items(&asked.leaving).map(|item| NodeId::new(item.parse().ok()?));
+            let leaving = leaving.collect::<Option<BTreeSet<NodeId>>>()?;
+            let leaves = |id| leaving.contains(&id) || leaving.contains(&status.server_number(id));
+            stays.extend(now.keys().copied().filter(|id| !leaves(*id)));
+            // A joining server must have a client address.
+            let has_client = |server: &Server| server.address.client.is_some();
+            parse_servers(&asked.joining).filter(|servers| servers.iter().all(has_client))?
+        } else {
+            parse_servers(&asked.members)?
         };
         let mut plan = Self::default();
-        let mut voters: BTreeSet<NodeId> = stays.clone();
-        voters.retain(|id| now.get(id).is_some_and(|member| member.voter));
+        let mut has_voter = stays.iter().any(|id| now[id].voter);
         for Server { id, votes, address } in joining {
+            let server = status.server_number(id);
+            let id =
+                if now.contains_key(&id) { id } else { status.member_id(server).unwrap_or(id) };
             match now.get(&id) {
                 None => plan.add.push(id),
                 // Demoting a voter to a learner is not supported.
@@ -169,22 +163,35 @@ impl Plan {
                 Some(_) => {}
             }
             if votes && now.get(&id).is_none_or(|member| !member.voter) {
-                plan.promote.push(id);
+                plan.promote.push(server);
             }
-            voters.extend(votes.then_some(id));
-            if plan.addresses.insert(id, address).is_some() {
+            has_voter |= votes;
+            if plan.addresses.insert(server, address).is_some() {
                 return None;
             }
         }
-        let is_kept = |id: &NodeId| stays.contains(id) || plan.addresses.contains_key(id);
-        plan.remove = now.keys().copied().filter(|id| !is_kept(id)).collect();
-        let others = |id: &NodeId| written.get(id).filter(|_| !plan.addresses.contains_key(id));
+        let is_listed = |id: &NodeId| plan.addresses.contains_key(&status.server_number(*id));
+        plan.remove =
+            now.keys().filter(|id| !stays.contains(id) && !is_listed(id)).copied().collect();
+        let kept =
+            stays.iter().filter_map(|id| Some((status.server_number(*id), written.get(id)?)));
+        let listed = plan.addresses.iter().map(|(server, address)| (*server, address));
+        let by_server: BTreeMap<NodeId, &ServerAddress> = kept.chain(listed).collect();
         let mut places = BTreeSet::new();
-        let all = stays.iter().filter_map(others).chain(plan.addresses.values());
-        let unique =
-            all.flat_map(ServerAddress::places).all(|address_text| places.insert(address_text));
-        (unique && !voters.is_empty()).then_some(plan)
+        let is_unique = by_server
+            .into_values()
+            .flat_map(ServerAddress::places)
+            .all(|place| places.insert(place));
+        (is_unique && has_voter).then_some(plan)
     }
+}
+
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn parse_servers(text: &str) -> Option<Vec<Server>> {
+    items(text).map(Server::parse).collect()
 }
 
 async fn reconfigure(
@@ -193,24 +200,13 @@ async fn reconfigure(
     busy: Arc<AtomicBool>,
 ) -> Result<(Bytes, Stat), Option<ErrorCode>> {
     let config = Path::new(CONFIG).map_err(|_| None)?;
-    let data = loop {
-        match client.get(&config, Consistency::Linearizable).await {
-            Ok((data, _)) => break data,
-            // In a new cluster, a listener is still creating the znode.
-            Err(Error::Request(RequestError::Op(OpError::NoNode { .. })))
-                if client.now() < asked.until =>
-            {
-                pause(&client).await;
-            }
-            Err(error) => return Err(refusal(error)),
-        }
-    };
+    let (data, _) = client.get(&config, Consistency::Linearizable).await.map_err(refusal)?;
     let status = client.status().await.map_err(refusal)?;
     let text = String::from_utf8_lossy(&data);
     if asked.config_id != -1 && asked.config_id != servers::version(&text) {
         return Err(Some(ErrorCode::BadVersion));
     }
-    let plan = Plan::of(&asked, &status.members, &servers::addresses(&text));
+    let plan = Plan::of(&asked, &status, &servers::addresses(&text));
     let plan = plan.ok_or(Some(ErrorCode::BadArguments))?;
     let seen = client.with_identities(asked.who).view().await.map_err(refusal)?;
     if !seen.allows(&config, Rights::WRITE) {
@@ -220,8 +216,10 @@ async fn reconfigure(
         return Err(Some(ErrorCode::ReconfigInProgress));
     }
     let _busy = Busy(busy);
-    let (until, silent) = (asked.until, BTreeSet::new());
-    Change { client, config, until, changed: false, silent }.make(plan).await
+    let until = asked.until;
+    let takes_new_ids = status.id_modulus == Some(numbered::MODULUS);
+    let silent = BTreeSet::new();
+    Change { client, config, until, takes_new_ids, changed: false, silent }.make(plan).await
 }
 
 /// A guard that clears the busy flag, even if the `reconfig` is cancelled.
@@ -238,6 +236,8 @@ struct Change {
     client: Client,
     config: Path,
     until: Duration,
+    /// Whether the leader replaces a member whose server answers with another id.
+    takes_new_ids: bool,
     /// Whether any step has been applied.
     changed: bool,
     /// The unresponsive voters without which the last step would have left no quorum.
@@ -248,6 +248,7 @@ struct Change {
 #[derive(Clone, Copy)]
 enum Step {
     Add(NodeId),
+    /// Promotes a learner of the server with this number.
     Promote(NodeId),
     Remove(NodeId),
 }
@@ -296,11 +297,16 @@ impl Change {
     }
 
     /// Applies one step, retrying until the deadline.
-    async fn step(&mut self, step: Step, plan: &Plan) -> Result<(), Option<ErrorCode>> {
+    async fn step(&mut self, mut step: Step, plan: &Plan) -> Result<(), Option<ErrorCode>> {
+        let mut attempts = 0;
         loop {
+            attempts += 1;
             let asked = match step {
                 Step::Add(id) => self.client.add_learner(id),
-                Step::Promote(id) => self.client.promote(id),
+                Step::Promote(server) => match self.learner_of(server, attempts).await? {
+                    Some(id) => self.client.promote(id),
+                    None => return Ok(()),
+                },
                 Step::Remove(id) => self.client.remove(id),
             };
             let why = match asked.await {
@@ -317,8 +323,20 @@ impl Change {
             };
             let late = self.client.now() >= self.until;
             match (why, step) {
+                // The server must take a new id. Until it has, an unused one holds its address.
+                (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !late => {
+                    let random = crate::random::bytes().map_err(|_| None)?;
+                    step = Step::Add(numbered::replacement(id, u64::from_le_bytes(random)));
+                    continue;
+                }
+                // The leader has just replaced or promoted that learner.
+                (
+                    MembershipError::NotAMember(_) | MembershipError::NotALearner(_),
+                    Step::Promote(_),
+                ) if !late => {}
                 // A concurrent change has already applied this step.
-                (MembershipError::AlreadyMember(_), _) | (MembershipError::NotAMember(_), _) => {
+                (MembershipError::AlreadyMember(_), _)
+                | (MembershipError::NotAMember(_), Step::Remove(_)) => {
                     return Ok(());
                 }
                 (MembershipError::UnderWay, _) if !self.changed || late => {
@@ -338,6 +356,23 @@ impl Change {
             }
             pause(&self.client).await;
         }
+    }
+
+    /// Returns each learner of `server` in turn, or `None` once the server votes.
+    async fn learner_of(
+        &self,
+        server: NodeId,
+        turn: usize,
+    ) -> Result<Option<NodeId>, Option<ErrorCode>> {
+        let status = self.client.status().await.map_err(refusal)?;
+        let members = status.members.iter().filter(|(id, _)| status.server_number(**id) == server);
+        let members: Vec<(&NodeId, &MemberEntry)> = members.collect();
+        if members.iter().any(|(_, member)| member.voter) {
+            return Ok(None);
+        }
+        // A concurrent change may have removed the server.
+        let at = turn.checked_rem(members.len()).ok_or(Some(ErrorCode::ReconfigInProgress))?;
+        Ok(Some(*members[at].0))
     }
 
     /// Transfers leadership from a leaving leader to a voter that stays.
@@ -362,12 +397,12 @@ impl Change {
         loop {
             let read = self.client.get(&self.config, Consistency::Linearizable);
             let (data, stat) = read.await.map_err(refusal)?;
-            let Status { mut members, zxid, .. } = self.client.status().await.map_err(refusal)?;
-            members.retain(|id, _| Some(*id) != leaves);
-            let mut advertised = servers::addresses(&String::from_utf8_lossy(&data));
-            advertised.extend(addresses.iter().map(|(id, address)| (*id, address.clone())));
-            let text =
-                Bytes::from(servers::text(&members, |id| advertised.get(&id).cloned(), zxid));
+            let mut status = self.client.status().await.map_err(refusal)?;
+            status.members.retain(|id, _| Some(*id) != leaves);
+            let written = servers::addresses(&String::from_utf8_lossy(&data));
+            let address =
+                |id| addresses.get(&status.server_number(id)).or(written.get(&id)).cloned();
+            let text = Bytes::from(servers::text(&status.members, address, status.zxid));
             let set = self.client.set(&self.config, text.clone(), Some(stat.version));
             match set.await.map(|written| written.outcome) {
                 Ok(Outcome::Set { stat }) => return Ok((text, stat)),

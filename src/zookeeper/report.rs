@@ -19,6 +19,7 @@ use crate::{
     zookeeper::{
         client_socket::ClientSocket,
         machine,
+        monitor::NOT_ESTABLISHED,
         options::ListenerOptions,
         traffic::{Latency, Traffic},
         watches::Watches,
@@ -54,17 +55,20 @@ pub(super) fn serves(status: &Status) -> bool {
 ///
 /// The words that scripts use as probes require readiness. The others help to find out why a member
 /// lags or has a full disk, so they do not.
-pub(super) fn answers(word: Word, status: &Status) -> bool {
+pub(super) fn answers(word: Word, status: &Status, is_established: bool) -> bool {
     match word {
-        Word::Isro | Word::Srvr | Word::Stat => status.check_ready().is_ok(),
+        Word::Isro | Word::Srvr | Word::Stat => status.check_ready().is_ok() && is_established,
         _ => serves(status),
     }
 }
 
 /// Returns the reason that the member is not serving, unless it only lacks a leader.
-pub(super) fn waits(status: &Status) -> Option<String> {
-    let cause = status.check_ready().err().filter(|cause| *cause != NotReady::NoLeader);
-    cause.map(|cause| cause.to_string())
+pub(super) fn waits(status: &Status, is_established: bool) -> Option<String> {
+    match status.check_ready() {
+        Ok(()) => (!is_established).then(|| NOT_ESTABLISHED.to_owned()),
+        Err(NotReady::NoLeader) => None,
+        Err(cause) => Some(cause.to_string()),
+    }
 }
 
 /// Returns the response to a word that does not need the member's status.

@@ -20,6 +20,10 @@ pub struct SecurePort {
     /// Whether to also accept clients without a certificate, like ZooKeeper's
     /// `ssl.clientAuth=want`. Default: `false`.
     pub takes_anybody: bool,
+    /// Whether the plaintext ports accept TLS clients too, like ZooKeeper's
+    /// `client.portUnification`. `addresses` may then be empty. Default: `false`.
+    #[doc(alias = "portUnification")]
+    pub shares_plain_ports: bool,
     /// The logger for warnings about failed handshakes, an expiring certificate, and renewed files
     /// that cannot be used. Default: discards them, or forwards them to `tracing` if that feature
     /// is enabled.
@@ -33,6 +37,7 @@ impl SecurePort {
             addresses: addresses.into(),
             certificates,
             takes_anybody: false,
+            shares_plain_ports: false,
             logger: default_logger(),
         }
     }
@@ -41,9 +46,11 @@ impl SecurePort {
 /// Ignores the logger, which cannot be compared.
 impl PartialEq for SecurePort {
     fn eq(&self, other: &Self) -> bool {
-        let Self { addresses, certificates, takes_anybody, logger: _ } = self;
-        (addresses, certificates, takes_anybody)
-            == (&other.addresses, &other.certificates, &other.takes_anybody)
+        let Self { addresses, certificates, takes_anybody, shares_plain_ports, logger: _ } = self;
+        *addresses == other.addresses
+            && *certificates == other.certificates
+            && *takes_anybody == other.takes_anybody
+            && *shares_plain_ports == other.shares_plain_ports
     }
 }
 

@@ -41,11 +41,14 @@ impl ServerAddress {
         self.peer.rsplit_once(':').map(|(_, port)| port)
     }
 
-    /// Returns the socket addresses of this entry, which no other member may use.
+    /// Returns the socket addresses of this entry that no other member may use. As in ZooKeeper,
+    /// servers on different hosts may all serve clients at a wildcard or loopback address.
     pub(super) fn places(&self) -> impl Iterator<Item = String> + '_ {
         let host = self.peer.rsplit_once(':').map_or("", |(host, _)| host);
         let election = (self.election != 0).then(|| format!("{host}:{}", self.election));
-        [Some(self.peer.clone()), election, self.client.clone()].into_iter().flatten()
+        let for_members = [Some(self.peer.clone()), election].into_iter().flatten();
+        let client = self.client.clone().filter(|client| !is_on_every_host(client));
+        for_members.filter(|_| !self.is_wildcard()).chain(client)
     }
 
     /// Returns whether the host is `0.0.0.0` or `[::]`, at which no other machine finds the member.
@@ -57,6 +60,11 @@ impl ServerAddress {
     fn is_at(&self, other: &Self) -> bool {
         (&self.peer, &self.client) == (&other.peer, &other.client)
     }
+}
+
+fn is_on_every_host(address: &str) -> bool {
+    let is_local = |socket: SocketAddr| socket.ip().is_unspecified() || socket.ip().is_loopback();
+    address.parse().is_ok_and(is_local) || address.starts_with("localhost:")
 }
 
 /// Parses the member addresses from the configuration.

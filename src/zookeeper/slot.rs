@@ -315,6 +315,11 @@ pub(super) fn read_of(
             let ask = GatewayRequest::Read(ReadOp::Barrier, Consistency::Linearizable);
             (ask, Waits::Sync(packet.clone()))
         }
-        _ => (GatewayRequest::Read(ReadOp::View, consistency), Waits::View(packet.clone())),
+        _ => view_of(packet, consistency),
     })
+}
+
+/// Like [`read_of`], but for any read that is answered from a view.
+pub(super) fn view_of(packet: &Bytes, consistency: Consistency) -> (GatewayRequest, Waits) {
+    (GatewayRequest::Read(ReadOp::View, consistency), Waits::View(packet.clone()))
 }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::{
     client::{Client, Completion, Error, Written},
     id::NodeId,
-    node::{Consistency, MemberEntry, RequestError, Status},
+    node::{Consistency, MemberEntry, RequestError, Status, SubmitError},
     op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn},
     path::Path,
     release::Release,
@@ -32,6 +32,16 @@ pub(super) struct SystemZnodes {
     unread: bool,
     reads: Option<Completion<(Bytes, Stat)>>,
     next_check: Duration,
+    setup: Setup,
+}
+
+/// The progress towards a configuration that clients may see.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Setup {
+    AwaitsLeader,
+    UnderWay,
+    /// The configuration has been written, has nothing to list, or cannot be written.
+    Over,
 }
 
 /// The addresses of the members, shared with the listener's handle.
@@ -80,6 +90,7 @@ impl SystemZnodes {
             unread: true,
             reads: None,
             next_check: Duration::ZERO,
+            setup: Setup::AwaitsLeader,
         };
         znodes.tick(Duration::ZERO);
         znodes
@@ -88,6 +99,16 @@ impl SystemZnodes {
     /// Returns the contents of `/zookeeper/config`.
     pub(super) fn config(&self) -> &str {
         &self.config
+    }
+
+    /// Returns whether clients may be served. Before, a `reconfig` would omit servers.
+    pub(super) fn is_established(&self) -> bool {
+        self.setup == Setup::Over
+    }
+
+    /// Returns whether only a few quick steps remain until then.
+    pub(super) fn is_being_established(&self) -> bool {
+        self.setup == Setup::UnderWay
     }
 
     /// Returns a shared handle to the member addresses, which is kept up to date.
@@ -114,7 +135,10 @@ impl SystemZnodes {
                     self.made(now)
                 }
                 // There is no leader yet: retry.
-                Some(Err(_)) => self.begin(now),
+                Some(Err(error)) => {
+                    self.failed(&error);
+                    self.begin(now)
+                }
             },
             Step::Asks(mut asked) => match asked.try_take() {
                 None => Step::Asks(asked),
@@ -142,7 +166,13 @@ impl SystemZnodes {
             Step::Writes(mut asked) => match asked.try_take() {
                 None => Step::Writes(asked),
                 // Whether the write succeeded or lost a race, the znode is read again.
-                Some(_) => Step::Nothing,
+                Some(written) => {
+                    if let Err(error) = written {
+                        self.failed(&error);
+                    }
+                    self.unread = true;
+                    Step::Nothing
+                }
             },
         };
     }
@@ -151,7 +181,7 @@ impl SystemZnodes {
         if let Some(op) = self.left.last() {
             return Step::Makes(self.client.txn(Txn::new(op.clone())));
         }
-        if now < self.next_check {
+        if now < self.next_check && self.is_established() {
             return Step::Nothing;
         }
         self.next_check = now.saturating_add(CHECK_INTERVAL);
@@ -172,7 +202,11 @@ impl SystemZnodes {
                 self.reads = None;
                 if let Ok((data, _)) = said {
                     self.config = String::from_utf8_lossy(&data).into_owned();
-                    self.servers.lock().found = servers::addresses(&self.config);
+                    let mut servers = self.servers.lock();
+                    servers.found = servers::addresses(&self.config);
+                    if !self.config.is_empty() || servers.known.is_empty() {
+                        self.setup = Setup::Over;
+                    }
                 }
             }
             _ => {}
@@ -181,7 +215,19 @@ impl SystemZnodes {
 
     fn made(&mut self, now: Duration) -> Step {
         self.left.pop();
+        self.setup = self.setup.max(Setup::UnderWay);
         self.begin(now)
+    }
+
+    /// Handles a failed write. Clients do not wait for one that a quota or a full disk prevents.
+    fn failed(&mut self, error: &Error) {
+        self.setup = match error {
+            _ if self.is_established() => return,
+            Error::Request(RequestError::Op(OpError::BadVersion { .. })) => return,
+            Error::Request(RequestError::Op(_))
+            | Error::Submit(SubmitError::DiskFull | SubmitError::Limit { .. }) => Setup::Over,
+            _ => Setup::AwaitsLeader,
+        };
     }
 
     fn has_changed_since(&self, status: &Status) -> bool {
@@ -207,6 +253,10 @@ impl SystemZnodes {
             }
             _ => {
                 self.published = Some(inputs);
+                // Other text is first read by `read_on`, which the four-letter words rely on.
+                if data.is_empty() {
+                    self.setup = Setup::Over;
+                }
                 Step::Nothing
             }
         }

@@ -52,7 +52,8 @@ pub(super) fn look(
                 watch(Kind::Children, path)?;
             }
         }
-        // Only quota statistics znodes, whose data is computed, are read through a view.
+        // A single znode is read through a view if it holds the statistics of a quota, which are
+        // computed, or if its ACL is not skipped.
         Request::Exists(request) => {
             let path = named(request.path)?;
             let found = content(view, &path);

@@ -6,6 +6,7 @@
 #   cluster.sh stop        ends all (SIGTERM), and removes their data
 #   cluster.sh hosts       says where they serve
 # With INTEROP_SECURE, a folder with certificates and a secret, members and clients need them.
+# With INTEROP_TLS, such a folder too, the client port also takes TLS.
 # Only processes that it started are ended, by their ids.
 set -euo pipefail
 : "${INTEROP_DIR:?a folder of this run}" "${INTEROP_SERVER:?the server}"
@@ -39,6 +40,15 @@ begin() {
             fi
         } >"$data/zoo.cfg"
         arguments=(--config "$data/zoo.cfg")
+    fi
+    if [ -n "${INTEROP_TLS:-}" ]; then
+        if [ "$id" -gt "$(members)" ]; then
+            echo "dataDir=$data" >"$data/zoo.cfg"
+            arguments+=(--config "$data/zoo.cfg")
+        fi
+        echo "client.portUnification=true" >>"$data/zoo.cfg"
+        arguments+=(--member-tls no --certificate "$INTEROP_TLS/server.pem"
+            --key "$INTEROP_TLS/server.key" --authorities "$INTEROP_TLS/authority.pem")
     fi
     if [ -n "${INTEROP_SECURE:-}" ]; then
         arguments+=(--secure-client "127.0.0.1:$((port + 20 + id))" --secret-file "$INTEROP_SECURE/secret"
@@ -87,5 +97,5 @@ stop)
     rm -r "$INTEROP_DIR"/data-*
     ;;
 hosts) for id in $(seq "$(members)"); do client "$id"; done | paste -sd, ;;
-*) sed -n '2,10p' "$0" && exit 2 ;;
+*) sed -n '2,11p' "$0" && exit 2 ;;
 esac

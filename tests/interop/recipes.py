@@ -11,11 +11,11 @@ import threading
 import time
 import traceback
 
-from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, NoAuthError, RolledBackError
 from kazoo.recipe.party import ShallowParty
 from kazoo.retry import KazooRetry
 from kazoo.security import make_digest_acl
+from timed_kazoo import TimedClient, outage, slow_calls
 
 HOSTS, CLUSTER = sys.argv[1], sys.argv[2]
 MEMBERS = HOSTS.count(",") + 1
@@ -29,7 +29,7 @@ def check(function):
 
 def client(**options):
     retry = {"max_tries": -1, "delay": 0.02, "max_delay": 0.3}
-    zk = KazooClient(HOSTS, timeout=10, connection_retry=KazooRetry(**retry),
+    zk = TimedClient(HOSTS, timeout=10, connection_retry=KazooRetry(**retry),
                      command_retry=KazooRetry(**retry), **options)
     zk.start(30)
     return zk
@@ -67,6 +67,15 @@ def nodes(one, two, at):
     assert int(one.retry(one.create, at + "/n-", sequence=True)[-10:]) >= 3
     one.retry(one.delete, mine)
     assert two.retry(two.exists, mine) is None or two.sync(at) and two.exists(mine) is None
+
+
+@check
+def pipelined_calls(one, two, at):
+    for _ in range(2):
+        made = [one.create_async(at + "/n-", b"x" * n * 100, sequence=True) for n in range(200)]
+        reads = [one.get_async(path.get(60)) for path in made]
+        assert [len(read.get(60)[0]) for read in reads] == [n * 100 for n in range(200)]
+        yield
 
 
 @check
@@ -288,15 +297,18 @@ def cluster(*arguments):
 def run(function, number):
     victim, at = number % MEMBERS + 1, "/recipes/" + function.__name__
     one, two = client(), client()
+    slow_calls.clear()
     try:
         one.ensure_path(at)
         two.sync(at)
         for step, _ in enumerate(function(one, two, at)):
-            cluster("kill" if step == 0 else "begin", victim)
-            if MEMBERS == 1:
-                cluster("begin", victim)
-            for zk in (one, two):
-                zk.retry(zk.sync, "/")
+            with outage():
+                cluster("kill" if step == 0 else "begin", victim)
+                if MEMBERS == 1:
+                    cluster("begin", victim)
+                for zk in (one, two):
+                    zk.retry(zk.sync, "/")
+        assert not slow_calls, slow_calls
         return None
     except Exception as error:
         traceback.print_exc()

@@ -7,9 +7,9 @@ import subprocess
 import sys
 import traceback
 
-from kazoo.client import KazooClient
 from kazoo.exceptions import BadArgumentsError, BadVersionError, NoAuthError
 from kazoo.retry import KazooRetry
+from timed_kazoo import TimedClient
 
 HOSTS, CLUSTER = sys.argv[1], sys.argv[2]
 PORT = int(HOSTS.split(",")[0].rsplit(":", 1)[1]) - 1
@@ -17,7 +17,7 @@ PORT = int(HOSTS.split(",")[0].rsplit(":", 1)[1]) - 1
 
 def client(hosts, **options):
     retry = {"max_tries": -1, "delay": 0.02, "max_delay": 0.3}
-    zk = KazooClient(hosts, timeout=20, connection_retry=KazooRetry(**retry),
+    zk = TimedClient(hosts, timeout=20, connection_retry=KazooRetry(**retry),
                      command_retry=KazooRetry(**retry), **options)
     zk.start(30)
     return zk

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Clients of ZooKeeper that nobody here wrote, against one member and against three:
 # kazoo and Curator with their recipes, Apache's C client, zkCli.sh; and examples/import from Debian's
-# ZooKeeper.
+# ZooKeeper. All but the C client, which Debian builds without TLS, also run over TLS.
 #   tests/interop/run.sh
 # Env: INTEROP_PYTHON   a Python that has kazoo (python3)
 #      INTEROP_PORT     the first port (25300)
@@ -43,6 +43,18 @@ trap '[ ! -f "$INTEROP_DIR/members" ] || "$cluster" stop; rm -r "$INTEROP_DIR"' 
 cc -O1 -Wall -Werror -DTHREADED tests/interop/client.c -lzookeeper_mt -o "$INTEROP_DIR/client"
 classes=$INTEROP_DIR/classes$(printf ':%s' "${jars[@]}")
 javac -cp "$classes" -d "$INTEROP_DIR/classes" tests/interop/curator/*.java
+secure=$INTEROP_DIR/secure
+tests/interop/certificates.sh "$secure"
+export PYTHONDONTWRITEBYTECODE=1 INTEROP_TLS_JARS=/usr/share/java/zookeeper.jar
+for jar in zookeeper-jute slf4j-api slf4j-nop netty-all netty-common netty-buffer netty-transport \
+    netty-handler netty-codec netty-resolver commons-cli; do
+    INTEROP_TLS_JARS+=:/usr/share/java/$jar.jar
+done
+export INTEROP_JAVA_TLS="-Dzookeeper.client.secure=true -Dzookeeper.request.timeout=10000
+    -Dzookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty
+    -Dzookeeper.ssl.keyStore.location=$secure/ann.p12 -Dzookeeper.ssl.keyStore.password=secret
+    -Dzookeeper.ssl.trustStore.location=$secure/authority.p12
+    -Dzookeeper.ssl.trustStore.password=secret"
 
 # noted MEMBERS COMMAND...: records each line that it prints, after the number of members. A command
 # that fails, or that reports no check at all, counts as a failed check.
@@ -79,7 +91,18 @@ for members in 1 3; do
     noted "$members" "$INTEROP_PYTHON" tests/interop/reconfig.py "$hosts" "$cluster"
     "$cluster" stop
 done
+(
+    export INTEROP_TLS=$secure JAVA_TOOL_OPTIONS=$INTEROP_JAVA_TLS
+    "$cluster" start 3
+    hosts=$("$cluster" hosts)
+    noted tls "$INTEROP_PYTHON" tests/interop/recipes.py "$hosts" "$cluster"
+    noted tls timeout 300 java -cp "$classes:$INTEROP_TLS_JARS" Curator "$hosts" "$cluster"
+    noted tls timeout 60 tests/interop/cli.sh "$hosts"
+    noted tls "$INTEROP_PYTHON" tests/interop/reconfig.py "$hosts" "$cluster"
+    "$cluster" stop
+)
 noted 3 tests/interop/secure.sh
+noted 3 "$INTEROP_PYTHON" tests/interop/growth.py
 noted 3 "$INTEROP_PYTHON" tests/interop/migrate.py
 # Into members that have nothing yet.
 "$cluster" start 3
@@ -95,9 +118,9 @@ for line in open(sys.argv[1], encoding="utf-8"):
     if said in ("ok", "FAILED"):
         table.setdefault(name[0].split(":")[0].strip(), {})[members] = said
         failed += said == "FAILED"
-print(f"\n{'check':<56} {'one':>8} {'three':>8}")
+print(f"\n{'check':<56} {'one':>8} {'three':>8} {'TLS':>8}")
 for name, said in table.items():
-    print(f"{name:<56} {said.get('1', '-'):>8} {said.get('3', '-'):>8}")
+    print(f"{name:<56} {said.get('1', '-'):>8} {said.get('3', '-'):>8} {said.get('tls', '-'):>8}")
 print(f"{sum(map(len, table.values())) - failed} checks passed, {failed} failed")
 sys.exit(1 if failed else 0)
 EOF

@@ -146,5 +146,5 @@ fn a_server_alone_warns_of_the_end_of_the_certificate_that_its_clients_see() {
     command.arg("--certificate").arg(certificate).arg("--authorities").arg(authorities);
     command.stdout(Stdio::null()).stderr(fs::File::create(servers.log(0)).expect("made"));
     servers.running[0] = Some(command.spawn().expect("it starts"));
-    servers.wait_for_log(0, "warning: the certificate ends");
+    servers.wait_for_log(0, "warning: the certificate of the zookeeper port has expired");
 }

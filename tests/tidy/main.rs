@@ -115,7 +115,11 @@ fn the_table_of_modules_is_true() {
 #[test]
 fn references_lead_somewhere() {
     let root = root();
-    let read = |path: &str| fs::read_to_string(root.join(path)).ok();
+    let read = |path: &str| {
+        let file = root.join(path);
+        // An image has no text.
+        fs::read_to_string(&file).ok().or_else(|| file.is_file().then(String::new))
+    };
     let pages = documents().into_iter().filter(|it| it.path.ends_with(".md"));
     let mut found: Vec<Finding> = pages.flat_map(|it| references::links(&it, read)).collect();
     // The sources of the checks contain deliberate violations.

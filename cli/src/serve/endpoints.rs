@@ -1,6 +1,6 @@
 //! The HTTP port: Prometheus metrics, and probes for an orchestrator.
 //!
-//! Requests are answered from the last status that the main loop has seen, so they never load the
+//! Probes are answered from the last status that the main loop has seen, so they never load the
 //! member.
 
 use std::{
@@ -11,10 +11,10 @@ use std::{
 };
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use quorate::node::Status;
+use quorate::zookeeper::Monitor;
 
 use super::server::{
-    Failure, ListenAddress,
+    self, Failure, ListenAddress,
     listen::{listen, look_up},
 };
 use crate::{
@@ -32,6 +32,7 @@ pub(super) struct Endpoints {
 struct Observation {
     at: Instant,
     ready: Result<(), String>,
+    monitor: Monitor,
 }
 
 /// Installs the metrics recorder, and serves `address` until the process exits.
@@ -65,19 +66,22 @@ fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
 
 impl Endpoints {
     /// Records the status of the member, or that there is no member at the moment.
-    pub(super) fn observe(&self, status: Option<&Status>) {
+    pub(super) fn observe(&self, seen: Option<server::Observation<'_>>) {
         // Without this, samples accumulate until the next scrape, which may never come.
         self.metrics.run_upkeep();
-        let observation = status.map(|status| Observation {
+        let observation = seen.map(|seen| Observation {
             at: Instant::now(),
-            ready: status.check_ready().map_err(|cause| cause.to_string()),
+            ready: seen.status.check_ready().map_err(|cause| cause.to_string()),
+            monitor: seen.monitor.clone(),
         });
         *self.observation.lock().unwrap_or_else(PoisonError::into_inner) = observation;
     }
 
     fn get(&self, target: &str) -> (&'static str, String) {
         let result = match target.split('?').next() {
-            Some("/metrics") => return ("200 OK", self.metrics.render()),
+            Some("/metrics") => {
+                return ("200 OK", self.metrics.render() + &self.zookeeper_metrics());
+            }
             Some("/alive") => self.health().map(drop),
             Some("/ready") => self.health().and_then(|ready| ready),
             _ => return ("404 Not Found", "use /metrics, /alive or /ready\n".to_owned()),
@@ -88,10 +92,19 @@ impl Endpoints {
         }
     }
 
+    /// Returns the values of `mntr`, or nothing if the member does not respond.
+    fn zookeeper_metrics(&self) -> String {
+        let observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
+        let monitor = observation.as_ref().map(|observation| observation.monitor.clone());
+        drop(observation);
+        let values = monitor.and_then(|monitor| monitor.values(SCRAPE_TIME_MAX));
+        values.unwrap_or_default().lines().filter_map(sample).collect()
+    }
+
     /// Returns the readiness. Fails if the member does not respond.
     fn health(&self) -> Result<Result<(), String>, String> {
         let observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(Observation { at, ready }) = &*observation else {
+        let Some(Observation { at, ready, monitor }) = &*observation else {
             return Ok(Err("the server is starting".to_owned()));
         };
         let age = at.elapsed();
@@ -99,13 +112,30 @@ impl Endpoints {
         if age > SILENCE_MAX {
             return Err(silent());
         }
-        Ok(if age > READY_AGE_MAX { Err(silent()) } else { ready.clone() })
+        if age > READY_AGE_MAX {
+            return Ok(Err(silent()));
+        }
+        Ok(ready.clone().and_then(|()| Ok(monitor.check_ready()?)))
     }
+}
+
+/// Converts a line of `mntr` to the sample of ZooKeeper's `PrometheusMetricsProvider`, which has
+/// only the numbers.
+fn sample(line: &str) -> Option<String> {
+    let (name, value) = line.strip_prefix("zk_")?.split_once('\t')?;
+    value.parse::<f64>().ok()?;
+    Some(match name.split_once('_') {
+        Some(("cnt", summary)) => format!("{summary}_count {value}\n"),
+        Some(("sum", summary)) => format!("{summary}_sum {value}\n"),
+        _ => format!("{name} {value}\n"),
+    })
 }
 
 /// The upper bounds of the histogram buckets, in seconds.
 const BUCKETS: [f64; 12] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
+/// The time that a scrape waits for the member: far below the 10 s that Prometheus allows.
+const SCRAPE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The age of the last status at which the member counts as hung.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The age up to which a status shows that the member is ready: several turns of the main loop.

@@ -50,8 +50,8 @@ impl Serve {
             http.map(|it| endpoints::spawn(&it, &stop)).transpose().map_err(Failure::failed)?;
         let mut dynamic_config = DynamicConfig::new(&options);
         let mut observe = |seen: Option<server::Observation<'_>>| {
-            probes.iter().for_each(|probes| probes.observe(seen.map(|(status, _)| status)));
-            seen.into_iter().for_each(|(status, recorded)| dynamic_config.update(status, recorded));
+            probes.iter().for_each(|probes| probes.observe(seen));
+            seen.into_iter().for_each(|seen| dynamic_config.update(seen.status, seen.recorded));
         };
         server::run(&options, &stop, &mut observe)
             .map_err(|error| Failure::failed(console::line(&error.to_string())))

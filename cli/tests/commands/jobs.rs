@@ -278,3 +278,19 @@ fn a_stalled_standard_error_does_not_prolong_a_job_that_cannot_be_executed() {
     let status = wait::until_some("the exit", || holder.try_wait().expect("a child"));
     assert_eq!(status.code(), Some(127));
 }
+
+#[test]
+fn a_short_wait_does_not_sit_out_a_cluster_that_is_down() {
+    let mut server = Server::start();
+    server.process.kill().expect("it runs");
+    server.process.wait().expect("it is a child");
+    let start = |wait: &str| {
+        let mut command = server.command(&["lock", "/job", "--wait", wait, "--", "true"]);
+        command.stderr(Stdio::null()).spawn().expect("it starts")
+    };
+    // With 0, the cluster still gets some seconds to respond.
+    let mut patient = start("0");
+    assert_eq!(start("100ms").wait().expect("it is a child").code(), Some(5));
+    assert_eq!(patient.try_wait().expect("it is a child"), None);
+    assert_eq!(patient.wait().expect("it is a child").code(), Some(5));
+}

@@ -17,6 +17,8 @@ mod server;
 // Windows has no `lock`.
 #[cfg(unix)]
 mod shared_locks;
+#[cfg(target_os = "linux")]
+mod terminal;
 
 use std::{
     fs,

@@ -1,7 +1,7 @@
 //! The scheduling of ticks (docs/design/run-loop.md, "Idle members").
 //!
-//! Invariants: a late turn takes one tick, with the actual time. Deferred ticks run before any input that arrived
-//! after they were due.
+//! Invariants: a late turn takes one tick, with the actual time. Deferred ticks run before any
+//! input that arrived after they were due.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 

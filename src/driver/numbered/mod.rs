@@ -20,7 +20,7 @@ pub use self::{
 use crate::{
     config::ConfigBuilder,
     id::NodeId,
-    node::{Ended, bootstrap_check},
+    node::{Ended, Status, bootstrap_check},
 };
 
 /// The tag of the log record of a bootstrap.
@@ -50,6 +50,12 @@ pub fn is_same_server(one: NodeId, other: NodeId) -> bool {
 /// under a new id.
 pub fn needs_new_id(ended: &Ended) -> bool {
     ended.rejects_id()
+}
+
+/// Returns whether a founder must be reopened as a member that joins, because its peers have a
+/// cluster that it has not founded.
+pub fn must_join(status: &Status) -> bool {
+    status.is_late_founder
 }
 
 /// Returns a new member id for the server of `id`. If it was used before, the peers reject it like

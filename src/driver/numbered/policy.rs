@@ -125,10 +125,10 @@ fn complete(status: &Status, peers: &Peers) -> Option<Change> {
     let is_restored = !status.predecessors.is_empty();
     let is_missing = |id: &&NodeId| {
         let is_same = |other: &NodeId| is_same_server(*other, **id);
-        let is_voter = is_restored
-            && !status.removed_applicants.contains(id)
-            && status.configured.iter().any(is_same);
+        let is_voter = is_restored && status.configured.iter().any(is_same);
         (is_voter || peers.observers.iter().any(is_same))
+            // Only an operator undoes a removal.
+            && !status.removed_applicants.contains(id)
             && !status.members.keys().any(is_same)
             && peers.connected.contains(id)
     };

@@ -25,10 +25,12 @@ pub enum StoreState {
 pub enum StartCause {
     /// The process has started.
     Process,
-    /// Another server has restored or imported the cluster's data.
-    RestoredPeer,
+    /// Other servers have a cluster that this one has not founded, or have restored one.
+    ExistingCluster,
     /// The cluster has rejected the member's id.
     Rejected,
+    /// The member has been removed, and a `reconfig` may add its server again.
+    Removed,
 }
 
 /// The facts of a server's configuration that matter for its start.
@@ -52,6 +54,8 @@ pub enum Start {
     DiscardAndFound,
     /// It discards the store, which holds nothing, and joins under a new id.
     DiscardAndJoin,
+    /// It moves the store out of the way, and joins under a new id.
+    SetAsideAndJoin,
     /// It stops, because only an operator may give up data that the cluster has rejected.
     KeepRejectedData,
     /// It stops, because it has met a cluster that cannot reach it.
@@ -79,12 +83,15 @@ pub fn choose_start(store: StoreState, cause: StartCause, deployment: Deployment
     let Deployment { has_peer_address, joins } = deployment;
     match (store, cause) {
         (Founded | Joined, StartCause::Rejected) => Start::KeepRejectedData,
+        (Founded | Joined, StartCause::Removed) => Start::SetAsideAndJoin,
         (Joined, _) if has_peer_address => Start::Join,
         // Without peers, the node refuses a store that has joined, and says why.
         (Founded | Joined, _) => Start::Found,
-        (Empty | Waiting | Expected, StartCause::Rejected) => Start::DiscardAndJoin,
+        (Empty | Waiting | Expected, StartCause::Rejected | StartCause::Removed) => {
+            Start::DiscardAndJoin
+        }
         (Expected, _) if !has_peer_address => Start::KeepWaitingStore,
-        (Expected, _) | (Empty | Waiting, StartCause::RestoredPeer) => Start::Join,
+        (Expected, _) | (Empty | Waiting, StartCause::ExistingCluster) => Start::Join,
         (Empty | Waiting, StartCause::Process) if joins => Start::Join,
         (Waiting, StartCause::Process) => Start::DiscardAndFound,
         (Empty, StartCause::Process) => Start::Found,
@@ -106,16 +113,21 @@ mod tests {
             (Expected, Process, [Join, Join, KeepWaitingStore]),
             (Founded, Process, [Found, Found, Found]),
             (Joined, Process, [Join, Join, Found]),
-            (Empty, RestoredPeer, [Join; 3]),
-            (Waiting, RestoredPeer, [Join; 3]),
-            (Expected, RestoredPeer, [Join, Join, KeepWaitingStore]),
-            (Founded, RestoredPeer, [Found; 3]),
-            (Joined, RestoredPeer, [Join, Join, Found]),
+            (Empty, ExistingCluster, [Join; 3]),
+            (Waiting, ExistingCluster, [Join; 3]),
+            (Expected, ExistingCluster, [Join, Join, KeepWaitingStore]),
+            (Founded, ExistingCluster, [Found; 3]),
+            (Joined, ExistingCluster, [Join, Join, Found]),
             (Empty, Rejected, [DiscardAndJoin; 3]),
             (Waiting, Rejected, [DiscardAndJoin; 3]),
             (Expected, Rejected, [DiscardAndJoin; 3]),
             (Founded, Rejected, [KeepRejectedData; 3]),
             (Joined, Rejected, [KeepRejectedData; 3]),
+            (Empty, Removed, [DiscardAndJoin; 3]),
+            (Waiting, Removed, [DiscardAndJoin; 3]),
+            (Expected, Removed, [DiscardAndJoin; 3]),
+            (Founded, Removed, [SetAsideAndJoin; 3]),
+            (Joined, Removed, [SetAsideAndJoin; 3]),
         ];
         for (store, cause, expected) in table {
             let chosen = [founder, joiner, standalone].map(|it| choose_start(store, cause, it));

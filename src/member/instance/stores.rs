@@ -1,6 +1,6 @@
 //! Opening, creating and replacing the store of an instance, and starting a node on it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use slog::{error, warn};
 
@@ -12,7 +12,7 @@ use crate::{
     member::{
         MemberError,
         controller::NodeStart,
-        data_dir::{JOINS, REPAIRS, RESCUED, Store},
+        data_dir::{DataDir, JOINS, REPAIRS, RESCUED, Store},
         discovery,
         succession::RescuedState,
     },
@@ -130,11 +130,14 @@ impl Instance {
         match ended {
             Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
             _ if is_leaving => return Err(ended.into()),
-            Ended::Removed { .. } | Ended::Succeeded => self.rejoin(&ended.to_string(), now)?,
+            Ended::Removed { .. } => {
+                self.rejoin(&ended.to_string(), DataDir::set_aside_removed, now)?
+            }
+            Ended::Succeeded => self.rejoin(&ended.to_string(), DataDir::set_aside, now)?,
             // A store with data that the peers do not know is left to an operator: it may belong to
             // a second cluster, and have writes that exist nowhere else.
             Ended::Wiped { .. } if self.stores.started_empty => {
-                self.rejoin(&ended.to_string(), now)?
+                self.rejoin(&ended.to_string(), DataDir::set_aside, now)?
             }
             _ => self.await_repair(ended.into(), now)?,
         }
@@ -145,7 +148,7 @@ impl Instance {
         let cause = self.stores.damage.take().map(|it| it.to_string()).unwrap_or_default();
         let repairs = self.dir.read_text(REPAIRS)?.unwrap_or_default();
         self.dir.write(REPAIRS, format!("{repairs}{}\n", cause.replace('\n', " ")).as_bytes())?;
-        self.rejoin(&cause, now)
+        self.rejoin(&cause, DataDir::set_aside, now)
     }
 
     /// Does the work on the store that is due without any event.
@@ -185,12 +188,17 @@ impl Instance {
     }
 
     /// Sets the store aside, and looks for the cluster again.
-    fn rejoin(&mut self, cause: &str, now: Duration) -> Result<(), MemberError> {
+    fn rejoin(
+        &mut self,
+        cause: &str,
+        set_aside: fn(&DataDir) -> Result<PathBuf, WalError>,
+        now: Duration,
+    ) -> Result<(), MemberError> {
         // Otherwise the next start would repeat a rescue, or could bootstrap a second cluster.
         self.succession.record(None);
         self.dir.remove(RESCUED)?;
         self.dir.write(JOINS, b"")?;
-        let aside = self.dir.set_aside()?;
+        let aside = set_aside(&self.dir)?;
         warn!(self.logger, "rejoining the cluster with an empty store";
             "why" => cause, "old store" => %aside.display());
         // The delay keeps an instance that is rejected again and again from filling its disk.

@@ -214,6 +214,16 @@ impl Node {
         }
     }
 
+    /// Returns whether this is an empty founder whose peers have a cluster with other founders.
+    pub(in crate::node) fn is_late_founder(&self) -> bool {
+        self.has_other_founders() && !self.identity.takes_part() && self.identity.has_met_cluster()
+    }
+
+    /// Returns whether a founder of this member's list has another list.
+    fn has_other_founders(&self) -> bool {
+        matches!(self.identity.waiting(), Some(Waiting::Unlisted(_) | Waiting::OtherBootstrap(_)))
+    }
+
     /// Returns whether this member has no data, and will never be part of a bootstrap.
     pub(super) fn only_joins(&self) -> bool {
         let is_forbidden = self.bootstrap.decision == Err(Wait::Forbidden);
@@ -289,8 +299,8 @@ impl Node {
         if self.clock.tick % every != 1 % every || Mutant::AsksOnlyFounders.active() {
             return;
         }
-        let founders =
-            if self.config.found_at_once { Vec::new() } else { self.identity.unconfirmed() };
+        let asks_founders = !self.config.found_at_once || self.has_other_founders();
+        let founders = if asks_founders { self.identity.unconfirmed() } else { Vec::new() };
         for member in self.named_members().into_iter().chain(founders) {
             self.send_probe(member, false);
         }

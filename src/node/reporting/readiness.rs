@@ -327,7 +327,8 @@ fn describe_unconfirmed(limit: Duration, stalled_bytes: Option<u64>) -> String {
     format!(
         "no write has been committed for {limit:?}, and the largest that waits has {bytes} bytes: \
          if the transport drops such messages, declare its size limit with `frame_bytes_max`; \
-         otherwise check that the disks of the voters have space, and that they can reach each other"
+         otherwise check that the disks of the voters have space, and that they can reach each \
+         other"
     )
 }
 

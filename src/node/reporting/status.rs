@@ -118,6 +118,8 @@ pub struct Status {
     pub(crate) awaits_promotion: bool,
     /// The applicants whose servers have been removed.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
+    /// Whether this is an empty founder whose peers have a cluster that it has not founded.
+    pub(crate) is_late_founder: bool,
     /// Ids that are equal modulo this number belong to one server.
     pub(crate) id_modulus: Option<NonZeroU64>,
 }
@@ -496,6 +498,7 @@ impl Node {
             promotable: self.promotable(),
             awaits_promotion: self.awaits_promotion(),
             removed_applicants: self.removed_applicants(),
+            is_late_founder: self.is_late_founder(),
             id_modulus: self.config.id_modulus,
         }
     }

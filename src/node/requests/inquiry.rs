@@ -169,6 +169,7 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         promotable: BTreeSet::new(),
         awaits_promotion: false,
         removed_applicants: BTreeSet::new(),
+        is_late_founder: false,
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,
         belongs: it.belongs,

@@ -87,6 +87,11 @@ impl Request {
         self.recipe.as_ref().ok().map(|recipe| recipe.path())
     }
 
+    /// Fails if the path or the options are invalid.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.recipe.as_ref().map(drop).map_err(Error::clone)
+    }
+
     /// Creates the series that alerts need of a job that runs for long.
     pub(super) fn prepare_metrics(&self) {
         if let Some((role, path)) = self.role.zip(self.path()) {

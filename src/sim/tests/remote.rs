@@ -93,13 +93,21 @@ fn a_distant_session_above_its_rate_limit_still_completes_writes_after_an_outage
     let is_limited = |result: &Result<(), Error>| {
         matches!(result, Err(Error::Submit(SubmitError::RateLimited { .. })))
     };
+    let mut most = 0;
     for results in writes_around_an_outage(20, 2, 40) {
-        // These are the writes of the last 20 s.
+        // These are the writes of the last 20 s. A client that has stayed with its member has no
+        // backlog to pace, and each refusal withholds the writes in flight behind it.
         let results = &results[results.len() - 800..];
         let successes = results.iter().filter(|(result, _)| result.is_ok()).count();
-        assert!(successes >= 200, "{successes} of {}", results.len());
+        assert!(successes >= 100, "{successes} of {}", results.len());
         assert!(results.iter().any(|(result, _)| is_limited(result)));
+        let failed = results.iter().find(|(result, _)| {
+            !is_limited(result) && !matches!(result, Ok(()) | Err(Error::Withheld))
+        });
+        assert!(failed.is_none(), "{failed:?}");
+        most = most.max(successes);
     }
+    assert!(most >= 200, "a paced backlog completes {most} of 800");
 }
 
 /// The result and the duration of each write of one client.

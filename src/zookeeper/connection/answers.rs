@@ -250,13 +250,13 @@ impl Connection {
                 _ => self.abort(),
             },
             (Waits::View(packet), ReadOutcome::View(view)) => {
-                self.look(at, &packet, &view, watches);
+                self.look(at, &packet, *view, watches);
             }
             _ => self.abort(),
         }
     }
 
-    fn look(&mut self, at: (i32, i64), packet: &[u8], tree: &View, watches: &mut Watches) {
+    fn look(&mut self, at: (i32, i64), packet: &[u8], tree: View, watches: &mut Watches) {
         let (Ok((_, request)), Some(session)) = (Request::decode(packet), self.session) else {
             return self.abort();
         };
@@ -264,6 +264,8 @@ impl Connection {
             // The client keeps requesting large responses without reading them.
             return self.abort();
         }
+        let is_protected = self.is_protected(&request);
+        let tree = &if is_protected { tree.seen_by(self.identities.clone()) } else { tree };
         let watcher = self.watcher();
         let mut watch = |kind, path| watches.add(watcher, kind, path);
         if let Some(all) = view::all_watches(&request) {

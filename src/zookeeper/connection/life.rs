@@ -26,7 +26,7 @@ impl Connection {
         let resumes = request.session != 0;
         self.phase = Phase::Opening { says_read_only, resumes };
         let seen = Zxid::new(u64::try_from(request.last_zxid_seen).unwrap_or(0));
-        let identities = self.identities.clone();
+        let identities = self.session_identities();
         if !resumes {
             let asked = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
             let ttl = asked.max(self.options.timeout_min).min(self.options.timeout_max);

@@ -30,7 +30,8 @@ impl Connection {
         if identities == self.identities {
             return self.identified(xid, ErrorCode::Ok);
         }
-        self.identities = identities.clone();
+        self.identities = identities;
+        let identities = self.session_identities();
         self.phase = Phase::Identifying { xid };
         let (secret, seen) = (self.secret, Zxid::ZERO);
         self.asks.push(GatewayRequest::Attach { session, secret, identities, seen });
@@ -57,7 +58,7 @@ impl Connection {
         // Pings are not answered meanwhile, and a client disconnects from a server that is silent
         // for two thirds of the session timeout.
         let until = self.now.saturating_add(self.timeout() / 3);
-        self.reconfig = Some(Reconfig::new(asked, self.identities.clone(), until));
+        self.reconfig = Some(Reconfig::new(asked, self.session_identities(), until));
     }
 
     /// Sends the result of a `reconfig` to the client.

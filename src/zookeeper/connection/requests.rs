@@ -11,7 +11,7 @@ use crate::{
         jute::JuteError,
         record::RequestHeader,
         request::Request,
-        slot::{Plan, Slot, Turn, Waits, read_of, txn_of},
+        slot::{Plan, Slot, Turn, Waits, read_of, txn_of, view_of},
     },
 };
 
@@ -50,7 +50,13 @@ impl Connection {
             Request::AddWatch(_) | Request::CheckWatches(_) | Request::RemoveWatches(_) => {
                 Ok(Waits::Turn(Turn::Watch(packet.clone())))
             }
-            Request::Sasl(_) => Ok(Waits::Turn(Turn::Sasl)),
+            Request::Sasl(_) => {
+                self.has_tried_sasl = true;
+                Ok(Waits::Turn(Turn::Sasl))
+            }
+            request if request.op().is_write() && self.is_protected(request) => {
+                Err(ErrorCode::NoAuth)
+            }
             Request::Reconfig(_) => Err(ErrorCode::Unimplemented),
             Request::CloseSession => {
                 self.asks.push(GatewayRequest::Close);
@@ -73,7 +79,12 @@ impl Connection {
                 let fresh = self.slots.syncs > 0;
                 let consistency =
                     if fresh { Consistency::Linearizable } else { Consistency::Local };
-                read_of(request, packet, consistency).map(|(ask, waits)| {
+                let read = if self.is_protected(request) {
+                    Ok(view_of(packet, consistency))
+                } else {
+                    read_of(request, packet, consistency)
+                };
+                read.map(|(ask, waits)| {
                     self.asks.push(ask);
                     waits
                 })

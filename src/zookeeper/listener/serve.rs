@@ -8,6 +8,8 @@ use std::{
 };
 
 use super::{STAGE_TIME_MAX, Server};
+#[cfg(feature = "tls-no-provider")]
+use crate::zookeeper::client_tls::ClientTls;
 
 impl Server {
     /// Serves all connections that have pending work.
@@ -56,6 +58,13 @@ impl Server {
             }
             return;
         }
+        #[cfg(feature = "tls-no-provider")]
+        if let (ClientTls::Undecided, Some(secure)) = (client_socket.tls, &self.options.secure) {
+            match ClientTls::detect(&mut client_socket.stream, secure) {
+                Ok(tls) => client_socket.tls = tls,
+                Err(_) => client_socket.connection.abort(),
+            }
+        }
         let (mut left, mut word) = (READS_PER_TURN, None);
         while client_socket.stream.is_readable()
             && self.draining.is_none()
@@ -102,6 +111,15 @@ impl Server {
         if let Some(client_socket) = self.client_sockets.get_mut(&id) {
             if let Some(asked) = client_socket.connection.take_reconfig() {
                 self.reconfigs.begin(id, asked);
+            }
+            if client_socket.connection.take_sasl_attempt() {
+                let peer = client_socket.peer;
+                let is_due = self.log_limiter.is_due(peer.ip(), "sasl".into(), self.client.now());
+                if let Some(logger) = self.client.mailbox().logger().filter(|_| is_due) {
+                    slog::warn!(logger, "a client has tried SASL, which is not supported: use a \
+                        certificate or the scheme `digest`, and remove the client's JAAS \
+                        configuration"; "address" => %peer);
+                }
             }
             self.listings.notice(id, &client_socket.connection);
             let news = client_socket.connection.take_traffic();

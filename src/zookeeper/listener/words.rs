@@ -4,57 +4,75 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 
-use super::Server;
-use crate::zookeeper::{
-    report::{self, NOT_SERVING, Report},
-    status_query::QueryResult,
-    traffic::Traffic,
-    words::Word,
+use super::{FIRST_CONNECTION, Server};
+use crate::{
+    namespace::View,
+    node::Status,
+    zookeeper::{
+        report::{self, NOT_SERVING, Report},
+        status_query::QueryResult,
+        traffic::Traffic,
+        words::Word,
+    },
 };
 
 impl Server {
     /// Answers the four-letter words whose status query has completed.
     pub(super) fn answer_words(&mut self, now: Duration) {
+        if self.scrapes.take_requests() {
+            self.status_queries.submit(SCRAPE, Word::Mntr);
+        }
         let Some(QueryResult { words, status, view }) = self.status_queries.poll() else {
             return;
         };
         let status = status.ok();
-        let waits = status.as_ref().and_then(report::waits);
+        let is_established = self.scrapes.is_established();
+        let waits = status.as_ref().and_then(|status| report::waits(status, is_established));
         // Render each word only once.
         let mut texts: BTreeMap<Word, Bytes> = BTreeMap::new();
         for (id, word) in words {
-            let status = status.as_ref().filter(|status| report::answers(word, status));
+            if id == SCRAPE {
+                let text = status.as_ref().map(|status| self.report(status, None, now).text(word));
+                self.scrapes.answer(text.as_deref());
+                continue;
+            }
+            let status =
+                status.as_ref().filter(|status| report::answers(word, status, is_established));
             if matches!(word, Word::Crst | Word::Srst) && status.is_some() {
                 texts.clear();
                 self.reset_stats(word);
             }
-            let text = texts.entry(word).or_insert_with(|| {
-                let report = status.map(|status| Report {
-                    status,
-                    view: view.as_ref(),
-                    options: &self.options,
-                    config: self.system_znodes.config(),
-                    plain_port: self.plain_port,
-                    secure_port: self.secure_port,
-                    client_sockets: &self.client_sockets,
-                    watches: &self.watches,
-                    traffic: &self.traffic,
-                    rejected: self.rejected,
-                    uptime: now.saturating_sub(self.started),
-                    wall_ms: self.clock.now().wall_ms,
-                });
-                match report {
-                    Some(report) => report.text(word).into(),
-                    None if word == Word::Isro => Bytes::from_static(b"null"),
-                    None => match (word, &waits) {
-                        (Word::Srvr, Some(why)) => format!("{NOT_SERVING}Waits: {why}\n").into(),
-                        (Word::Mntr, Some(why)) => format!("{NOT_SERVING}zk_waits\t{why}\n").into(),
-                        _ => Bytes::from_static(NOT_SERVING.as_bytes()),
-                    },
-                }
+            let text = texts.entry(word).or_insert_with(|| match (status, word, &waits) {
+                (Some(status), ..) => self.report(status, view.as_ref(), now).text(word).into(),
+                (None, Word::Isro, _) => Bytes::from_static(b"null"),
+                (None, Word::Srvr, Some(why)) => format!("{NOT_SERVING}Waits: {why}\n").into(),
+                (None, Word::Mntr, Some(why)) => format!("{NOT_SERVING}zk_waits\t{why}\n").into(),
+                (None, ..) => Bytes::from_static(NOT_SERVING.as_bytes()),
             });
             let text = text.clone();
             self.answer_word(id, text);
+        }
+    }
+
+    fn report<'a>(
+        &'a self,
+        status: &'a Status,
+        view: Option<&'a View>,
+        now: Duration,
+    ) -> Report<'a> {
+        Report {
+            status,
+            view,
+            options: &self.options,
+            config: self.system_znodes.config(),
+            plain_port: self.plain_port,
+            secure_port: self.secure_port,
+            client_sockets: &self.client_sockets,
+            watches: &self.watches,
+            traffic: &self.traffic,
+            rejected: self.rejected,
+            uptime: now.saturating_sub(self.started),
+            wall_ms: self.clock.now().wall_ms,
         }
     }
 
@@ -118,5 +136,7 @@ impl Server {
     }
 }
 
+/// The id under which monitors ask for the status. No connection has it.
+const SCRAPE: u64 = FIRST_CONNECTION - 1;
 /// The limit on unsent responses to four-letter words, in bytes, for all clients together.
 const WORDS_BYTES_MAX: usize = 64 << 20;

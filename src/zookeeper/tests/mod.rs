@@ -7,6 +7,7 @@ mod reconfig;
 mod rights;
 #[cfg(feature = "tls")]
 mod secure;
+mod skipped_acls;
 mod trouble;
 mod watches;
 mod words;

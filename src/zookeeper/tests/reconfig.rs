@@ -5,7 +5,7 @@ use std::{net::TcpStream, time::Duration};
 
 use testkit::wait::{self, DEADLINE};
 
-use super::listener::{connect, dial, listener, member, receive, send, settle};
+use super::listener::{ask, connect, dial, listener, member, receive, send, settle};
 use crate::{
     ClusterId, Config,
     driver::{Driver, MemoryNetwork},
@@ -38,17 +38,17 @@ fn alone(switchboard: &MemoryNetwork, change_max: Duration) -> (Driver, Listener
     let mut socket = dial(listener.local_addr());
     connect(&mut socket);
     prove(&mut socket);
-    wait::until("it tells its address", || read(&mut socket).starts_with("server.1="));
+    assert!(read(&mut socket).starts_with("server.1="));
     (driver, listener, socket)
 }
 
-fn prove(socket: &mut TcpStream) {
+pub(super) fn prove(socket: &mut TcpStream) {
     let auth = AuthPacket { kind: 0, scheme: "digest", auth: Some(b"super:test") };
     assert_eq!(answer(socket, &Request::Auth(auth)), Ok(String::new()));
 }
 
 /// What the members are said to be then, or the error.
-fn answer(socket: &mut TcpStream, request: &Request<'_>) -> Result<String, i32> {
+pub(super) fn answer(socket: &mut TcpStream, request: &Request<'_>) -> Result<String, i32> {
     let mut packet = Vec::new();
     request.encode(5, &mut packet);
     send(socket, &packet);
@@ -149,4 +149,38 @@ fn a_reconfig_that_cannot_be_changes_nothing() {
     let open = SetAclRequest { path: "/zookeeper/config", acl, version: -1 };
     assert_eq!(answer(&mut socket, &Request::SetAcl(open)), Ok(String::new()));
     assert!(reconfig(&mut stranger, "server.10=b:1:2:observer;3", "").is_ok());
+}
+
+#[test]
+fn servers_on_different_hosts_may_have_the_same_client_port() {
+    let (_driver, _listener, mut socket) = alone(&MemoryNetwork::new(), DEADLINE);
+    let mut n = 1;
+    let mut add = |client: &str| {
+        n += 1;
+        reconfig(&mut socket, &format!("server.{n}=host{n}:1:2:observer;{client}"), "").map(drop)
+    };
+    for client in ["2181", "[::]:2181", "127.0.0.1:2181", "localhost:2181"] {
+        assert_eq!([add(client), add(client)], [Ok(()); 2], "{client}");
+    }
+    assert_eq!(add("a:3"), Err(ErrorCode::BadArguments.number()));
+}
+
+#[test]
+fn the_first_requests_see_the_configuration_and_get_the_number_0() {
+    let switchboard = MemoryNetwork::new();
+    let config = Config::founding(ClusterId::named("zk"), id(1), [id(1)]);
+    let driver = member(&switchboard, config.found_at_once(true).build().expect("valid"));
+    wait::until("a leader", || driver.client().status().wait().expect("it runs").leader.is_some());
+    let mut options = options(DEADLINE);
+    options.servers.insert(id(1), ServerAddress::new("a:1"));
+    let listener = listener(&driver, options);
+    let mut socket = dial(listener.local_addr());
+    connect(&mut socket);
+    assert!(read(&mut socket).starts_with("server.1=a:1"));
+    assert_eq!(listener.monitor().check_ready(), Ok(()));
+    let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
+    let create = CreateRequest { path: "/n-", data: None, acl, flags: 2 };
+    let mut packet = Vec::new();
+    let created = ask(&mut socket, &Request::Create(OpCode::Create, create), &mut packet);
+    assert_eq!(created, Response::Path(PathRecord { path: "/n-0000000000" }));
 }

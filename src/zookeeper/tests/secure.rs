@@ -138,3 +138,68 @@ fn responses_before_the_close_of_a_session_all_arrive() {
         assert!(is_closed(&mut socket));
     }
 }
+
+#[test]
+fn each_packet_ends_a_record() {
+    let authority = Authority::new();
+    let driver = driver();
+    let certificates = Certificates::sample(&authority, &["localhost"], "server", 2040);
+    let listener = listener(&driver, options(certificates.clone()));
+    settle(&driver);
+    let large = "/large".parse().unwrap();
+    driver.client().create(&large, vec![7; 40_000], crate::CreateMode::Persistent).wait().unwrap();
+    let mut socket = dial_secure(listener.secure_addrs()[0], &certificates);
+    connect(&mut socket);
+    let mut requests = Vec::new();
+    for path in ["/", "/", "/large"].repeat(20) {
+        let mut packet = Vec::new();
+        Request::GetData(WatchedRequest { path, watch: false }).encode(5, &mut packet);
+        send(&mut requests, &packet);
+    }
+    socket.write_all(&requests).unwrap();
+
+    let StreamOwned { mut conn, mut sock } = socket;
+    let mut packet = Vec::new();
+    let mut packets = 0;
+    while packets < 60 {
+        let mut record = vec![0; 5];
+        sock.read_exact(&mut record).unwrap();
+        record.resize(5 + usize::from(u16::from_be_bytes([record[3], record[4]])), 0);
+        sock.read_exact(&mut record[5..]).unwrap();
+        let mut rest = &record[..];
+        while !rest.is_empty() {
+            conn.read_tls(&mut rest).unwrap();
+        }
+        let count = conn.process_new_packets().unwrap().plaintext_bytes_to_read();
+        conn.reader().take(count as u64).read_to_end(&mut packet).unwrap();
+        let Some(prefix) = packet.first_chunk() else { continue };
+        let length = 4 + u32::from_be_bytes(*prefix) as usize;
+        assert!(packet.len() <= length, "a record has parts of two packets");
+        if packet.len() == length {
+            packet.clear();
+            packets += 1;
+        }
+    }
+}
+
+#[test]
+fn a_shared_port_takes_both_kinds_of_client_and_no_bad_certificate() {
+    let authority = Authority::new();
+    let driver = driver();
+    let certificates = Certificates::sample(&authority, &["localhost"], "server", 2040);
+    let mut secure = SecurePort::new([], certificates.clone());
+    secure.shares_plain_ports = true;
+    let options = ListenerOptions { secure: Some(secure), ..super::listener::patient() };
+    let listener = listener(&driver, options);
+    settle(&driver);
+    let address = listener.local_addr();
+    let mut late = dial_secure(address, &certificates);
+    assert_ne!(connect(&mut dial(address)), 0);
+    assert_ne!(connect(&mut late), 0);
+    let mut packet = Vec::new();
+    assert!(format!("{:?}", ask(&mut late, &Request::WhoAmI, &mut packet)).contains("CN=server"));
+    let mut expired =
+        dial_secure(address, &Certificates::sample(&authority, &["old"], "old", 2021));
+    let _ = expired.write_all(&[0; 8]);
+    assert!(is_closed(&mut expired));
+}

@@ -70,7 +70,9 @@ fn a_worker_has_its_own_logger_and_request_timeout() {
 #[test]
 fn a_remote_client_has_its_own_request_timeout() {
     let addresses: [String; 1] = ports::addresses();
+    let patient = Client::connect(addresses.clone()).start().unwrap();
+    let mut earlier = patient.get(&Path::root(), Consistency::Linearizable);
     let client = Client::connect(addresses).request_timeout(SECOND / 5).start().unwrap();
-    let mut read = client.get(&Path::root(), Consistency::Linearizable);
-    read.wait_timeout(9 * SECOND).expect("the default is longer").unwrap_err();
+    client.get(&Path::root(), Consistency::Linearizable).wait().unwrap_err();
+    assert!(earlier.try_take().is_none(), "the default is longer");
 }

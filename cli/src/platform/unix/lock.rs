@@ -25,6 +25,7 @@ use quorate::{
 
 use super::{
     job::{Exit, Job, Lease, POLL_INTERVAL, Signals},
+    outage::OutageProbe,
     process::host_name,
 };
 use crate::{
@@ -83,11 +84,11 @@ struct Run {
 
 impl Lock {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<ExitCode, Failure> {
-        let client = cluster.client()?;
-        console::detach().map_err(Failure::failed)?;
-        let mut signals = Signals::install().map_err(Failure::failed)?;
+        let (client, mut signals) = start(cluster)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
-        waiter.check_quorum(&client)?;
+        let mut outage =
+            self.wait.filter(|wait| !wait.is_zero()).map(|_| OutageProbe::new(cluster));
+        waiter.check_quorum(&client, || outage.as_mut().is_some_and(OutageProbe::is_certain))?;
         let service = self.run.service(client)?;
         let exit = self.run_in(&service, &mut waiter);
         if let Ok(Exit::Lost) = exit {
@@ -130,9 +131,7 @@ impl Lock {
 impl Lead {
     /// Runs the command whenever this process is the leader, until a signal stops it.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let client = cluster.client()?;
-        console::detach().map_err(Failure::failed)?;
-        let mut signals = Signals::install().map_err(Failure::failed)?;
+        let (client, mut signals) = start(cluster)?;
         // An invalid name would otherwise be retried.
         self.run.service(client.clone())?;
         let mut last_reason = String::new();
@@ -157,7 +156,7 @@ impl Lead {
 
     fn term(&self, client: &Client, signals: &mut Signals) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
-        waiter.check_quorum(client)?;
+        waiter.check_quorum(client, || false)?;
         let service = self.run.service(client.clone())?;
         let exit = self.lead(&service, &mut waiter);
         wait_for_close(service.close());
@@ -215,8 +214,8 @@ impl Run {
             }
             _ => Some(Err(Failure::not_held(LOST_EARLY))),
         })?;
-        let job =
-            Job::start(&self.command, token.as_u64(), lease(), self.grace).map_err(|error| {
+        let job = Job::start(&self.command, token.as_u64(), lease(), self.grace, waiter.signals)
+            .map_err(|error| {
                 Failure::not_run(125, format!("cannot start the supervisor: {error}"))
             })?;
         job.wait(lease, waiter.signals)
@@ -244,15 +243,27 @@ impl<'a> Waiter<'a> {
     }
 
     /// Fails if the cluster is down. A service would wait for it without a timeout.
-    fn check_quorum(&mut self, client: &Client) -> Result<(), Failure> {
+    ///
+    /// After the limit, a slow cluster still gets its time to respond, unless `is_down`.
+    fn check_quorum(
+        &mut self,
+        client: &Client,
+        mut is_down: impl FnMut() -> bool,
+    ) -> Result<(), Failure> {
         let mut read = client.exists(&Path::root(), Consistency::Linearizable);
-        self.poll(|| match read.try_take()? {
-            Ok(_) => Some(Ok(())),
-            Err(Error::Request(RequestError::TimedOut)) => {
+        let path = self.path;
+        let deadline = self.limit.and_then(|limit| self.start.checked_add(limit));
+        self.poll(|| match read.try_take() {
+            None if deadline.is_some_and(|deadline| Instant::now() >= deadline) && is_down() => {
+                Some(Err(unreachable(path)))
+            }
+            None => None,
+            Some(Ok(_)) => Some(Ok(())),
+            Some(Err(Error::Request(RequestError::TimedOut))) => {
                 Some(Err(Error::from(RequestError::NoLeader).into()))
             }
-            Err(error) if error.op().is_some() => Some(Ok(())),
-            Err(error) => Some(Err(error.into())),
+            Some(Err(error)) if error.op().is_some() => Some(Ok(())),
+            Some(Err(error)) => Some(Err(error.into())),
         })?;
         self.response_time = RESPONSE_TIME_MIN;
         Ok(())
@@ -301,11 +312,7 @@ impl<'a> Waiter<'a> {
                 return result;
             }
             if is_late {
-                return Err(Failure::unreachable(format!(
-                    "timed out waiting for lock {}: the cluster is unreachable or has no leader; \
-                     `quorate status` shows the cause",
-                    self.path
-                )));
+                return Err(unreachable(self.path));
             }
             // The first call of `step` starts its own timeout, so this one starts after that.
             step_start.get_or_insert_with(Instant::now);
@@ -321,6 +328,20 @@ impl Wake for Unpark {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
+}
+
+fn start(cluster: &Cluster) -> Result<(Client, Signals), Failure> {
+    let (signals, client) = Signals::install(|| cluster.client()).map_err(Failure::failed)?;
+    let client = client?;
+    console::detach().map_err(Failure::failed)?;
+    Ok((client, signals))
+}
+
+fn unreachable(path: &Path) -> Failure {
+    Failure::unreachable(format!(
+        "timed out waiting for lock {path}: the cluster is unreachable or has no leader; `quorate \
+         status` shows the cause"
+    ))
 }
 
 /// Waits briefly for a session to close, so that waiters need not wait for its expiry.

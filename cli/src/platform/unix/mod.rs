@@ -4,6 +4,7 @@ pub(crate) mod file;
 mod job;
 mod lock;
 pub(crate) mod net;
+mod outage;
 pub(crate) mod process;
 
 use std::process::ExitCode;

@@ -26,6 +26,7 @@ impl Options {
         connection.timeout_min = self.session_min_ms.unwrap_or(ticks(2));
         connection.timeout_max = self.session_max_ms.unwrap_or(ticks(20));
         connection.super_digest = self.super_digest.as_ref().map(|it| it.text.clone());
+        connection.skips_acls = self.zoo_cfg.skips_acls;
         connection.packet_bytes_max = self.limits().payload_bytes_max;
         options.servers = self.configured_addresses();
         options.connections_max = self.connections.unwrap_or(options.connections_max);

@@ -41,8 +41,8 @@ pub(super) enum Start {
     AsConfigured,
     /// It joins a cluster, even if the options make it a founder.
     Joining,
-    /// The cluster has rejected its id for this reason. If its store is empty, it joins under a new
-    /// one.
+    /// The cluster has rejected its id for this reason. If its store is empty or may be set
+    /// aside, it joins under a new one.
     Replacing(Ended),
 }
 
@@ -129,7 +129,11 @@ fn open_store(
     };
     let (cause, rejection) = match &start {
         Start::AsConfigured => (StartCause::Process, None),
-        Start::Joining => (StartCause::RestoredPeer, None),
+        Start::Joining => (StartCause::ExistingCluster, None),
+        // ZooKeeper's servers keep running after their removal, and operators add them again.
+        Start::Replacing(Ended::Removed { .. }) if options.reconfig == Some(true) => {
+            (StartCause::Removed, None)
+        }
         Start::Replacing(why) => (StartCause::Rejected, Some(why)),
     };
     match ids::choose_start(state, cause, deployment) {
@@ -146,6 +150,17 @@ fn open_store(
                 "the cluster has known member {old} with other data: rejoining as member {new}"
             ));
             store.discard(data)?;
+            Ok((Store::open(data, new)?, Role::Joiner, None))
+        }
+        ids::Start::SetAsideAndJoin => {
+            let old = store.id;
+            let new = ids::replacement(id, RandomState::new().hash_one(id));
+            let aside = store.set_aside(data)?;
+            console::log(format_args!(
+                "member {old} has been removed, and its store is now in {}: waiting to be added \
+                 again, as member {new}",
+                aside.display()
+            ));
             Ok((Store::open(data, new)?, Role::Joiner, None))
         }
         ids::Start::KeepRejectedData => {

@@ -32,7 +32,7 @@ use quorate::{
     NodeId,
     driver::numbered::Controller,
     node::{Status, Waiting},
-    zookeeper::{Listener, ServerAddress},
+    zookeeper::{Listener, Monitor, ServerAddress},
 };
 use slog::Logger;
 
@@ -47,7 +47,13 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 /// The addresses in `/zookeeper/config`.
 pub(crate) type Recorded = BTreeMap<NodeId, ServerAddress>;
 /// The state of a running member.
-pub(crate) type Observation<'a> = (&'a Status, &'a Recorded);
+#[derive(Clone, Copy)]
+#[allow(dead_code, reason = "the example observes nothing")]
+pub(crate) struct Observation<'a> {
+    pub(crate) status: &'a Status,
+    pub(crate) recorded: &'a Recorded,
+    pub(crate) monitor: &'a Monitor,
+}
 
 /// The name of every cluster of servers.
 pub(crate) const CLUSTER: &str = "zookeeper";
@@ -118,6 +124,7 @@ impl Server<'_> {
         let client = member.driver.client().clone();
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
         let mut membership = Controller::new(client.clone());
+        let monitor = listener.monitor();
         let mut pending = None;
         while member.driver.is_running() && !self.stop.load(Ordering::Acquire) {
             thread::park_timeout(INTERVAL);
@@ -126,7 +133,11 @@ impl Server<'_> {
             pending = None;
             let Ok(status) = response else { continue };
             let recorded = listener.servers();
-            (self.observe)(Some((&status, &recorded)));
+            (self.observe)(Some(Observation {
+                status: &status,
+                recorded: &recorded,
+                monitor: &monitor,
+            }));
             waits.report(&status, client.now());
             limits.update(&status);
             let Some(peers) = &mut member.peers else { continue };
@@ -134,6 +145,10 @@ impl Server<'_> {
                 console::log(format_args!(
                     "member {id} has restored or imported the cluster's data: joining it"
                 ));
+                return Some(Start::Joining);
+            }
+            if ids::must_join(&status) {
+                console::log("the other servers have a cluster already: joining it");
                 return Some(Start::Joining);
             }
             listener.set_servers(self.options.published(&status, &recorded));

@@ -162,6 +162,12 @@ pub(crate) struct ZooCfgSettings {
     pub(crate) client_tls: TlsSettings,
     /// Whether `ssl.clientAuth` is `none`.
     pub(crate) ignores_client_certificates: bool,
+    /// Whether `client.portUnification` is set.
+    pub(crate) unifies_client_port: bool,
+    /// Whether `skipACL` is set.
+    pub(crate) skips_acls: bool,
+    /// Whether the line of this server has a wildcard host, so that only others know its name.
+    pub(crate) has_wildcard_host: bool,
     /// The `ssl.quorum.*` keys, if `sslQuorum` or `portUnification` puts them to use.
     pub(crate) quorum_tls: Option<TlsSettings>,
     /// The hosts of the `server.N` lines, or `None` without `ssl.quorum.hostnameVerification`.

@@ -1,9 +1,9 @@
-//! Opening and discarding the store in a data directory.
+//! Opening, discarding and setting aside the store in a data directory.
 
 use std::{
     fs::{self, File},
     io,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -45,6 +45,22 @@ impl Store {
             }
             opened => opened?,
         })
+    }
+
+    /// Moves the store of a removed member into a subdirectory, in place of the previous one.
+    /// Returns that subdirectory.
+    pub(crate) fn set_aside(self, dir: &Path) -> Result<PathBuf, Failure> {
+        let target = dir.join(REMOVED);
+        let move_files = || {
+            for name in OsFs.list(dir)?.into_iter().filter(|name| is_store_file(name)) {
+                OsFs.rename(&dir.join(&name), &target.join(&name))?;
+            }
+            OsFs.sync_dir(&target)
+        };
+        let emptied = OsFs.create_dir(&target).and_then(|()| remove_files(&target));
+        let moved = emptied.and_then(|()| change_files(dir, move_files));
+        moved.map_err(|error| format!("{}: {error}", target.display()))?;
+        Ok(target)
     }
 
     /// Deletes a store that holds no cluster state. Other files in `dir` are kept.
@@ -93,4 +109,6 @@ fn remove_files(dir: &Path) -> io::Result<()> {
 
 /// The file that marks the files of the store as incomplete.
 const INCOMPLETE: &str = "INCOMPLETE";
+/// The subdirectory with the store that the server had when it was last removed.
+const REMOVED: &str = "removed";
 pub(crate) const LOCK: &str = "LOCK";

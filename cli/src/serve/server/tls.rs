@@ -14,13 +14,34 @@ use crate::console;
 impl Options {
     /// Returns the configuration of the TLS client port, if there is one.
     pub(super) fn secure_port(&self, logger: &Logger) -> Result<Option<SecurePort>, Failure> {
-        let Some(address) = &self.secure_client else { return Ok(None) };
-        let (name, value) = address.parts();
-        let addresses = look_up(value).map_err(|error| format!("{name} {value}: {error}"))?;
         let takes_anybody = self.clients_without_certificate == Some(true);
         let verifies = !(takes_anybody && self.zoo_cfg.ignores_client_certificates);
-        let certificates = self.load(name, "ssl.", &self.zoo_cfg.client_tls, verifies)?;
-        let mut port = SecurePort::new(addresses, certificates);
+        let load = |user: &str| self.load(user, "ssl.", &self.zoo_cfg.client_tls, verifies);
+        let is_unified = self.zoo_cfg.unifies_client_port && self.client.is_some();
+        let mut port = match &self.secure_client {
+            Some(address) => {
+                let (name, value) = address.parts();
+                let addresses =
+                    look_up(value).map_err(|error| format!("{name} {value}: {error}"))?;
+                SecurePort::new(addresses, load(name)?)
+            }
+            None if !is_unified => return Ok(None),
+            // Earlier releases start with such a file, and serve its plaintext clients.
+            None => match load("client.portUnification") {
+                Ok(certificates) => SecurePort::new([], certificates),
+                Err(why) => {
+                    console::log(format_args!("warning: the client port refuses TLS: {why}"));
+                    return Ok(None);
+                }
+            },
+        };
+        if is_unified {
+            console::log(
+                "warning: client.portUnification lets clients choose between TLS and plaintext: to \
+                 require TLS, replace clientPort by secureClientPort",
+            );
+        }
+        port.shares_plain_ports = is_unified;
         port.takes_anybody = takes_anybody;
         port.logger = logger.clone();
         Ok(Some(port))
@@ -41,6 +62,9 @@ impl Options {
         let members = MemberCertificates::new(certificates, CLUSTER)?;
         Ok(Some(match &self.zoo_cfg.verified_hosts {
             _ if needs_member_name => members,
+            Some(hosts) if self.zoo_cfg.has_wildcard_host => {
+                members.accept_hosts(hosts).with_unknown_own_name()
+            }
             Some(hosts) => members.accept_hosts(hosts),
             None => members.accept_any_name(),
         }))

@@ -85,6 +85,9 @@ impl Options {
             self.zoo_cfg.quorum_tls.as_ref().map(|_| "sslQuorum"),
             self.member_tls.filter(|it| *it).map(|_| "--member-tls"),
         ];
+        if self.zoo_cfg.unifies_client_port {
+            console::log("warning: client.portUnification requires a build with the `tls` feature");
+        }
         match given.into_iter().flatten().next() {
             Some(name) => Err(format!("{name} requires a build with the `tls` feature")),
             None => Ok(()),

@@ -54,7 +54,8 @@ impl<'a> WaitReporter<'a> {
             }
             (Waiting::Admission, None) if self.options.is_observer(id) => format!(
                 "waiting to be added as an observer: the leader does so if its own configuration \
-                 lists server {id}"
+                 lists server {id}, unless that was removed. Otherwise, send ZooKeeper's \
+                 `reconfig`, or run `quorate members add {id}` as a superuser"
             ),
             (Waiting::Admission, None) if Some(id) != self.options.id => format!(
                 "waiting for the leader to replace the previous member of this server. If another \

@@ -18,23 +18,17 @@ type Servers = BTreeMap<NodeId, ServerLine>;
 impl ZooCfg {
     /// Returns the hosts of all servers.
     pub(super) fn read_ensemble(&mut self, keys: &mut Keys) -> Result<Vec<String>, String> {
-        let mut servers = Servers::new();
-        for (key, value) in keys.with_prefix("server.") {
-            let id = member_id(&key["server.".len()..])
-                .ok_or_else(|| format!("{key}: N in server.N must be a number of 0 or more"))?;
-            let line = ServerLine::parse(&key, &value)?;
-            if line.has_more_addresses {
-                self.remarks.push(format!("{key}: only the first address is used"));
-            }
-            if let Some(other) = servers.insert(id, line) {
-                return Err(format!("{} and {key} must have different numbers", other.key));
-            }
+        let servers = read_servers(keys)?;
+        for line in servers.values().filter(|line| line.has_more_addresses) {
+            self.remarks.push(format!("{}: only the first address is used", line.key));
         }
         let standalone_enabled = keys.boolean("standaloneEnabled")?.unwrap_or(true);
         let is_standalone = servers.is_empty() || servers.len() == 1 && standalone_enabled;
         let id = self.own_id(&servers, is_standalone)?;
         fill(&mut self.options.id, Some(id));
         let own = servers.get(&id);
+        self.options.zoo_cfg.has_wildcard_host =
+            own.is_some_and(|own| server_line::is_wildcard(&own.host));
         self.read_client_ports(keys, own)?;
         let on_all_addresses = keys.boolean("quorumListenOnAllIPs")?.unwrap_or(false);
         match own {
@@ -60,8 +54,9 @@ impl ZooCfg {
         }
         let file = self.options.zoo_cfg.data_dir.as_ref().map(|it| it.join("myid"));
         let myid = file.as_deref().map(read_myid).transpose()?.flatten();
+        let place = self.place_of_servers();
         let unlisted =
-            |name, id| format!("{name} is {0}, but there is no server.{0}", ids::server(id));
+            |name, id| format!("{name} is {0}, but there is no server.{0}{place}", ids::server(id));
         match (myid, servers.keys().next(), flag) {
             (Some(id), first, _) if first.is_none() || servers.contains_key(&id) => Ok(id),
             (None, None, _) => Ok(NodeId::new(1).expect("it is not 0")),
@@ -74,6 +69,12 @@ impl ZooCfg {
                 Err(format!("{file} must contain the id of this server"))
             }
         }
+    }
+
+    /// Returns the words with which an error names the dynamic file, if there is one.
+    fn place_of_servers(&self) -> String {
+        let file = self.options.zoo_cfg.dynamic_file.as_ref();
+        file.map_or_else(String::new, |file| format!(" in {}", file.display()))
     }
 
     fn read_client_ports(
@@ -135,7 +136,8 @@ impl ZooCfg {
         };
         let voters = list(&|it| (!it.is_observer).then(|| it.peer_address()));
         if voters.is_empty() {
-            return Err("at least one server.N must be a participant".to_owned());
+            let place = self.place_of_servers();
+            return Err(format!("at least one server.N{place} must be a participant"));
         }
         let host = match on_all_addresses || server_line::is_wildcard(&own.host) {
             true if servers.values().any(|it| it.host.contains(':')) => "::",
@@ -154,6 +156,19 @@ impl ZooCfg {
         fill(&mut options.clients, is_complete.then_some(clients));
         Ok(())
     }
+}
+
+/// Reads the `server.N` keys.
+pub(super) fn read_servers(keys: &mut Keys) -> Result<Servers, String> {
+    let mut servers = Servers::new();
+    for (key, value) in keys.with_prefix("server.") {
+        let id = member_id(&key["server.".len()..])
+            .ok_or_else(|| format!("{key}: N in server.N must be a number of 0 or more"))?;
+        if let Some(other) = servers.insert(id, ServerLine::parse(&key, &value)?) {
+            return Err(format!("{} and {key} must have different numbers", other.key));
+        }
+    }
+    Ok(servers)
 }
 
 /// Returns `None` if the file is missing or holds no id.

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 
 use quorate::zookeeper::Word;
 
-use super::server::{self, ListenAddress, Options, existing::STORE_DIR};
+use super::server::{self, ListenAddress, Options, PACKET_BYTES_MAX, existing::STORE_DIR};
 use crate::{ended::Failure, properties};
 pub(crate) use ensemble::read_myid;
 use keys::Keys;
@@ -35,17 +35,26 @@ pub(crate) struct ZooCfg {
 
 impl ZooCfg {
     /// Reads `file` without the keys in `ignored`, and fills in what `flags` leave open.
-    pub(crate) fn read(file: &Path, ignored: &[String], flags: Options) -> Result<Self, Failure> {
+    pub(crate) fn read(
+        file: &Path,
+        ignored: &[String],
+        mut flags: Options,
+    ) -> Result<Self, Failure> {
         let mut keys = Keys::new(properties::read(file)?);
         let dynamic_file = keys.text("dynamicConfigFile").map(PathBuf::from);
         if let Some(dynamic_file) = &dynamic_file {
-            keys.extend(properties::read(dynamic_file)?);
+            let lines = properties::read(dynamic_file)?;
+            // Once the files are merged, an error could not name this one.
+            let is_read =
+                |(key, _): &&(String, String)| !ignored.iter().any(|other| other.trim() == key);
+            let mut alone = Keys::new(lines.iter().filter(is_read).cloned().collect());
+            ensemble::read_servers(&mut alone)
+                .map_err(|why| Failure::in_file(dynamic_file, why))?;
+            keys.extend(lines);
         }
-        let mut cfg =
-            Self::parse(keys, ignored, flags).map_err(|why| Failure::in_file(file, why))?;
-        cfg.options.zoo_cfg.file = Some(file.to_owned());
-        cfg.options.zoo_cfg.dynamic_file = dynamic_file;
-        Ok(cfg)
+        flags.zoo_cfg.file = Some(file.to_owned());
+        flags.zoo_cfg.dynamic_file = dynamic_file;
+        Self::parse(keys, ignored, flags).map_err(|why| Failure::in_file(file, why))
     }
 
     fn parse(mut keys: Keys, ignored: &[String], options: Options) -> Result<Self, String> {
@@ -105,7 +114,14 @@ impl ZooCfg {
         let per_address = keys.parse("maxClientCnxns", keys::connections)?;
         fill(&mut options.connections_of_address, per_address);
         fill(&mut options.connections, keys.property("maxCnxns", keys::connections)?);
-        fill(&mut options.jute_maxbuffer, keys.property("jute.maxbuffer", server::packet_bytes)?);
+        let packet_bytes = keys.property("jute.maxbuffer", server::values::size)?;
+        if let Some(bytes) = packet_bytes.filter(|bytes| *bytes > PACKET_BYTES_MAX) {
+            self.remarks.push(format!(
+                "warning: jute.maxbuffer is {bytes}, but packets are limited to {PACKET_BYTES_MAX} \
+                 bytes: a larger one closes its connection"
+            ));
+        }
+        fill(&mut options.jute_maxbuffer, packet_bytes.map(|bytes| bytes.min(PACKET_BYTES_MAX)));
         fill(&mut options.enforce_quota, keys.boolean("enforceQuota")?);
         let interval = keys.milliseconds("znode.container.checkIntervalMs")?;
         fill(&mut options.container_interval_ms, interval);

@@ -62,6 +62,7 @@ impl ZooCfg {
             keys.parse("DigestAuthenticationProvider.superDigest", server::super_digest)?;
         fill(&mut self.options.super_digest, digest);
         fill(&mut self.options.reconfig, keys.boolean("reconfigEnabled")?);
+        self.read_skip_acl(keys);
         for (key, restricts, why, scope) in SWITCHES {
             if keys.boolean(key)? == Some(restricts) {
                 self.restrict(key, why, scope);
@@ -79,7 +80,40 @@ impl ZooCfg {
         }
         // The prefix `ssl.` includes `ssl.quorum.`, so the latter comes first.
         self.read_quorum_tls(keys, hosts)?;
-        self.read_client_tls(keys)
+        self.read_client_tls(keys)?;
+        self.read_port_unification(keys);
+        Ok(())
+    }
+
+    fn read_skip_acl(&mut self, keys: &mut Keys) {
+        // ZooKeeper takes only this word, so any other leaves the ACLs in force.
+        match keys.text("skipACL").as_deref() {
+            None | Some("" | "no" | "false") => {}
+            Some("yes") => {
+                self.options.zoo_cfg.skips_acls = true;
+                self.remarks.push(SKIPS_ACLS.to_owned());
+            }
+            Some(other) => {
+                self.remarks.push(format!("skipACL: ignored; it must be `yes`, not `{other}`"));
+            }
+        }
+    }
+
+    /// The port stays without TLS if that would lack a restriction. With `secureClientPort`, the
+    /// restriction stops the start.
+    fn read_port_unification(&mut self, keys: &mut Keys) {
+        const KEY: &str = "client.portUnification";
+        if !keys.text(KEY).is_some_and(|text| text.eq_ignore_ascii_case("true")) {
+            return;
+        }
+        let is_for_tls = |restriction: &&Restriction| matches!(restriction.scope, Scope::ClientTls);
+        match self.restrictions.iter().find(is_for_tls) {
+            Some(Restriction { key, why, .. }) => self.remarks.push(format!(
+                "warning: {KEY}: the client port refuses TLS, because {key} cannot be enforced: \
+                 {why}. To accept TLS without this protection, pass --ignore-setting {key}"
+            )),
+            None => self.options.zoo_cfg.unifies_client_port = true,
+        }
     }
 
     fn read_quorum_tls(&mut self, keys: &mut Keys, hosts: Vec<String>) -> Result<(), String> {
@@ -214,6 +248,8 @@ const HARMLESS_TLS_KEYS: [&str; 8] = [
     "sslProvider",
 ];
 
+const SKIPS_ACLS: &str = "warning: skipACL lets every ZooKeeper client read and change all znodes \
+    outside /quorate, and change the membership unless reconfigEnabled is false";
 const NO_SASL: &str = "SASL is not supported; require client certificates with secureClientPort \
     and no clientPort instead";
 const NO_REQUIRED_AUTH: &str = "clients can open a session without authenticating; require client \

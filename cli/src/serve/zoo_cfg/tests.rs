@@ -115,7 +115,7 @@ fn errors_name_the_key() {
         "clientPort=70000",
         "clientPortAddress=a b",
         "tickTime=soon",
-        "jute.maxbuffer=0x7fffffff",
+        "jute.maxbuffer=large",
         "server.x=a:1:2",
         "server.1=a:1",
         "server.1=a:1:2:leader",
@@ -185,4 +185,44 @@ fn a_data_directory_that_has_lost_its_backslashes_is_refused() {
     assert!(error.contains("C:zkdata") && error.contains("use slashes"), "{error}");
     let error = parse("dataLogDir=D:\\log\nclientPort=2181").map(drop).unwrap_err();
     assert!(error.contains("dataLogDir is D:log"), "{error}");
+}
+
+#[test]
+fn a_packet_limit_above_the_maximum_is_lowered_with_a_warning() {
+    let cfg = parse("clientPort=2181\njute.maxbuffer=0x7fffffff").unwrap();
+    assert_eq!(cfg.options.jute_maxbuffer, Some(64 << 20));
+    assert!(
+        cfg.remarks
+            .iter()
+            .any(|remark| remark.starts_with("warning: jute.maxbuffer is 2147483647"))
+    );
+}
+
+#[test]
+fn only_the_word_that_zookeeper_takes_skips_acls() {
+    for (value, skips) in [("yes", true), ("true", false), ("YES", false), ("no", false)] {
+        let cfg = parse(&format!("clientPort=2181\nskipACL={value}")).unwrap();
+        assert_eq!(cfg.options.zoo_cfg.skips_acls, skips, "{value}");
+        assert_eq!(cfg.remarks.iter().any(|remark| remark.contains("skipACL")), value != "no");
+    }
+}
+
+#[test]
+fn an_error_in_the_dynamic_file_names_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().display().to_string().replace('\\', "/");
+    let file = dir.path().join("zoo.cfg");
+    let text = format!("dataDir={data}\nclientPort=2181\ndynamicConfigFile={data}/servers.dynamic");
+    std::fs::write(&file, text).unwrap();
+    std::fs::write(dir.path().join("myid"), "1").unwrap();
+    for lines in [
+        "server.1=a:1",
+        "server.x=a:1:2",
+        "server.1=a:1:2:observer",
+        "server.2=a:1:2\nserver.3=b:1:2",
+    ] {
+        std::fs::write(dir.path().join("servers.dynamic"), lines).unwrap();
+        let error = ZooCfg::read(&file, &[], Options::default()).unwrap_err().to_string();
+        assert!(error.contains("servers.dynamic"), "{lines}: {error}");
+    }
 }

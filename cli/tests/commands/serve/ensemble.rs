@@ -120,7 +120,6 @@ fn a_server_that_is_only_listed_names_the_commands_that_add_it() {
     [1, 2].into_iter().for_each(|n| servers.start(n, &servers.lines(&[1, 2]), &[]));
     servers.wait_for_voters(&[1, 2]);
     servers.start(3, &servers.lines(&[1, 2, 3]), &[]);
-    let [_, one, two, ..] = &servers.peers;
-    servers.wait_for_log(3, &format!("`--join 1={one},2={two}`"));
+    servers.wait_for_log(3, "have a cluster already: joining it");
     servers.wait_for_log(3, "quorate members add 3");
 }

@@ -11,9 +11,17 @@ fn the_http_port_serves_metrics_and_probes() {
     let get = |path: &str| exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
     wait::until("the reason", || get("/ready").contains("to bootstrap the cluster"));
     assert!(get("/ready").starts_with("HTTP/1.1 503") && get("/alive").starts_with("HTTP/1.1 200"));
+    assert!(get("/metrics").contains("\nznode_count 1\n"), "it needs no leader");
     servers.start(2, &lines, &[]);
     wait::until("readiness", || get("/ready?verbose").starts_with("HTTP/1.1 200"));
     wait::until("the metric", || get("/metrics").contains("quorate_has_leader{member=\"1\"} 1"));
+    let metrics = get("/metrics");
+    for sample in
+        ["znode_count 4", "quorum_size 2", "num_alive_connections 0", "readlatency_count 0"]
+    {
+        assert!(metrics.lines().any(|line| line == sample), "{sample}: {metrics}");
+    }
+    assert!(!metrics.contains("\nversion ") && !metrics.contains("\nserver_state "), "{metrics}");
     assert!(get("/other").starts_with("HTTP/1.1 404"));
     assert!(exchange(port, "\0\r\n\r\n").starts_with("HTTP/1.1 400"));
 }

@@ -4,6 +4,7 @@
 mod data;
 mod ensemble;
 mod founding;
+mod growth;
 mod http;
 // It uses signals and `ulimit`.
 #[cfg(unix)]

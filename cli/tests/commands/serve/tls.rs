@@ -89,3 +89,36 @@ fn a_byte_order_mark_in_a_secret_is_reported() {
     servers.wait_for_log(1, "byte order mark");
     servers.wait_for(1, &["--secret-file", &secret, "ls"], "zookeeper");
 }
+
+#[test]
+fn a_server_that_lists_itself_as_a_wildcard_does_not_expect_to_be_refused() {
+    let mut servers = Servers::new();
+    let authority = Authority::new();
+    let secure = format!("sslQuorum=true\n{}", stores(&authority, "localhost", "ssl.quorum."));
+    let lines = servers.lines(&[1]).replace("127.0.0.1", "0.0.0.0");
+    servers.start(1, &(lines + &secure), &[]);
+    servers.wait_for_voters(&[1]);
+    assert!(!servers.log(1).contains("peers will refuse"), "{}", servers.log(1));
+}
+
+#[test]
+fn a_unified_port_warns_and_never_serves_tls_without_a_restriction() {
+    let mut servers = Servers::new();
+    let authority = Authority::new();
+    let usable = stores(&authority, "localhost", "ssl.");
+    for (keys, warning, takes_tls) in [
+        (usable.clone(), "lets clients choose", true),
+        (usable + "ssl.crl=true", "refuses TLS, because ssl.crl", false),
+        (String::new(), "refuses TLS: client.portUnification requires", false),
+    ] {
+        servers.start(1, &format!("client.portUnification=true\n{keys}"), &[]);
+        servers.wait_for_voters(&[1]);
+        servers.wait_for_log(1, warning);
+        // The response to a damaged handshake is an alert.
+        let mut socket = TcpStream::connect(("127.0.0.1", servers.clients[1])).unwrap();
+        socket.write_all(&[0x16, 3, 1, 0, 4, 1, 0, 0, 0]).unwrap();
+        let mut response = Vec::new();
+        let _ = socket.read_to_end(&mut response);
+        assert_eq!(response.first() == Some(&0x15), takes_tls, "{keys}");
+    }
+}

@@ -31,8 +31,12 @@ pub(super) enum Message {
     Lease(Lease),
     /// From the holder: a signal to forward.
     Signal(Signal),
-    /// From the holder: the terminal has sent SIGINT or SIGQUIT to the job.
-    Interrupted,
+    /// From the holder: it is about to stop, as after Ctrl-Z.
+    Suspend,
+    /// From the holder: it runs again. It has not stopped if no shell could continue it.
+    Resume { has_stopped: bool },
+    /// From the holder: a process in its group has tried to use the terminal.
+    TerminalWanted,
     /// From the supervisor: no process is left, and the command exited with this status.
     Exited(ExitStatus),
     /// From the supervisor: no process is left, because the lease was about to expire.
@@ -44,6 +48,15 @@ pub(super) struct Channel {
     socket: BufReader<UnixStream>,
     /// The received part of the next line.
     line: Vec<u8>,
+}
+
+/// A further handle for sending. A message is one short write, so two senders never mix theirs.
+pub(super) struct Sender(UnixStream);
+
+impl Sender {
+    pub(super) fn send(&self, message: Message) -> io::Result<()> {
+        (&self.0).write_all(message.encode().as_bytes())
+    }
 }
 
 impl Channel {
@@ -93,6 +106,10 @@ impl Channel {
         self.socket.get_ref().write_all(message.encode().as_bytes())
     }
 
+    pub(super) fn sender(&self) -> io::Result<Sender> {
+        self.socket.get_ref().try_clone().map(Sender)
+    }
+
     /// Returns the next message, if one has arrived. Fails once the other process has exited.
     pub(super) fn receive(&mut self) -> io::Result<Option<Message>> {
         match self.socket.read_until(b'\n', &mut self.line) {
@@ -111,7 +128,9 @@ impl Message {
                 format!("lease {} {}\n", terminate_at.as_millis(), kill_at.as_millis())
             }
             Self::Signal(signal) => format!("signal {}\n", signal.as_raw()),
-            Self::Interrupted => "interrupted\n".to_owned(),
+            Self::Suspend => "suspend\n".to_owned(),
+            Self::Resume { has_stopped } => format!("resume {has_stopped}\n"),
+            Self::TerminalWanted => "terminal\n".to_owned(),
             Self::Exited(status) => format!("exited {}\n", status.into_raw()),
             Self::Expired => "expired\n".to_owned(),
         }
@@ -124,7 +143,9 @@ impl Message {
                 Self::Lease(Lease { terminate_at: time(terminate_at)?, kill_at: time(kill_at)? })
             }
             ["signal", number] => Self::Signal(Signal::from_named_raw(number.parse().ok()?)?),
-            ["interrupted"] => Self::Interrupted,
+            ["suspend"] => Self::Suspend,
+            ["resume", has_stopped] => Self::Resume { has_stopped: has_stopped.parse().ok()? },
+            ["terminal"] => Self::TerminalWanted,
             ["exited", status] => Self::Exited(ExitStatus::from_raw(status.parse().ok()?)),
             ["expired"] => Self::Expired,
             _ => return None,
@@ -145,7 +166,9 @@ mod tests {
         let messages = [
             Message::Lease(lease),
             Message::Signal(Signal::HUP),
-            Message::Interrupted,
+            Message::Suspend,
+            Message::Resume { has_stopped: true },
+            Message::TerminalWanted,
             Message::Exited(ExitStatus::from_raw(7 << 8)),
             Message::Expired,
         ];

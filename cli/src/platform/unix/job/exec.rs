@@ -38,6 +38,9 @@ impl Exec {
                 return Failure::not_run(125, "the process that held the lock has exited");
             }
         }
+        if let Err(error) = super::suspension::unblock() {
+            return Failure::not_run(125, error);
+        }
         let Some((program, arguments)) = self.command.split_first() else {
             return Failure::usage("no command was given");
         };

@@ -3,7 +3,7 @@
 //! ```text
 //! holder: has the session, and receives signals
 //!   supervisor: has the lease deadline, and adopts orphaned processes
-//!     the command, and its descendants
+//!     the command, and its descendants: a process group that can borrow the terminal
 //! ```
 //!
 //! The supervisor ends the job if the holder is stopped or killed. On Linux, the holder does the
@@ -13,14 +13,17 @@ mod channel;
 mod descendants;
 mod exec;
 mod lease;
+mod processes;
 mod relay;
 mod signals;
 mod supervisor;
+mod suspension;
+mod terminal;
 
 use std::{
     env,
     ffi::OsString,
-    io::{self, IsTerminal as _},
+    io,
     os::{fd::OwnedFd, unix::process::CommandExt as _},
     path::PathBuf,
     process::{Child, Command, ExitStatus},
@@ -35,6 +38,7 @@ pub(crate) use exec::Exec;
 pub(crate) use lease::Lease;
 pub(crate) use signals::Signals;
 pub(crate) use supervisor::Supervise;
+use suspension::Suspension;
 
 /// The reason why a job ended.
 pub(crate) enum Exit {
@@ -49,8 +53,7 @@ pub(crate) struct Job {
     supervisor: Child,
     channel: Channel,
     descendants: Option<Descendants>,
-    /// Whether the job is in the holder's process group, to which the terminal sends signals.
-    shares_group: bool,
+    suspension: Suspension,
     /// Whether the supervisor has reported that no process is left.
     finished: bool,
 }
@@ -62,30 +65,25 @@ impl Job {
         token: u64,
         lease: Lease,
         grace: Duration,
+        signals: &Signals,
     ) -> io::Result<Self> {
         static WARNED: Once = Once::new();
         let descendants = Descendants::track();
         if descendants.is_none() && cfg!(target_os = "linux") {
             WARNED.call_once(|| crate::print::note(NO_PROC));
         }
-        // Only the foreground process group can read from a terminal. Without `descendants`, a
-        // separate group is the only way to reach the whole job, so only input takes precedence.
-        let shares_group =
-            io::stdin().is_terminal() || descendants.is_some() && signals::has_terminal();
         let (channel, remote) = Channel::pair()?;
         channel.send_stdin()?;
         channel.send(Message::Lease(lease))?;
         let mut supervisor = internal_command("supervise")?;
         supervisor.arg(format!("--grace-ms={}", grace.as_millis().min(u64::MAX.into())));
-        if shares_group {
-            // The supervisor leaves the group after it has started the command there.
-            supervisor.arg("--share-group");
-        } else {
-            supervisor.process_group(0);
-        }
+        supervisor.process_group(0);
         supervisor.arg("--").args(command).env("QUORATE_TOKEN", token.to_string());
+        let sender = channel.sender()?;
         let supervisor = supervisor.stdin(OwnedFd::from(remote)).spawn()?;
-        Ok(Self { supervisor, channel, descendants, shares_group, finished: false })
+        let suspension = signals.suspension.clone();
+        suspension.set_job(Some(sender));
+        Ok(Self { supervisor, channel, descendants, suspension, finished: false })
     }
 
     /// Passes on renewals of the lease and signals, until all processes of the job have exited.
@@ -107,11 +105,8 @@ impl Job {
             if lease.differs_from(sent) && self.channel.send(Message::Lease(lease)).is_ok() {
                 sent = lease;
             }
-            for received in signals.take() {
-                let _ = self.channel.send(match received.from_keyboard && self.shares_group {
-                    true => Message::Interrupted,
-                    false => Message::Signal(received.signal),
-                });
+            for signal in signals.take() {
+                let _ = self.channel.send(Message::Signal(signal));
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -130,10 +125,9 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        if self.finished {
-            return;
-        }
+        self.suspension.set_job(None);
         match &self.descendants {
+            _ if self.finished => {}
             // These include the supervisor.
             Some(descendants) => descendants.kill(),
             None => {
@@ -141,6 +135,7 @@ impl Drop for Job {
                 let _ = self.supervisor.wait();
             }
         }
+        terminal::reclaim();
     }
 }
 

@@ -1,39 +1,54 @@
 //! The signals that the holder forwards to its job.
 
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
+    process::{Command, Stdio},
     sync::Arc,
 };
 
 use rustix::process::Signal;
-use signal_hook::iterator::{SignalsInfo, exfiltrator::WithRawSiginfo};
+
+use super::{suspension::Suspension, terminal};
 
 /// The handlers of the forwarded signals. They prevent the default action, which ends the process.
+pub(super) struct Handlers(signal_hook::iterator::Signals);
+
+/// The signals of the holder.
 pub(crate) struct Signals {
-    pending: SignalsInfo<WithRawSiginfo>,
+    handlers: Handlers,
+    pub(super) suspension: Suspension,
     /// Whether SIGHUP means that the terminal was closed. Otherwise it requests a reload.
     has_terminal: bool,
     stopping: bool,
 }
 
-pub(super) struct Received {
-    pub(super) signal: Signal,
-    /// Whether a terminal has sent the signal to its whole foreground process group.
-    pub(super) from_keyboard: bool,
-}
-
-impl Signals {
-    pub(crate) fn install() -> io::Result<Self> {
+impl Handlers {
+    pub(super) fn install() -> io::Result<Self> {
         // If SIGCHLD is inherited as ignored, the exit status of a child is discarded.
         signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default())?;
         // A handler would undo `nohup`: the job inherits only ignored signals.
-        let ignored = ignored_signals();
-        let others = [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
-        let others = others.into_iter().filter(|it| ignored & (1 << (it.as_raw() - 1)) == 0);
+        let ignored = ignored_by_proc().unwrap_or_else(ignored_by_shell);
+        let others = OPTIONAL.into_iter().map(|(signal, _)| signal);
+        let others = others.filter(|signal| !ignored.contains(signal));
         let handled = [Signal::TERM, Signal::INT].into_iter().chain(others).map(Signal::as_raw);
-        let pending = SignalsInfo::new(handled)?;
-        Ok(Self { pending, has_terminal: has_terminal(), stopping: false })
+        signal_hook::iterator::Signals::new(handled).map(Self)
+    }
+
+    /// Returns the signals that have arrived since the last call.
+    pub(super) fn take(&mut self) -> Vec<Signal> {
+        self.0.pending().filter_map(Signal::from_named_raw).collect()
+    }
+}
+
+impl Signals {
+    /// Calls `prepare`, which may start the first threads of the process and can still be
+    /// interrupted, and installs the handlers.
+    pub(crate) fn install<T>(prepare: impl FnOnce() -> T) -> io::Result<(Self, T)> {
+        let suspension = Suspension::start()?;
+        let prepared = prepare();
+        let handlers = Handlers::install()?;
+        let has_terminal = terminal::exists();
+        Ok((Self { handlers, suspension, has_terminal, stopping: false }, prepared))
     }
 
     /// Returns whether a signal has asked this process to stop. Discards the pending signals, so it
@@ -44,15 +59,12 @@ impl Signals {
     }
 
     /// Returns the signals that have arrived since the last call.
-    pub(super) fn take(&mut self) -> Vec<Received> {
-        let mut received = Vec::new();
-        for info in self.pending.pending() {
-            let Some(signal) = Signal::from_named_raw(info.si_signo) else { continue };
-            self.stopping |= is_stop_request(signal) || signal == Signal::HUP && self.has_terminal;
-            let from_keyboard =
-                matches!(signal, Signal::INT | Signal::QUIT) && info.si_code == SI_KERNEL;
-            received.push(Received { signal, from_keyboard });
-        }
+    pub(super) fn take(&mut self) -> Vec<Signal> {
+        let received = self.handlers.take();
+        let stops = |signal: &Signal| {
+            is_stop_request(*signal) || *signal == Signal::HUP && self.has_terminal
+        };
+        self.stopping |= received.iter().any(stops);
         received
     }
 }
@@ -62,17 +74,37 @@ pub(super) fn is_stop_request(signal: Signal) -> bool {
     matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
 }
 
-/// Returns whether this process has a controlling terminal.
-pub(super) fn has_terminal() -> bool {
-    File::open("/dev/tty").is_ok()
+/// Returns the optional signals that are ignored, if the system reports them. This needs no shell,
+/// which a container may lack.
+fn ignored_by_proc() -> Option<Vec<Signal>> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
+    let optional = OPTIONAL.into_iter().map(|(signal, _)| signal);
+    Some(optional.filter(|signal| mask & (1 << (signal.as_raw() - 1)) != 0).collect())
 }
 
-/// Returns the mask of the ignored signals, or 0 if the system does not report it.
-fn ignored_signals() -> u128 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+/// Returns the optional signals that are ignored. Reading a disposition needs unsafe code, but
+/// POSIX lets no script trap a signal that was ignored when its shell started.
+fn ignored_by_shell() -> Vec<Signal> {
+    const SCRIPT: &str = r#"for name; do trap "echo $name" $name; kill -s $name $$; done"#;
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", SCRIPT, "sh"]).args(OPTIONAL.map(|(_, name)| name)).env_clear();
+    let output = shell.stdin(Stdio::null()).stderr(Stdio::null()).output();
+    let Some(output) = output.ok().filter(|output| output.status.success()) else {
+        return Vec::new();
+    };
+    let trapped = String::from_utf8_lossy(&output.stdout);
+    let ignored =
+        OPTIONAL.into_iter().filter(|(_, name)| !trapped.lines().any(|line| line == *name));
+    ignored.map(|(signal, _)| signal).collect()
 }
 
-/// The `si_code` of a signal that Linux itself has sent.
-const SI_KERNEL: i32 = 0x80;
+/// The signals that are forwarded unless they are ignored, with their names in a shell.
+const OPTIONAL: [(Signal, &str); 5] = [
+    (Signal::HUP, "HUP"),
+    (Signal::QUIT, "QUIT"),
+    (Signal::USR1, "USR1"),
+    (Signal::USR2, "USR2"),
+    (Signal::ALARM, "ALRM"),
+];

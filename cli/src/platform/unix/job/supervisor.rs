@@ -2,29 +2,20 @@
 //! the holder exits.
 
 use std::{
-    env,
-    ffi::OsString,
-    io,
-    os::unix::process::{CommandExt as _, ExitStatusExt as _},
-    process::{self, ExitStatus},
-    thread,
-    time::Duration,
+    env, ffi::OsString, io, os::unix::process::CommandExt as _, process, thread, time::Duration,
 };
 
 use clap::Args;
-use rustix::{
-    io::Errno,
-    process::{
-        Pid, Signal, WaitOptions, getpgid, kill_process, kill_process_group, setpgid,
-        test_kill_process_group, wait,
-    },
-};
+use rustix::process::{Pid, Signal, setpgid};
 
 use super::{
-    Channel, Descendants, Lease, Message, POLL_INTERVAL, Signals, internal_command,
+    Channel, Descendants, Lease, Message, POLL_INTERVAL, internal_command,
     lease::now,
+    processes::Processes,
     relay::{BROADCAST_TIME, Decision, Relay},
-    signals::is_stop_request,
+    signals::{Handlers, is_stop_request},
+    suspension,
+    terminal::Terminal,
 };
 use crate::ended::Failure;
 
@@ -33,9 +24,9 @@ pub(crate) struct Supervise {
     /// Time that the remaining processes have to exit after the command or the holder has exited
     #[arg(long)]
     grace_ms: u64,
-    /// Run the command in the holder's process group
-    #[arg(long)]
-    share_group: bool,
+    /// No effect; a holder of release 0.4 passes it if the program was replaced while it ran
+    #[arg(long = "share-group")]
+    _share_group: bool,
     /// Command to run
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -48,7 +39,9 @@ impl Supervise {
 
     fn supervise(&self) -> io::Result<()> {
         // Survive signals that are sent to all processes of a service. See `Relay`.
-        let mut signals = Signals::install()?;
+        suspension::block()?;
+        setpgid(None, None)?;
+        let mut signals = Handlers::install()?;
         let mut channel = Channel::from_stdin()?;
         let stdin = channel.receive_stdin()?;
         let lease = match channel.receive()? {
@@ -58,14 +51,10 @@ impl Supervise {
         let descendants = Descendants::track();
         let mut command = internal_command("supervised")?;
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
-        if !self.share_group {
-            command.process_group(0);
-        }
+        command.process_group(0);
         let pid = Pid::from_child(&command.stdin(stdin).spawn()?);
         // Close this copy of the job's input, so that a writer notices when the job closes it.
         drop(command);
-        // Leave the holder's group, which is stopped as a whole by Ctrl-Z.
-        setpgid(None, None)?;
         // These may have been sent before the command existed.
         signals.take();
         let mut supervisor = Supervisor {
@@ -73,7 +62,10 @@ impl Supervise {
             relay: Relay::default(),
             withheld: None,
             is_under_systemd: env::var_os("INVOCATION_ID").is_some(),
-            processes: Processes { pid, own_group: !self.share_group, descendants, status: None },
+            processes: Processes::new(pid, descendants),
+            echoes: Vec::new(),
+            had_terminal: false,
+            awaits_terminal: false,
             lease,
             grace: Duration::from_millis(self.grace_ms),
             grace_start: None,
@@ -89,12 +81,18 @@ impl Supervise {
 }
 
 struct Supervisor {
-    signals: Signals,
+    signals: Handlers,
     relay: Relay,
     /// A request to stop that the job is assumed to have received directly, and its time.
     withheld: Option<(Signal, Duration)>,
     is_under_systemd: bool,
     processes: Processes,
+    /// The signals from the keyboard that were passed on to the holder, which will report them.
+    echoes: Vec<Signal>,
+    /// Whether the job has had the terminal since the signals were last taken.
+    had_terminal: bool,
+    /// Whether the job has stopped because it needs the terminal in the background.
+    awaits_terminal: bool,
     lease: Lease,
     grace: Duration,
     /// The time at which the command or the holder exited.
@@ -111,12 +109,16 @@ impl Supervisor {
     /// Returns the message for the holder once no process is left.
     fn run(&mut self, channel: &mut Channel) -> Message {
         loop {
-            if let Some(status) = self.processes.reap() {
+            // In this order, a Ctrl-C that has ended the command still reaches the holder.
+            let status = self.processes.reap();
+            self.take_signals();
+            if let Some(status) = status {
                 return if self.expired { Message::Expired } else { Message::Exited(status) };
             }
             let has_holder = self.receive(channel).is_ok();
             self.relay_signals();
-            if !has_holder || self.processes.status.is_some() {
+            self.handle_stop();
+            if !has_holder || !self.processes.is_command_running() {
                 self.grace_start.get_or_insert_with(now);
             }
             self.enforce_deadlines();
@@ -128,19 +130,84 @@ impl Supervisor {
         while let Some(message) = channel.receive()? {
             match message {
                 Message::Lease(lease) => self.lease = lease,
-                Message::Signal(signal) => self.relay.holder_received(signal, now()),
-                Message::Interrupted => self.interrupted = true,
+                Message::Signal(signal) => {
+                    match self.echoes.iter().position(|own| *own == signal) {
+                        Some(at) => {
+                            self.echoes.remove(at);
+                        }
+                        None => self.relay.holder_received(signal, now()),
+                    }
+                }
+                Message::Suspend => {
+                    self.processes.terminal.iter_mut().for_each(Terminal::take_back);
+                    self.processes.signal_group(Signal::TSTP);
+                }
+                Message::Resume { has_stopped } => self.resume(has_stopped),
+                Message::TerminalWanted => self.return_terminal(),
                 Message::Exited(_) | Message::Expired => {}
             }
         }
         Ok(())
     }
 
+    fn take_signals(&mut self) {
+        for signal in self.signals.take() {
+            let terminal = self.processes.terminal.as_ref().filter(|_| self.had_terminal);
+            match terminal.filter(|_| matches!(signal, Signal::INT | Signal::QUIT)) {
+                // The keyboard has reached only the job, but a script or `lead` must end too.
+                Some(terminal) => {
+                    terminal.signal_holder_group(signal);
+                    self.interrupted = true;
+                    self.echoes.push(signal);
+                }
+                None => self.relay.supervisor_received(signal, now()),
+            }
+        }
+        self.had_terminal = self.processes.terminal.as_ref().is_some_and(Terminal::is_lent);
+    }
+
+    /// Gives the terminal to a job that has stopped for it, or stops the holder's group too.
+    fn handle_stop(&mut self) {
+        let stopped_by = self.processes.take_stop();
+        let Some((signal, terminal)) = stopped_by.zip(self.processes.terminal.as_mut()) else {
+            return;
+        };
+        match signal {
+            Signal::TTIN | Signal::TTOU if terminal.lend() => {
+                self.had_terminal = true;
+                self.processes.signal_group(Signal::CONT);
+            }
+            Signal::TTIN | Signal::TTOU => {
+                self.awaits_terminal = true;
+                terminal.signal_holder_group(Signal::TSTP);
+            }
+            Signal::TSTP if terminal.is_lent() => {
+                terminal.take_back();
+                terminal.signal_holder_group(Signal::TSTP);
+            }
+            _ => {}
+        }
+    }
+
+    fn resume(&mut self, has_stopped: bool) {
+        if std::mem::take(&mut self.awaits_terminal) && !has_stopped {
+            // No shell will ever bring the holder to the foreground. The kernel sends the same
+            // signals to a stopped job that has lost its shell.
+            self.processes.signal_group(Signal::HUP);
+        }
+        self.processes.signal_group(Signal::CONT);
+    }
+
+    /// Handles a process of the holder's group that has stopped for the terminal.
+    fn return_terminal(&mut self) {
+        let Some(terminal) = &mut self.processes.terminal else { return };
+        terminal.take_back();
+        let signal = if terminal.is_with_holder() { Signal::CONT } else { Signal::TSTP };
+        terminal.signal_holder_group(signal);
+    }
+
     fn relay_signals(&mut self) {
         let now = now();
-        for received in self.signals.take() {
-            self.relay.supervisor_received(received.signal, now);
-        }
         while let Some(decision) = self.relay.decide(now) {
             match decision {
                 Decision::Forward(signal) if is_stop_request(signal) => self.stop(signal),
@@ -170,7 +237,7 @@ impl Supervisor {
         } else {
             BROADCAST_TIME.min(self.grace / 2)
         };
-        let is_running = self.processes.status.is_none();
+        let is_running = self.processes.is_command_running();
         let is_expiring = self.lease.must_terminate();
         self.expired |= is_expiring && is_running;
         let overdue = self
@@ -197,89 +264,6 @@ impl Supervisor {
             self.terminated = true;
         } else {
             self.interrupted = true;
-        }
-    }
-}
-
-/// The processes of a job.
-struct Processes {
-    /// The id of the command.
-    pid: Pid,
-    /// Whether the command was started in a new process group.
-    own_group: bool,
-    descendants: Option<Descendants>,
-    /// The exit status of the command, once it has been reaped.
-    status: Option<ExitStatus>,
-}
-
-impl Processes {
-    /// Reaps the children that have exited. Returns the command's status if no process is left.
-    fn reap(&mut self) -> Option<ExitStatus> {
-        loop {
-            match wait(WaitOptions::NOHANG) {
-                // An adopted process may reuse the command's id.
-                Ok(Some((pid, status))) if pid == self.pid && self.status.is_none() => {
-                    self.status = Some(ExitStatus::from_raw(status.as_raw()));
-                }
-                Ok(Some(_)) => {}
-                Err(Errno::CHILD) => break,
-                Ok(None) | Err(_) => return None,
-            }
-        }
-        // Orphans that this process has not adopted can be found only through their group.
-        let has_orphans = self.descendants.is_none()
-            && self.own_group
-            && test_kill_process_group(self.pid).is_ok();
-        self.status.filter(|_| !has_orphans)
-    }
-
-    fn signal_command(&self, signal: Signal) {
-        if self.status.is_none() {
-            let _ = kill_process(self.pid, signal);
-        }
-    }
-
-    /// Sends the signals to every process. One that has exited or is not ours is skipped.
-    fn signal_all(&self, signals: &[Signal]) {
-        let listed = self.descendants.as_ref().map(Descendants::list);
-        // A process that keeps forking is faster than the listing, but cannot escape its group.
-        if signals.contains(&Signal::KILL) {
-            kill_group_of_job(self.pid, listed.as_deref().unwrap_or_default());
-        }
-        for &signal in signals {
-            match &listed {
-                Some(pids) => pids.iter().for_each(|&pid| {
-                    let _ = kill_process(pid, signal);
-                }),
-                None if self.own_group => {
-                    let _ = kill_process_group(self.pid, signal);
-                }
-                None => self.signal_command(signal),
-            }
-        }
-    }
-}
-
-/// Kills `group` if a process of `job` is in it. Otherwise its id may belong to an unrelated group.
-fn kill_group_of_job(group: Pid, job: &[Pid]) {
-    if job.iter().any(|&pid| getpgid(Some(pid)) == Ok(group)) {
-        let _ = kill_process_group(group, Signal::KILL);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_group_is_killed_only_while_the_job_has_a_process_in_it() {
-        for (is_in_job, cause) in [(true, Signal::KILL), (false, Signal::TERM)] {
-            let mut child =
-                process::Command::new("sleep").arg("60").process_group(0).spawn().unwrap();
-            let group = Pid::from_child(&child);
-            kill_group_of_job(group, &[if is_in_job { group } else { rustix::process::getpid() }]);
-            let _ = kill_process(group, Signal::TERM);
-            assert_eq!(child.wait().unwrap().signal(), Some(cause.as_raw()));
         }
     }
 }

@@ -1,0 +1,87 @@
+//! Ctrl-Z and the other signals for job control, which must stop the job together with the holder.
+//!
+//! They are blocked and taken by a thread. A handler could stop the holder only with SIGSTOP, even
+//! where no shell would ever continue it. The supervisor inherits the mask, and so never stops.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
+
+use nix::sys::signal::{SigSet, Signal, raise};
+
+use super::{
+    POLL_INTERVAL,
+    channel::{Message, Sender},
+};
+
+/// The holder's handle to the thread.
+#[derive(Clone, Default)]
+pub(super) struct Suspension {
+    /// The channel to the supervisor, while a job runs.
+    job: Arc<Mutex<Option<Sender>>>,
+}
+
+impl Suspension {
+    /// Starts the thread. No other thread may exist yet, because it would lack the mask.
+    pub(super) fn start() -> io::Result<Self> {
+        block()?;
+        let continued = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register(Signal::SIGCONT as i32, Arc::clone(&continued))?;
+        let suspension = Self::default();
+        let own = suspension.clone();
+        let run = move || {
+            while let Ok(signal) = signals().wait() {
+                own.handle(signal, &continued);
+            }
+        };
+        thread::Builder::new().name("quorate-suspension".into()).spawn(run)?;
+        Ok(suspension)
+    }
+
+    pub(super) fn set_job(&self, job: Option<Sender>) {
+        *self.job.lock().unwrap_or_else(PoisonError::into_inner) = job;
+    }
+
+    fn handle(&self, signal: Signal, continued: &AtomicBool) {
+        // Another process of the holder's group has touched the terminal, which the job may have.
+        if signal != Signal::SIGTSTP && self.send(Message::TerminalWanted) {
+            return;
+        }
+        self.send(Message::Suspend);
+        continued.store(false, Ordering::Release);
+        let only = SigSet::from(signal);
+        // This returns when the process continues, or at once if its group is orphaned.
+        let _ = only.thread_unblock().and_then(|()| raise(signal));
+        let _ = only.thread_block();
+        if !continued.load(Ordering::Acquire) {
+            // The handler may be running on another thread.
+            thread::sleep(POLL_INTERVAL);
+        }
+        self.send(Message::Resume { has_stopped: continued.load(Ordering::Acquire) });
+    }
+
+    /// Returns whether a job runs.
+    fn send(&self, message: Message) -> bool {
+        let job = self.job.lock().unwrap_or_else(PoisonError::into_inner);
+        job.as_ref().is_some_and(|sender| sender.send(message).is_ok())
+    }
+}
+
+/// Blocks the signals for job control in this thread, and in those that it starts.
+pub(super) fn block() -> io::Result<()> {
+    Ok(signals().thread_block()?)
+}
+
+/// Undoes [`block`], which a program would otherwise inherit.
+pub(super) fn unblock() -> io::Result<()> {
+    Ok(signals().thread_unblock()?)
+}
+
+fn signals() -> SigSet {
+    [Signal::SIGTSTP, Signal::SIGTTIN, Signal::SIGTTOU].into_iter().collect()
+}

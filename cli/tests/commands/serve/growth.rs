@@ -1,0 +1,123 @@
+//! ZooKeeper's procedures for growing an ensemble. `tests/interop/growth.py` compares them.
+
+use quorate::zookeeper::proto::{ConnectRequest, ReconfigRequest, Request, Response};
+
+use super::*;
+
+const SETTINGS: &str = "reconfigEnabled=true\nstandaloneEnabled=false\nskipACL=yes\n";
+
+impl Servers {
+    fn line(&self, n: usize, role: &str) -> String {
+        format!("server.{n}={}:0:{role};127.0.0.1:{}", self.peers[n], self.clients[n])
+    }
+
+    /// Starts a server that lists these servers and their roles.
+    fn start_with(&mut self, n: usize, listed: &[(usize, &str)]) {
+        let lines: String = listed.iter().map(|(n, role)| self.line(*n, role) + "\n").collect();
+        self.start(n, &format!("{SETTINGS}{lines}"), &[]);
+    }
+
+    /// Sends a `reconfig` to server 1, without credentials.
+    fn reconfig(&self, joining: &str, leaving: &str) -> String {
+        let mut socket = TcpStream::connect(("127.0.0.1", self.clients[1])).unwrap();
+        let mut call = |packet: &[u8]| {
+            let mut length = (packet.len() as u32).to_be_bytes();
+            socket.write_all(&[&length[..], packet].concat()).unwrap();
+            socket.read_exact(&mut length).unwrap();
+            let mut response = vec![0; u32::from_be_bytes(length) as usize];
+            socket.read_exact(&mut response).unwrap();
+            response
+        };
+        let mut packet = Vec::new();
+        ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: 0,
+            timeout: 40_000,
+            session: 0,
+            password: Some(&[0; 16]),
+            read_only: None,
+        }
+        .encode(&mut packet);
+        call(&packet);
+        let request =
+            Request::Reconfig(ReconfigRequest { joining, leaving, members: "", config_id: -1 });
+        packet.clear();
+        request.encode(1, &mut packet);
+        wait::until_ok("the reconfig", || {
+            let response = call(&packet);
+            match Response::decode(Some(request.op()), &response).unwrap() {
+                (_, Response::Node(node)) => {
+                    Ok(String::from_utf8(node.data.unwrap().to_vec()).unwrap())
+                }
+                // NewConfigNoQuorum and ReconfigInProgress.
+                (header, _) if [-13, -14].contains(&header.err) => Err(header.err),
+                (header, _) => {
+                    panic!("{header:?} for {joining:?} and {leaving:?}: {}", self.log(1))
+                }
+            }
+        })
+    }
+}
+
+const ONE: (usize, &str) = (1, "participant");
+
+fn first_server() -> Servers {
+    let mut servers = Servers::new();
+    servers.start_with(1, &[ONE]);
+    servers.wait_for_voters(&[1]);
+    servers.wait_for_log(1, "warning: skipACL");
+    servers
+}
+
+#[test]
+fn a_joiner_may_list_itself_in_either_role() {
+    let mut servers = first_server();
+    servers.start_with(2, &[ONE, (2, "participant")]);
+    servers.wait_for_log(2, "joining it");
+    assert!(!exchange(servers.clients[2], "srvr").contains("Mode"));
+    servers.reconfig(&servers.line(2, "participant"), "");
+    servers.start_with(3, &[ONE, (2, "participant"), (3, "observer")]);
+    servers.reconfig(&servers.line(3, "participant"), "");
+    servers.wait_for_voters(&[1, 2, 3]);
+
+    // This one is added before it starts.
+    servers.reconfig(&servers.line(4, "observer"), "");
+    servers.start_with(4, &[ONE, (2, "participant"), (3, "participant"), (4, "participant")]);
+    servers.wait_for_mode(4, &["observer"]);
+}
+
+#[test]
+fn an_observer_is_promoted_by_removing_and_adding_its_number() {
+    let mut servers = Servers::new();
+    let listed = [ONE, (2, "observer")];
+    [1, 2].into_iter().for_each(|n| servers.start_with(n, &listed));
+    servers.wait_for_mode(2, &["observer"]);
+    assert!(!servers.reconfig("", "2").contains(&servers.peers[2]));
+    servers.wait_for_log(2, "waiting to be added as an observer");
+    assert!(servers.path("2/quorate/removed/MANIFEST").exists());
+    let status = servers.run(1, &["get", "/zookeeper/config"]);
+    assert!(
+        !String::from_utf8_lossy(&status.stdout).contains(&servers.peers[2]),
+        "it stays removed"
+    );
+    servers.reconfig(&servers.line(2, "participant"), "");
+    servers.wait_for_voters(&[1, 2]);
+
+    // The number still names the server, also while that is down.
+    assert!(!servers.reconfig("", "2").contains(&servers.peers[2]));
+    servers.kill(2);
+    servers.reconfig(&servers.line(2, "observer"), "");
+    servers.start_with(2, &listed);
+    servers.wait_for_mode(2, &["observer"]);
+    servers.reconfig(&servers.line(2, "participant"), "");
+    servers.wait_for_voters(&[1, 2]);
+}
+
+#[test]
+fn skip_acl_leaves_the_member_port_closed() {
+    let servers = first_server();
+    let mut command = quorate();
+    let output =
+        command.args(["--connect", &servers.peers[1], "members", "add", "2"]).output().unwrap();
+    assert!(!output.status.success() && stderr(&output).contains("superuser"), "{output:?}");
+}

@@ -1,0 +1,179 @@
+//! `lock` and `lead` below an interactive shell, on a terminal.
+#![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
+
+use std::{
+    fs::File,
+    io::{Read as _, Write as _},
+    process::{Child, Command},
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use rustix::{
+    fs::{Mode, OFlags},
+    pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
+};
+use testkit::wait;
+
+use crate::Server;
+
+/// Bash with job control, in which `lock` is a command that takes a lock.
+struct Shell {
+    process: Child,
+    keyboard: File,
+    screen: Arc<Mutex<String>>,
+}
+
+impl Shell {
+    fn start(server: &Server) -> Self {
+        let master =
+            openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+        grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
+        let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let terminal =
+            rustix::fs::open(ptsname(&master, []).unwrap(), flags, Mode::empty()).unwrap();
+        let mut command = Command::new("env");
+        // The tests may have been started in the background, with signals ignored.
+        command.args([
+            "--default-signal",
+            "setsid",
+            "--ctty",
+            "bash",
+            "--norc",
+            "--noediting",
+            "+H",
+            "-i",
+        ]);
+        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+        command.env("Q", env!("CARGO_BIN_EXE_quorate")).env("HISTFILE", "").env("LC_ALL", "C");
+        command.stdin(terminal.try_clone().unwrap()).stdout(terminal.try_clone().unwrap());
+        let process = command.stderr(terminal).current_dir(server.folder.path()).spawn().unwrap();
+        let keyboard = File::from(master);
+        let mut output = keyboard.try_clone().unwrap();
+        let screen = Arc::<Mutex<String>>::default();
+        let shown = Arc::clone(&screen);
+        thread::spawn(move || {
+            let mut buffer = [0; 1024];
+            while let Ok(count @ 1..) = output.read(&mut buffer) {
+                shown.lock().unwrap().push_str(&String::from_utf8_lossy(&buffer[..count]));
+            }
+        });
+        let mut shell = Self { process, keyboard, screen };
+        shell.step("stty -echo; set -b; PS1='[$?]'\n", "[0]");
+        shell
+    }
+
+    /// Types `keys`, and returns the output up to `expected`.
+    #[track_caller]
+    fn step(&mut self, keys: &str, expected: &str) -> String {
+        self.keyboard.write_all(keys.as_bytes()).unwrap();
+        wait::until_ok(expected, || {
+            let mut screen = self.screen.lock().unwrap();
+            let end = screen.find(expected).ok_or_else(|| screen.clone())? + expected.len();
+            Ok::<String, String>(screen.drain(..end).collect())
+        })
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        // Its jobs receive SIGHUP.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+const CTRL_C: &str = "\x03";
+const CTRL_Z: &str = "\x1a";
+const READER: &str = "sh -c 'echo ready; while read line; do echo got $line; done'";
+
+#[test]
+fn a_job_reads_from_the_terminal_and_a_script_gets_it_back() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let script = r#"$Q lock /a -- head -n1 | tr a-z A-Z; echo next; read line; echo got $line"#;
+    shell.step(&format!("sh -c '{script}'\nfirst\n"), "FIRST");
+    shell.step("", "next");
+    shell.step("second\n", "got second");
+    shell.step("", "[0]");
+}
+
+#[test]
+fn a_pager_in_the_pipeline_gets_the_terminal_while_the_job_runs() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let job = "echo ready >&2; read line; echo $line; until test -e done; do sleep 0.1; done";
+    let pager = "read line; echo piped $line; read key </dev/tty; echo key $key; touch done";
+    shell.step(&format!("$Q lock /a -- sh -c '{job}' | sh -c '{pager}'\n"), "ready");
+    shell.step("first\n", "piped first");
+    shell.step("q\n", "key q");
+    shell.step("", "[0]");
+}
+
+#[test]
+fn ctrl_c_reaches_the_job_once_and_ends_lead_whoever_has_the_terminal() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    for first in ["true", "read line"] {
+        // It waits for longer than the holder takes to forward a signal.
+        let job = format!(
+            r#"trap "echo interrupted; n=1" INT; echo started; {first}; echo ready
+            until test -n "$n"; do sleep 0.1; done; sleep 1; echo over"#
+        );
+        shell.step(&format!("$Q lead /a -- sh -c '{job}'\n"), "started");
+        shell.step(if first == "true" { "" } else { "line\n" }, "ready");
+        let output = shell.step(CTRL_C, "[0]");
+        assert!(output.matches("interrupted").count() == 1 && output.contains("over"), "{output}");
+    }
+}
+
+#[test]
+fn a_signal_to_the_process_group_reaches_the_job_once() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let job = r#"trap "echo signalled; n=1" INT; echo ready
+        until test -n "$n"; do sleep 0.1; done; sleep 1; echo over"#;
+    shell.step(&format!("$Q lock /a -- sh -c '{job}' &\n"), "ready");
+    let output = shell.step("kill -INT %1\n", "over");
+    assert_eq!(output.matches("signalled").count(), 1, "{output}");
+}
+
+#[test]
+fn ctrl_z_stops_the_job_and_fg_continues_it_whoever_has_the_terminal() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    shell.step(&format!("$Q lock /a --ttl 100s -- {READER}\n"), "ready");
+    shell.step("first\n", "got first");
+    shell.step(CTRL_Z, "[148]");
+    shell.step("fg\nsecond\n", "got second");
+    shell.step("\x04", "[0]");
+
+    let job = "echo $$ > pid; echo ready; exec sleep 100";
+    shell.step(&format!("$Q lock /a --ttl 100s -- sh -c '{job}'\n"), "ready");
+    shell.step(CTRL_Z, "[148]");
+    let pid = crate::wait_for(&server.folder.path().join("pid"));
+    let is_stopped =
+        || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap().contains(") T ");
+    wait::until("a stopped job", is_stopped);
+    shell.step("fg\n", "sleep 100");
+    wait::until("a running job", || !is_stopped());
+    shell.step(CTRL_C, "[130]");
+}
+
+#[test]
+fn a_job_that_reads_in_the_background_stops_until_fg() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    shell.step(&format!("$Q lock /a --ttl 100s -- {READER} &\n"), "Stopped");
+    shell.step("fg\nfirst\n", "got first");
+    shell.step("\x04", "[0]");
+}
+
+#[test]
+fn a_job_that_reads_without_a_shell_to_continue_it_does_not_keep_the_lock() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let job = "echo ready; until test -e go; do sleep 0.1; done; read line </dev/tty";
+    shell.step(&format!("($Q lock /a --ttl 900s -- sh -c '{job}' &)\n"), "ready");
+    shell.step("touch go; $Q lock /a -- echo next\n", "next");
+}

@@ -1,0 +1,105 @@
+//! The TLS state of a client's connection.
+
+use std::{io, iter};
+
+use crate::{net::Stream, zookeeper::SecurePort};
+
+/// The progress of a connection towards TLS, and within it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ClientTls {
+    Plain,
+    /// The port takes both kinds of client, and this one has sent nothing yet.
+    Undecided,
+    /// The client's certificate has not been examined yet.
+    Uncertified,
+    Certified(PacketCursor),
+}
+
+/// The position in the output. Each packet must end a record, because kazoo reads one packet for
+/// each wake-up, and nothing wakes it for the rest of a record that it has decrypted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct PacketCursor {
+    /// The unsent bytes of a packet whose beginning has been sent.
+    left: usize,
+}
+
+impl ClientTls {
+    /// Begins the handshake on `stream`.
+    pub(super) fn accept(stream: &mut Stream, port: &SecurePort) -> io::Result<Self> {
+        let session = port.certificates.accept(port.takes_anybody).map_err(io::Error::other)?;
+        stream.secure(session);
+        Ok(Self::Uncertified)
+    }
+
+    /// Tells the two kinds of client apart, once the first byte has arrived.
+    pub(super) fn detect(stream: &mut Stream, port: &SecurePort) -> io::Result<Self> {
+        match stream.first_byte()? {
+            None => Ok(Self::Undecided),
+            Some(HANDSHAKE_RECORD) => Self::accept(stream, port),
+            Some(_) => Ok(Self::Plain),
+        }
+    }
+}
+
+impl PacketCursor {
+    /// Writes the beginning of `output`, and returns its length.
+    pub(super) fn write(&mut self, stream: &mut Stream, output: &[u8]) -> io::Result<usize> {
+        let count = stream.write_records(self.parts(output))?;
+        self.advance(output, count);
+        Ok(count)
+    }
+
+    /// Splits `output` at the ends of packets.
+    fn parts(self, mut output: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let mut left = self.left;
+        iter::from_fn(move || {
+            let length = if left > 0 { left } else { packet_bytes(output) };
+            let (part, rest) = output.split_at(length.min(output.len()));
+            left = 0;
+            output = rest;
+            (!part.is_empty()).then_some(part)
+        })
+    }
+
+    fn advance(&mut self, output: &[u8], count: usize) {
+        let mut end = self.left;
+        while end < count {
+            end += packet_bytes(&output[end..]);
+        }
+        self.left = end - count;
+    }
+}
+
+/// Returns the size of the packet at the start of `output`. The text for a four-letter word has no
+/// prefix, and may be split anywhere.
+fn packet_bytes(output: &[u8]) -> usize {
+    let length = output.first_chunk().map(|prefix| i32::from_be_bytes(*prefix));
+    length.map_or(output.len(), |length| usize::try_from(length).unwrap_or(0) + 4)
+}
+
+/// The first byte of a TLS client. That of a plaintext one is 0, or a lowercase letter.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_end_with_packets_wherever_a_write_has_stopped() {
+        let packet = |length: u8| [&[0, 0, 0, length][..], &vec![0xff; length.into()]].concat();
+        let output = [packet(3), packet(0), packet(9)].concat();
+        let ends = [7, 11, 24];
+        for first in 0..output.len() {
+            for second in first..output.len() {
+                let mut cursor = PacketCursor::default();
+                cursor.advance(&output, first);
+                cursor.advance(&output[first..], second - first);
+                let found = cursor.parts(&output[second..]).scan(second, |end, part| {
+                    *end += part.len();
+                    Some(*end)
+                });
+                assert!(found.eq(ends.into_iter().filter(|end| *end > second)), "{first} {second}");
+            }
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The effect of [`skips_acls`](crate::zookeeper::ConnectionOptions::skips_acls).
+//!
+//! The session then has the superuser's identity, and the connection protects quorate's own znodes:
+//! it refuses to change them, and reads them with the identities that the client has proven.
+
+use std::borrow::Cow;
+
+use super::Connection;
+use crate::{
+    op::{Identities, Identity, reserved},
+    zookeeper::{request::Request, system_znodes::CONFIG},
+};
+
+impl Connection {
+    /// Returns the identities with which the member performs the client's requests.
+    pub(super) fn session_identities(&self) -> Identities {
+        if !self.skips_acls() {
+            return self.identities.clone();
+        }
+        let all = self.identities.as_slice().iter().cloned().chain([Identity::Super]);
+        // A client with the maximum number of identities keeps only those.
+        Identities::new(all).unwrap_or_else(|_| self.identities.clone())
+    }
+
+    /// Returns the identities against which the ACL of `path` is checked.
+    pub(super) fn identities_at(&self, path: &str) -> Cow<'_, Identities> {
+        if self.skips_acls() && !is_own(path) {
+            return Cow::Owned(Identities::superuser());
+        }
+        Cow::Borrowed(&self.identities)
+    }
+
+    /// Returns whether `request` concerns a znode that the superuser's identity must not open.
+    pub(super) fn is_protected(&self, request: &Request<'_>) -> bool {
+        self.skips_acls() && concerns_own_znode(request)
+    }
+
+    fn skips_acls(&self) -> bool {
+        self.options.skips_acls && !self.identities.is_super()
+    }
+}
+
+fn concerns_own_znode(request: &Request<'_>) -> bool {
+    let changes = |path: &str| {
+        is_own(path) || path == CONFIG || path.strip_prefix(QUOTAS).is_some_and(is_own)
+    };
+    match request {
+        Request::Create(_, request) => changes(request.path),
+        Request::CreateTtl(request) => changes(request.path),
+        Request::Delete(request) => changes(request.path),
+        Request::SetData(request) => changes(request.path),
+        Request::SetAcl(request) => changes(request.path),
+        Request::Check(request) => is_own(request.path),
+        Request::Exists(request)
+        | Request::GetData(request)
+        | Request::GetChildren(request)
+        | Request::GetChildren2(request) => is_own(request.path),
+        Request::GetAcl(request) | Request::GetAllChildrenNumber(request) => is_own(request.path),
+        Request::Multi(parts) | Request::MultiRead(parts) => parts.iter().any(concerns_own_znode),
+        // Events are checked when they are sent.
+        Request::AddWatch(_)
+        | Request::CheckWatches(_)
+        | Request::RemoveWatches(_)
+        | Request::SetWatches(_)
+        | Request::SetWatches2(_)
+        | Request::Auth(_)
+        | Request::CloseSession
+        | Request::GetEphemerals(_)
+        | Request::Ping
+        | Request::Reconfig(_)
+        | Request::Sasl(_)
+        | Request::Sync(_)
+        | Request::WhoAmI => false,
+    }
+}
+
+fn is_own(path: &str) -> bool {
+    path.strip_prefix(reserved::ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+const QUOTAS: &str = "/zookeeper/quota";

@@ -1,0 +1,103 @@
+//! Accepting connections.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use mio::net::TcpStream;
+
+use super::{Server, sockets::Port};
+#[cfg(feature = "tls-no-provider")]
+use crate::zookeeper::client_tls::ClientTls;
+use crate::{
+    id::Secret,
+    net::{DescriptorBudget, Stream},
+    zookeeper::{client_socket::ClientSocket, connection::Connection, traffic::Traffic},
+};
+
+impl Server {
+    pub(super) fn accept(&mut self, now: Duration) {
+        (self.accepts, self.accepts_later) = (false, false);
+        let mut at = 0;
+        while let Some(Port { socket, is_secure }) = self.ports.get(at) {
+            let is_secure = *is_secure;
+            match socket.accept() {
+                Ok((socket, peer)) => self.add_connection((socket, is_secure), peer, now),
+                Err(error) => match error.kind() {
+                    io::ErrorKind::WouldBlock => at += 1,
+                    // One aborted connection does not mean that the backlog is empty.
+                    io::ErrorKind::ConnectionAborted
+                    | io::ErrorKind::ConnectionReset
+                    | io::ErrorKind::Interrupted => {}
+                    // Out of descriptors or memory. No readiness event signals recovery.
+                    _ => return self.accepts_later = true,
+                },
+            }
+        }
+    }
+
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        expect(unused_variables, reason = "no port is secure")
+    )]
+    fn add_connection(
+        &mut self,
+        (socket, is_secure): (TcpStream, bool),
+        peer: SocketAddr,
+        now: Duration,
+    ) {
+        // As in ZooKeeper, an IPv4 client of a dual-stack socket keeps its IPv4 address.
+        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        let mut stream = Stream::new(socket);
+        let budget = DescriptorBudget::current();
+        let limit = self.limit_reached(peer.ip(), budget.admits_zookeeper_client(&stream));
+        if limit.is_some() {
+            self.make_room_in_overflow(budget.probes_max(), now);
+        }
+        let secret = if self.gone { None } else { crate::random::bytes().ok() };
+        let Some(secret) = secret else {
+            self.rejected += 1;
+            return;
+        };
+        let id = self.next;
+        let Ok(number) = usize::try_from(id) else {
+            return;
+        };
+        stream.set_nodelay();
+        if stream.register(&self.registration, number).is_err() {
+            return;
+        }
+        #[cfg(feature = "tls-no-provider")]
+        let tls = match &self.options.secure {
+            Some(secure) if is_secure => {
+                let Ok(tls) = ClientTls::accept(&mut stream, secure) else { return };
+                tls
+            }
+            Some(secure) if secure.shares_plain_ports => ClientTls::Undecided,
+            _ => ClientTls::Plain,
+        };
+        self.next += 1;
+        let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
+        let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
+        let mut connection = connection.takes_reconfig().with_listings_in_turn();
+        if !self.scrapes.is_established() {
+            connection.hold_requests();
+        }
+        if let Some(limit) = limit {
+            connection.deny_session();
+            self.overflow.insert(id, limit);
+        } else {
+            *self.connections_by_address.entry(peer.ip()).or_default() += 1;
+        }
+        let client_socket = ClientSocket {
+            stream,
+            connection,
+            peer,
+            since_ms: self.clock.now().wall_ms,
+            traffic: Traffic::default(),
+            #[cfg(feature = "tls-no-provider")]
+            tls,
+            touched: false,
+            lingers: None,
+        };
+        self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
+    }
+}

@@ -1,0 +1,96 @@
+//! Access to a listener's readiness and metrics from other threads.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use crossbeam_channel::{Receiver, Sender};
+
+use crate::net::ServiceWaker;
+
+/// A handle to a listener for an HTTP port.
+#[derive(Clone, Debug)]
+pub struct Monitor {
+    requests: Sender<Sender<String>>,
+    is_established: Arc<AtomicBool>,
+    service_waker: ServiceWaker,
+}
+
+/// The listener's side of its monitors.
+pub(super) struct Scrapes {
+    sender: Sender<Sender<String>>,
+    requests: Receiver<Sender<String>>,
+    /// The requests that the status query in flight will answer.
+    waiting: Vec<Sender<String>>,
+    is_established: Arc<AtomicBool>,
+}
+
+impl Monitor {
+    /// Checks what the listener needs in addition to a ready member.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why it holds requests back.
+    pub fn check_ready(&self) -> Result<(), &'static str> {
+        if self.is_established.load(Ordering::Acquire) { Ok(()) } else { Err(NOT_ESTABLISHED) }
+    }
+
+    /// Returns the text of `mntr`, even without a leader, or `None` after `timeout`.
+    pub fn values(&self, timeout: Duration) -> Option<String> {
+        let (sender, response) = crossbeam_channel::bounded(1);
+        self.requests.try_send(sender).ok()?;
+        self.service_waker.wake();
+        response.recv_timeout(timeout).ok()
+    }
+}
+
+impl Default for Scrapes {
+    fn default() -> Self {
+        let (sender, requests) = crossbeam_channel::bounded(REQUESTS_MAX);
+        Self { sender, requests, waiting: Vec::new(), is_established: Arc::default() }
+    }
+}
+
+impl Scrapes {
+    pub(super) fn monitor(&self, service_waker: &ServiceWaker) -> Monitor {
+        Monitor {
+            requests: self.sender.clone(),
+            is_established: Arc::clone(&self.is_established),
+            service_waker: service_waker.clone(),
+        }
+    }
+
+    /// Returns whether the listener has begun to serve requests.
+    pub(super) fn is_established(&self) -> bool {
+        self.is_established.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_established(&self) {
+        self.is_established.store(true, Ordering::Release);
+    }
+
+    /// Returns whether new requests need a status query, which [`answer`](Self::answer) must end.
+    pub(super) fn take_requests(&mut self) -> bool {
+        if !self.waiting.is_empty() || self.requests.is_empty() {
+            return false;
+        }
+        self.waiting.extend(self.requests.try_iter().take(REQUESTS_MAX));
+        true
+    }
+
+    /// Answers the waiting requests. Without a text, they fail.
+    pub(super) fn answer(&mut self, text: Option<&str>) {
+        for request in self.waiting.drain(..) {
+            // The monitor may have given up.
+            let _ = text.map(|text| request.try_send(text.to_owned()));
+        }
+    }
+}
+
+/// The reason why a listener is not ready although its member is.
+pub(super) const NOT_ESTABLISHED: &str = "/zookeeper/config is being created";
+const REQUESTS_MAX: usize = 64;

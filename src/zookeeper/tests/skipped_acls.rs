@@ -1,0 +1,109 @@
+//! The option `skips_acls`, and the log record for SASL.
+
+use testkit::wait;
+
+use super::{
+    listener::{ask, connect, dial, driver, listener, member, patient, receive, settle},
+    reconfig::{answer, prove},
+};
+use crate::{
+    Acl, ClusterId, Config, CreateMode, NodeId, Op, Txn,
+    driver::MemoryNetwork,
+    net::log_capture::LogCapture,
+    op::{DigestId, Grant, Identities, Principal, Rights},
+    zookeeper::{record::*, *},
+};
+
+const NO_AUTH: Result<(), i32> = Err(-102);
+
+fn get(path: &str) -> Request<'_> {
+    Request::GetData(WatchedRequest { path, watch: false })
+}
+
+fn set(path: &str) -> Request<'_> {
+    Request::SetData(SetDataRequest { path, data: Some(b"new"), version: -1 })
+}
+
+fn create(path: &str) -> Request<'_> {
+    let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
+    Request::Create(OpCode::Create, CreateRequest { path, data: Some(b"count=1"), acl, flags: 0 })
+}
+
+#[test]
+fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
+    let driver = driver();
+    let mut options = patient();
+    options.connection.skips_acls = true;
+    options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
+    let listener = listener(&driver, options);
+    settle(&driver);
+    let owner = Principal::Digest(DigestId::new("ann", "hash").unwrap());
+    let private = Acl::new([Grant { principal: owner, rights: Rights::ALL }]).unwrap();
+    let make = |path: &str, acl: &Acl| {
+        let path = crate::Path::new(path).unwrap().into();
+        let op = Op::Create {
+            path,
+            data: "".into(),
+            mode: CreateMode::Persistent,
+            acl: Some(acl.clone()),
+        };
+        driver.client().with_identities(Identities::superuser()).txn(Txn::new(op)).wait().unwrap();
+    };
+    make("/quorate", &Acl::open());
+    make("/quorate/private", &private);
+    make("/quorate-private", &private);
+
+    let mut socket = dial(listener.local_addr());
+    connect(&mut socket);
+    let mut packet = Vec::new();
+    assert!(!format!("{:?}", ask(&mut socket, &Request::WhoAmI, &mut packet)).contains("super"));
+    let joining = "server.2=b:1:2:observer;3";
+    let reconfig = ReconfigRequest { joining, leaving: "", members: "", config_id: -1 };
+    let delete = Request::Delete(VersionRequest { path: "/quorate/private", version: -1 });
+    for (request, expected) in [
+        (get("/quorate-private"), Ok(())),
+        (set("/quorate-private"), Ok(())),
+        (Request::Reconfig(reconfig), Ok(())),
+        (get("/quorate"), Ok(())),
+        (get("/quorate/private"), NO_AUTH),
+        (Request::GetChildren(WatchedRequest { path: "/quorate/private", watch: false }), NO_AUTH),
+        (set("/quorate/private"), NO_AUTH),
+        (set("/zookeeper/config"), NO_AUTH),
+        (create("/quorate/other"), NO_AUTH),
+        (create("/zookeeper/quota/quorate"), NO_AUTH),
+        (delete.clone(), NO_AUTH),
+        (Request::Multi(vec![set("/quorate-private"), delete.clone()]), NO_AUTH),
+    ] {
+        assert_eq!(answer(&mut socket, &request).map(drop), expected, "{request:?}");
+    }
+
+    let watch = Request::AddWatch(WatchRequest { path: "/", kind: 1 });
+    answer(&mut socket, &watch).unwrap();
+    make("/quorate/private/hidden", &private);
+    make("/quorate-private/shown", &private);
+    let event = receive(&mut socket);
+    assert!(event.ends_with(b"/quorate-private/shown"), "{event:?}");
+
+    let mut superuser = dial(listener.local_addr());
+    connect(&mut superuser);
+    prove(&mut superuser);
+    assert_eq!(answer(&mut superuser, &set("/quorate/private")).map(drop), Ok(()));
+}
+
+#[test]
+fn an_attempt_at_sasl_is_logged_once() {
+    let log = LogCapture::default();
+    let id = NodeId::new(1).unwrap();
+    let config = Config::founding(ClusterId::named("zk"), id, [id]).found_at_once(true);
+    let driver = member(&MemoryNetwork::new(), config.logger(log.logger()).build().unwrap());
+    let listener = listener(&driver, patient());
+    settle(&driver);
+    let mut socket = dial(listener.local_addr());
+    connect(&mut socket);
+    for _ in 0..2 {
+        answer(&mut socket, &Request::Sasl(SaslRecord { token: Some(b"") })).unwrap();
+    }
+    let count = || log.text().matches("SASL, which is not").count();
+    wait::until("the record", || count() > 0);
+    assert_eq!(count(), 1);
+}
