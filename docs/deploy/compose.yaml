@@ -1,7 +1,7 @@
 # examples/service with Docker Compose. To keep the quorum, update one service at a time, and only
 # with its permission:
 #
-#   docker compose exec orders-0 curl -sf http://127.0.0.1:8080/may_stop &&
+#   docker compose exec orders-0 curl -sf -X POST http://127.0.0.1:8080/may_stop &&
 #       docker compose up -d --no-deps --wait orders-0
 x-orders: &orders
   image: orders:1

@@ -86,6 +86,7 @@ spec:
             - { name: SECRET_FILE, value: /secret/secret }
             - { name: CLIENT_SECRET_FILE, value: /secret/client-secret }
             - { name: ADMIN_PASSWORD_FILE, value: /secret/admin.password }
+            # The kubelet must reach this port. Do not publish it, because it also serves may_stop.
             - { name: PROBES, value: "0.0.0.0:8080" }
           ports: [{ containerPort: 7001 }, { containerPort: 8080 }]
           readinessProbe:
@@ -104,7 +105,7 @@ spec:
             preStop:
               exec:
                 command: [curl, -sf, --retry, "75", --retry-delay, "1", --retry-max-time, "75",
-                          "http://127.0.0.1:8080/may_stop"]
+                          -X, POST, "http://127.0.0.1:8080/may_stop"]
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }

@@ -13,7 +13,7 @@ from machine import MEMBER_PORT, PROBE_PORT
 # The preStop hook of the StatefulSet.
 PRE_STOP = [
     "curl", "-sf", "--retry", "75", "--retry-delay", "1", "--retry-max-time", "75",
-    f"http://127.0.0.1:{PROBE_PORT}/may_stop",
+    "-X", "POST", f"http://127.0.0.1:{PROBE_PORT}/may_stop",
 ]
 
 

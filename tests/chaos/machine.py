@@ -215,7 +215,7 @@ class Machine:
         """Requests an HTTP probe. Returns the status and the body, or None and the error."""
         connection = http.client.HTTPConnection(self.ip, PROBE_PORT, timeout=5)
         try:
-            connection.request("GET", path)
+            connection.request("POST" if path == "/may_stop" else "GET", path)
             response = connection.getresponse()
             return response.status, response.read().decode().strip()
         except OSError as error:

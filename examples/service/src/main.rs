@@ -50,7 +50,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     let mut builder =
         Member::builder("example").data(data).listen(listen).founders(founders.split(','));
-    if rest.first().is_some_and(|it| it == "leave") {
+    if rest.first().is_some_and(|argument| argument == "leave") {
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
     builder = credentials::configure(builder)?;
@@ -97,14 +97,14 @@ async fn work(term: Term, service: Service) {
         }
         // A change to `/config/pace` takes effect immediately on every instance.
         let pace = service.get("/config/pace").await.ok().flatten();
-        let pace = pace.and_then(|it| String::from_utf8_lossy(&it).parse().ok());
+        let pace = pace.and_then(|data| String::from_utf8_lossy(&data).parse().ok());
         sleep(Duration::from_millis(pace.unwrap_or(100))).await;
     }
 }
 
 async fn count(term: &Term, service: &Service) -> Result<u64, Refused> {
     let last = service.get("/count").await?;
-    let last = last.and_then(|it| String::from_utf8_lossy(&it).parse().ok());
+    let last = last.and_then(|data| String::from_utf8_lossy(&data).parse().ok());
     let next = last.unwrap_or(0) + 1;
     // Fenced: this fails once another instance is the leader, even if this one has not noticed yet.
     term.put("/count", next.to_string()).await?;

@@ -1,5 +1,7 @@
-//! HTTP health probes for an orchestrator. `/alive`, `/ready` and `/may_stop` respond with 200, or
-//! with 503 and the reason. So does `/votes`, which is meant for operators.
+//! HTTP health probes for an orchestrator. `GET /alive`, `GET /ready` and `POST /may_stop` respond
+//! with 200, or with 503 and the reason. So does `GET /votes`, which is meant for operators.
+//!
+//! `/may_stop` reserves the permission to stop, so keep this port private.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -30,13 +32,14 @@ fn answer(mut connection: &TcpStream, member: &Member) -> io::Result<()> {
     let mut lines = BufReader::new(connection.take(REQUEST_BYTES_MAX)).lines();
     let request = lines.next().transpose()?.unwrap_or_default();
     // Read the whole request. Otherwise, closing can reset the connection and lose the response.
-    while lines.next().transpose()?.is_some_and(|it| !it.is_empty()) {}
-    let answer = match request.split(' ').nth(1) {
-        Some("/alive") => member.health().alive,
-        Some("/ready") => member.health().ready,
-        Some("/may_stop") => member.may_stop(),
-        Some("/votes") => votes(member),
-        _ => Err("unknown path: use /alive, /ready, /may_stop or /votes".to_owned()),
+    while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
+    let mut words = request.split(' ');
+    let answer = match (words.next(), words.next()) {
+        (Some("GET"), Some("/alive")) => member.health().alive,
+        (Some("GET"), Some("/ready")) => member.health().ready,
+        (Some("GET"), Some("/votes")) => votes(member),
+        (Some("POST"), Some("/may_stop")) => member.may_stop(),
+        _ => Err("unknown request: use GET /alive, /ready or /votes, or POST /may_stop".to_owned()),
     };
     let (code, text) = match answer {
         Ok(()) => ("200 OK", "yes\n".to_owned()),
@@ -52,8 +55,8 @@ fn answer(mut connection: &TcpStream, member: &Member) -> io::Result<()> {
 /// Succeeds if this member is a voter.
 fn votes(member: &Member) -> Result<(), String> {
     let status = member.client().status().wait().map_err(|error| error.to_string())?;
-    let voters = status.members.values().filter(|it| it.voter).count();
-    let votes = status.members.get(&status.id).is_some_and(|it| it.voter);
+    let voters = status.members.values().filter(|entry| entry.voter).count();
+    let votes = status.members.get(&status.id).is_some_and(|entry| entry.voter);
     let members = status.members.len();
     votes.then_some(()).ok_or_else(|| format!("{voters} of {members} members vote, not this one"))
 }

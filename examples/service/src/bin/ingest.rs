@@ -10,7 +10,7 @@
 //! HTTP=127.0.0.1:8003 cargo run -p service --bin ingest -- 127.0.0.1:7003 data-3 $founders
 //! ```
 //!
-//! Without arguments, it runs alone and in memory.
+//! Without arguments, it runs alone and in memory. `PROBES` is the listen address for probes.
 
 use std::{
     env,
@@ -24,7 +24,7 @@ use axum::{
     extract::{Path, State},
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
-    routing::get,
+    routing::{get, post},
 };
 use quorate::{
     Error, Member,
@@ -37,7 +37,8 @@ use tokio::{
     select,
     signal::unix::{SignalKind, signal},
     spawn,
-    time::sleep,
+    sync::oneshot,
+    time::{sleep, timeout},
 };
 
 type BoxError = Box<dyn std::error::Error>;
@@ -65,7 +66,6 @@ async fn main() -> ExitCode {
 
 async fn run() -> Result<(), BoxError> {
     let mut terminated = signal(SignalKind::terminate())?;
-    let mut draining = signal(SignalKind::terminate())?;
     let builder = match &env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => Member::standalone(),
         [listen, data, founders] => {
@@ -77,21 +77,30 @@ async fn run() -> Result<(), BoxError> {
     let ids = member.ids("/ingest/batch-ids", 100);
     let app = Arc::new(App { member, ids, routes: OnceLock::new() });
 
-    let listener = TcpListener::bind(env::var("HTTP").unwrap_or("127.0.0.1:0".into())).await?;
-    let address = listener.local_addr()?.to_string();
-    let router = Router::new()
-        .route("/partitions/{partition}", get(route))
+    let probes = Router::new()
         .route("/{probe}", get(probe))
+        .route("/may_stop", post(may_stop))
         .with_state(Arc::clone(&app));
-    let server = axum::serve(listener, router).with_graceful_shutdown(async move {
-        terminated.recv().await;
-    });
+    spawn(axum::serve(bind("PROBES").await?, probes).into_future());
+
+    let listener = bind("HTTP").await?;
+    let address = listener.local_addr()?.to_string();
+    let router = Router::new().route("/partitions/{partition}", get(route));
+    let (stop, stopped) = oneshot::channel::<()>();
+    let server = axum::serve(listener, router.with_state(Arc::clone(&app)));
+    let server = spawn(server.with_graceful_shutdown(async { _ = stopped.await }).into_future());
+
     select! {
-        served = server => served?,
-        () = async { draining.recv().await; sleep(Duration::from_secs(3)).await } => {}
+        _ = terminated.recv() => {}
         failed = work(Arc::clone(&app), address) => failed?,
     }
+    drop(stop);
+    let _ = timeout(Duration::from_secs(3), server).await;
     Ok(app.member.shutdown().await?)
+}
+
+async fn bind(variable: &str) -> std::io::Result<TcpListener> {
+    TcpListener::bind(env::var(variable).unwrap_or("127.0.0.1:0".into())).await
 }
 
 async fn work(app: Arc<App>, address: String) -> Result<(), BoxError> {
@@ -153,15 +162,21 @@ async fn route(State(app): State<Arc<App>>, Path(partition): Path<u32>) -> Respo
     Redirect::temporary(&format!("http://{owner}/partitions/{partition}")).into_response()
 }
 
-async fn probe(State(app): State<Arc<App>>, Path(probe): Path<String>) -> (StatusCode, String) {
-    let result = match probe.as_str() {
-        "alive" => app.member.health_async().await.alive,
-        "ready" => app.member.health_async().await.ready,
-        "may_stop" => app.member.may_stop_async().await,
-        _ => return (StatusCode::NOT_FOUND, "there is no such probe\n".into()),
-    };
+async fn probe(State(app): State<Arc<App>>, Path(probe): Path<String>) -> Response {
+    match probe.as_str() {
+        "alive" => respond(app.member.health_async().await.alive),
+        "ready" => respond(app.member.health_async().await.ready),
+        _ => StatusCode::NOT_FOUND.into_response(),
+    }
+}
+
+async fn may_stop(State(app): State<Arc<App>>) -> Response {
+    respond(app.member.may_stop_async().await)
+}
+
+fn respond(result: Result<(), String>) -> Response {
     match result {
-        Ok(()) => (StatusCode::OK, "yes\n".into()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+        Ok(()) => "yes\n".into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
     }
 }

@@ -61,8 +61,12 @@ fn until_balanced(world: &World, size: u64) -> Vec<Event> {
 }
 
 fn get(address: &str, path: &str) -> String {
+    request("GET", address, path)
+}
+
+fn request(method: &str, address: &str, path: &str) -> String {
     let mut connection = TcpStream::connect(address).expect("the instance listens");
-    write!(connection, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+    write!(connection, "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         .expect("open");
     let mut response = String::new();
     connection.read_to_string(&mut response).expect("the instance responds");
@@ -70,7 +74,7 @@ fn get(address: &str, path: &str) -> String {
 }
 
 /// Waits until all instances are ready, one serves partition 0, and the others redirect to it.
-fn check_routes_and_probes(http: &[String]) {
+fn check_routes_and_probes(http: &[String], probes: &[String]) {
     testkit::wait::until("the routes agree", || {
         let responses: Vec<_> = http.iter().map(|address| get(address, "/partitions/0")).collect();
         let owner = responses.iter().position(|response| response.contains("is here"));
@@ -79,11 +83,17 @@ fn check_routes_and_probes(http: &[String]) {
             responses.iter().filter(|response| response.contains(&location)).count() == 2
         })
     });
-    for address in http {
+    for address in probes {
         for path in ["/alive", "/ready"] {
             testkit::wait::until(path, || get(address, path).starts_with("HTTP/1.1 200"));
         }
     }
+    // Only a POST to the port of the probes reserves the permission to stop.
+    assert!(request("POST", &http[0], "/may_stop").starts_with("HTTP/1.1 404"));
+    assert!(get(&probes[0], "/may_stop").starts_with("HTTP/1.1 405"));
+    testkit::wait::until("an instance may stop", || {
+        request("POST", &probes[0], "/may_stop").starts_with("HTTP/1.1 200")
+    });
 }
 
 #[test]
@@ -98,12 +108,16 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
     let mut world = World::new(&at);
     world.program = env!("CARGO_BIN_EXE_ingest");
     let http = testkit::ports::addresses::<3>();
+    let probes = testkit::ports::addresses::<3>();
     for instance in 0..3 {
-        world.environment = vec![("HTTP", http[instance].clone().into())];
+        world.environment = vec![
+            ("HTTP", http[instance].clone().into()),
+            ("PROBES", probes[instance].clone().into()),
+        ];
         world.start(instance, &instance.to_string(), &at[instance], false);
     }
     let mut events = until_balanced(&world, 100);
-    check_routes_and_probes(&http);
+    check_routes_and_probes(&http, &probes);
 
     let operator = Service::new(Client::connect(&at).start().unwrap());
     operator.put("/ingest/settings", r#"{"batch_size": 7}"#).wait().unwrap();
@@ -113,8 +127,8 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
     // A request that is never finished must not prevent the shutdown.
     let stopping = (reporter + 1) % 3;
     let mut unfinished = TcpStream::connect(&http[stopping]).unwrap();
-    unfinished.write_all(b"GET /ready HTTP/1.1\r\n").unwrap();
-    assert!(get(&http[stopping], "/alive").starts_with("HTTP/1.1 200"));
+    unfinished.write_all(b"GET /partitions/0 HTTP/1.1\r\n").unwrap();
+    assert!(get(&http[stopping], "/").starts_with("HTTP/1.1 404"));
     world.end(stopping, "-TERM");
 
     for (kind, field) in [("batch", "id"), ("report", "due")] {
