@@ -1,5 +1,5 @@
 //! Tests for known bugs of other systems, on a cluster of nodes. Also checks that every test in
-//! their index exists (docs/design/testing.md, "Bugs of other systems").
+//! their index, `known_bugs.txt`, exists.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -492,29 +492,28 @@ fn frame(kind: u16, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Each row of the index must give the file and name of existing tests.
+/// Each entry of the index must give the file and name of existing tests.
 #[test]
 fn the_index_names_tests_that_exist() {
     let root = FsPath::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let read = |name: &str| fs::read_to_string(root.join(name));
-    let index = read("docs/design/testing.md").expect("the index is there");
-    let rows: Vec<Vec<&str>> = index
-        .lines()
-        .filter(|line| line.starts_with("| ") && line.contains("::"))
-        .map(|line| line.trim_matches('|').split('|').map(str::trim).collect())
-        .collect();
-    assert!(rows.len() >= 45, "{} bugs", rows.len());
-    let mut seen = BTreeSet::new();
-    for row in &rows {
-        let [peer, bug, source, tests] = row[..] else {
-            panic!("four columns: {row:?}");
+    let index = include_str!("known_bugs.txt");
+    let lines: Vec<&str> = index.lines().filter(|line| !line.starts_with('#')).collect();
+    let entries: Vec<&[&str]> =
+        lines.split(|line| line.is_empty()).filter(|entry| !entry.is_empty()).collect();
+    assert!(entries.len() >= 45, "{} bugs", entries.len());
+    let mut sources = BTreeSet::new();
+    for entry in entries {
+        let [bug, source, tests @ ..] = entry else {
+            panic!("an entry must have a bug and a source: {entry:?}");
         };
-        assert!(!peer.is_empty() && !bug.is_empty(), "{row:?}");
-        assert!(source.contains("https://"), "a public source: {row:?}");
-        assert!(seen.insert((peer, source)), "each bug once: {row:?}");
-        for test in tests.split(", ") {
-            let (file, name) = test.trim_matches('`').split_once("::").expect("file::test");
-            let text = read(file).unwrap_or_else(|error| panic!("{file}: {error}"));
+        assert!(bug.contains(": "), "an entry must start with `system: bug`: {entry:?}");
+        assert!(source.starts_with("https://"), "the source must be public: {entry:?}");
+        assert!(sources.insert(*source), "the bug is listed twice: {entry:?}");
+        assert!(!tests.is_empty(), "an entry must name a test: {entry:?}");
+        for test in tests {
+            let (file, name) = test.split_once("::").expect("file::test");
+            let text = fs::read_to_string(root.join(file))
+                .unwrap_or_else(|error| panic!("{file}: {error}"));
             let declared = format!("#[test]\nfn {name}()");
             assert!(text.replace("    ", "").contains(&declared), "{file} has no test {name}");
         }

@@ -3,8 +3,9 @@
 
 use super::*;
 
+/// Hazard C1.
 #[test]
-fn c1_inconsistent_state_does_not_open() {
+fn inconsistent_state_does_not_open() {
     let open = |hard_state, entries| {
         let restored = RestoredLog {
             hard_state,
@@ -47,8 +48,9 @@ fn c1_inconsistent_state_does_not_open() {
     }
 }
 
+/// Hazard C1.
 #[test]
-fn c1_the_hard_state_is_raised_to_what_the_log_shows() {
+fn the_hard_state_is_raised_to_what_the_log_shows() {
     let restored = |hard_state| RestoredLog {
         hard_state,
         snapshot: meta(4, 2, &[1, 2, 3], &[]),
@@ -63,8 +65,9 @@ fn c1_the_hard_state_is_raised_to_what_the_log_shows() {
     assert_eq!((node.commit(), node.term(), node.vote()), (5, 3, 2));
 }
 
+/// Hazard C1.
 #[test]
-fn c1_entries_that_the_snapshot_covers_are_kept_when_contiguous() {
+fn entries_that_the_snapshot_covers_are_kept_when_contiguous() {
     let restored = |entries| RestoredLog {
         hard_state: HardState::new(3, 1, 6),
         snapshot: meta(6, 3, &[1, 2, 3], &[]),
@@ -82,8 +85,9 @@ fn c1_entries_that_the_snapshot_covers_are_kept_when_contiguous() {
     assert_eq!((node.first_index(), node.last_index()), (7, 6));
 }
 
+/// Hazard C2.
 #[test]
-fn c2_only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver() {
+fn only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver() {
     let mut node = follower();
     let bytes = node.raw.store().bytes();
     node.compact(99);
@@ -93,8 +97,9 @@ fn c2_only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver()
     assert_eq!(node.ended(), None);
 }
 
+/// Hazard C3.
 #[test]
-fn c3_nothing_is_fed_while_a_barrier_is_out() {
+fn nothing_is_fed_while_a_barrier_is_out() {
     let mut node = leader();
     node.step(id(2), append(4, (6, 3), 6, entries(7, 7, 4))).unwrap();
     let write = node.drain().unwrap().write.unwrap();
@@ -122,8 +127,9 @@ fn c3_nothing_is_fed_while_a_barrier_is_out() {
     assert!(node.counters()[&Rejected::Ignored(Ignored::WriteOut)] == 1);
 }
 
+/// Hazard C3.
 #[test]
-fn c3_a_change_is_applied_only_when_no_barrier_is_pending() {
+fn a_change_is_applied_only_when_no_barrier_is_pending() {
     let mut node = follower();
     let data = MembershipChange::AddLearner(id(4)).encode(Bytes::new());
     let change = LogEntry::new(6, 2, EntryKind::Membership, data);
@@ -141,8 +147,9 @@ fn c3_a_change_is_applied_only_when_no_barrier_is_pending() {
     assert!(node.raw.raft.prs().get(4).is_some());
 }
 
+/// Hazard C6.
 #[test]
-fn c6_appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
+fn appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
     let mut node = follower();
     let acks = |sent: &[(NodeId, RaftMessage)]| -> Vec<u64> {
         let acks = sent.iter().filter(|(_, it)| it.kind == APPEND_RESPONSE && !it.reject);
@@ -192,8 +199,9 @@ fn commit_only_appends_get_one_response_per_heartbeat() {
     assert!(answers(commit(7)).is_empty());
 }
 
+/// Hazard C6.
 #[test]
-fn c6_a_leader_continues_with_pending_appends_and_does_not_count_them() {
+fn a_leader_continues_with_pending_appends_and_does_not_count_them() {
     let mut node = leader();
     for data in ["a", "b"] {
         node.propose(Bytes::from_static(data.as_bytes())).unwrap();
@@ -221,8 +229,9 @@ fn flush_unpersisted(node: &mut Consensus) {
     }
 }
 
+/// Hazard C4.
 #[test]
-fn c4_no_node_campaigns_on_entries_that_are_not_durable() {
+fn no_node_campaigns_on_entries_that_are_not_durable() {
     // A single voter would lead at once, and raft asserts that its log is durable by then.
     let mut node = Consensus::open(options(1), founding(&[1], &[])).unwrap();
     node.step(id(2), append(2, (1, 1), 1, entries(2, 3, 2))).unwrap();
@@ -239,8 +248,9 @@ fn c4_no_node_campaigns_on_entries_that_are_not_durable() {
     assert_eq!((node.role(), node.ended()), (Role::Leader, None));
 }
 
+/// Hazard C5.
 #[test]
-fn c5_a_leader_does_not_remove_itself_and_survives_its_removal_by_another() {
+fn a_leader_does_not_remove_itself_and_survives_its_removal_by_another() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     let result = cluster.node(1).propose_change(MembershipChange::Remove(id(1)), Bytes::new());
@@ -277,8 +287,9 @@ fn c5_a_leader_does_not_remove_itself_and_survives_its_removal_by_another() {
     }
 }
 
+/// Hazard C6.
 #[test]
-fn c6_a_snapshot_and_the_entries_after_it_are_one_write() {
+fn a_snapshot_and_the_entries_after_it_are_one_write() {
     let mut node = follower();
     node.expect_snapshot(Some((9, 2)));
     let install =
@@ -297,8 +308,9 @@ fn c6_a_snapshot_and_the_entries_after_it_are_one_write() {
     assert_eq!(node.drain().unwrap().committed, [entry(10, 2)]);
 }
 
+/// Hazard C7.
 #[test]
-fn c7_a_full_window_of_messages_in_flight_pauses_the_leader() {
+fn a_full_window_of_messages_in_flight_pauses_the_leader() {
     // The leader waits while the window is full, and continues after a response.
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
@@ -311,8 +323,9 @@ fn c7_a_full_window_of_messages_in_flight_pauses_the_leader() {
     assert_eq!(cluster.node(1).progress(id(2)).unwrap().matched, 202);
 }
 
+/// Hazard C8.
 #[test]
-fn c8_after_a_failed_write_nothing_leaves() {
+fn after_a_failed_write_nothing_leaves() {
     let mut node = follower();
     node.step(id(2), append(2, (5, 2), 5, entries(6, 7, 2))).unwrap();
     let batch = node.drain().unwrap();
@@ -330,7 +343,7 @@ fn c8_after_a_failed_write_nothing_leaves() {
 }
 
 #[test]
-fn rule_5_a_term_that_is_not_durable_sends_nothing() {
+fn a_term_that_is_not_durable_sends_nothing() {
     let mut node = Consensus::open(options(1), founding(&[1], &[2])).unwrap();
     node.campaign().unwrap();
     assert_eq!(node.role(), Role::Leader, "a single voter leads at once");
@@ -356,7 +369,7 @@ fn rule_5_a_term_that_is_not_durable_sends_nothing() {
 }
 
 #[test]
-fn rule_5_a_commit_alone_causes_no_write() {
+fn a_commit_alone_causes_no_write() {
     let mut node = follower();
     node.step(id(2), heartbeat(2, 5)).unwrap();
     let batch = node.drain().unwrap();
@@ -370,8 +383,9 @@ fn rule_5_a_commit_alone_causes_no_write() {
     assert_eq!(node.drain().unwrap().committed, [entry(6, 2)]);
 }
 
+/// Storage rule S11.
 #[test]
-fn s11_a_single_voter_persists_before_it_applies() {
+fn a_single_voter_persists_before_it_applies() {
     let mut node = Consensus::open(options(1), founding(&[1], &[])).unwrap();
     node.campaign().unwrap();
     flush(&mut node);
@@ -385,8 +399,9 @@ fn s11_a_single_voter_persists_before_it_applies() {
     assert_eq!(batch.committed[0].data, Bytes::from_static(b"x"));
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
+fn without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     let restored = RestoredLog {
         hard_state: HardState::new(2, 0, 3),
         entries: entries(2, 4, 2),
@@ -427,8 +442,9 @@ fn s5_without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     assert_eq!((node.term(), node.vote()), (9, 2));
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
+fn the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
     // Node 2 leads in term 2, and has an acknowledgement of entry 5 from node 1, which has lost
     // that entry.
     let restored = RestoredLog {
@@ -492,7 +508,7 @@ fn a_node_without_its_tail_catches_up_although_a_write_is_always_in_flight() {
 }
 
 #[test]
-fn rule_6_a_round_answers_with_a_commit_from_after_it_was_asked() {
+fn a_round_answers_with_a_commit_from_after_it_was_asked() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     cluster.node(1).read_index([1; 16]).unwrap();
@@ -508,7 +524,7 @@ fn rule_6_a_round_answers_with_a_commit_from_after_it_was_asked() {
 }
 
 #[test]
-fn rule_11_any_leader_hands_out_a_snapshot_that_its_log_follows() {
+fn any_leader_hands_out_a_snapshot_that_its_log_follows() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     for data in ["a", "b", "c"] {
@@ -541,7 +557,7 @@ fn rule_11_any_leader_hands_out_a_snapshot_that_its_log_follows() {
 }
 
 #[test]
-fn rule_11_only_the_staged_snapshot_is_stepped() {
+fn only_the_staged_snapshot_is_stepped() {
     let mut node = follower();
     let install = |index, term| RaftMessage {
         snapshot: Some(meta(index, term, &[1, 2, 3], &[])),

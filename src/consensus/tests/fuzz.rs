@@ -50,37 +50,37 @@ fn joiner() -> Consensus {
 }
 
 #[test]
-fn f2_messages_as_follower_never_panic() {
+fn messages_as_follower_never_panic() {
     hammer(1, follower, |node| node.role() == Role::Follower);
 }
 
 #[test]
-fn f2_messages_as_pre_candidate_never_panic() {
+fn messages_as_pre_candidate_never_panic() {
     hammer(2, pre_candidate, |node| node.role() == Role::PreCandidate);
 }
 
 #[test]
-fn f2_messages_as_candidate_never_panic() {
+fn messages_as_candidate_never_panic() {
     hammer(3, candidate, |node| node.role() == Role::Candidate);
 }
 
 #[test]
-fn f2_messages_as_leader_never_panic() {
+fn messages_as_leader_never_panic() {
     hammer(4, leader, |node| node.role() == Role::Leader);
 }
 
 #[test]
-fn f2_messages_as_learner_never_panic() {
+fn messages_as_learner_never_panic() {
     hammer(5, learner, |node| node.learners() == [id(1)]);
 }
 
 #[test]
-fn f2_messages_as_joiner_never_panic() {
+fn messages_as_joiner_never_panic() {
     hammer(6, joiner, |node| node.voters().is_empty());
 }
 
 #[test]
-fn f2_messages_without_the_tail_never_panic() {
+fn messages_without_the_tail_never_panic() {
     hammer(7, without_tail, |node| !node.may_vote());
 }
 

@@ -6,8 +6,9 @@ fn misbehaving(reason: Misbehaving) -> Result<(), Rejected> {
     Err(Rejected::Misbehaving(reason))
 }
 
+/// Hazard H1.
 #[test]
-fn h1_term_0_is_refused_in_every_role_and_never_lowers_a_term() {
+fn term_0_is_refused_in_every_role_and_never_lowers_a_term() {
     for mut node in [follower(), pre_candidate(), candidate(), leader()] {
         let before = (node.term(), node.vote(), node.commit(), node.role());
         for kind in [APPEND, HEARTBEAT, SNAPSHOT, TIMEOUT_NOW, VOTE, PRE_VOTE] {
@@ -20,8 +21,9 @@ fn h1_term_0_is_refused_in_every_role_and_never_lowers_a_term() {
     }
 }
 
+/// Hazard H2.
 #[test]
-fn h2_a_read_context_is_used_once_and_reads_of_peers_never_reach_raft() {
+fn a_read_context_is_used_once_and_reads_of_peers_never_reach_raft() {
     let mut node = leader();
     node.read_index([1; 16]).unwrap();
     assert_eq!(node.read_index([1; 16]), Err(ReadError::UsedContext));
@@ -44,8 +46,9 @@ fn h2_a_read_context_is_used_once_and_reads_of_peers_never_reach_raft() {
     }
 }
 
+/// Hazard H2.
 #[test]
-fn h2_a_deposed_leader_answers_no_read() {
+fn a_deposed_leader_answers_no_read() {
     let mut node = leader();
     node.read_index([1; 16]).unwrap();
     flush(&mut node);
@@ -61,8 +64,9 @@ fn h2_a_deposed_leader_answers_no_read() {
     assert_eq!(node.read_index([2; 16]), Err(ReadError::NotLeader { leader }));
 }
 
+/// Hazard H2.
 #[test]
-fn h2_a_leader_reads_only_after_a_commit_in_its_term() {
+fn a_leader_reads_only_after_a_commit_in_its_term() {
     let mut node = candidate();
     node.step(id(2), message(VOTE_RESPONSE, 3)).unwrap();
     flush(&mut node);
@@ -70,8 +74,9 @@ fn h2_a_leader_reads_only_after_a_commit_in_its_term() {
     assert_eq!(node.read_index([1; 16]), Err(ReadError::NotReady));
 }
 
+/// Hazard H3.
 #[test]
-fn h3_a_forged_acknowledgement_commits_nothing() {
+fn a_forged_acknowledgement_commits_nothing() {
     let mut node = leader();
     node.propose(Bytes::from_static(b"x")).unwrap();
     flush(&mut node);
@@ -85,8 +90,9 @@ fn h3_a_forged_acknowledgement_commits_nothing() {
     assert_eq!(node.commit(), 7);
 }
 
+/// Hazard H3.
 #[test]
-fn h3_an_append_after_nothing_is_not_acknowledged() {
+fn an_append_after_nothing_is_not_acknowledged() {
     let mut node = follower();
     for place in [(9, 0), (0, 2), (0, 0)] {
         let result = node.step(id(2), append(2, place, 9, vec![]));
@@ -95,8 +101,9 @@ fn h3_an_append_after_nothing_is_not_acknowledged() {
     assert!(node.drain().is_none());
 }
 
+/// Hazard H5.
 #[test]
-fn h5_restored_entries_count_as_durable_and_undrained_ones_do_not() {
+fn restored_entries_count_as_durable_and_undrained_ones_do_not() {
     // raft assumes that restored entries are durable, which the log must ensure. Later entries
     // count only after `persisted`.
     let mut restored = founding(&[1], &[]);
@@ -112,8 +119,9 @@ fn h5_restored_entries_count_as_durable_and_undrained_ones_do_not() {
     assert_eq!(node.commit(), 5);
 }
 
+/// Hazard H6.
 #[test]
-fn h6_two_leaders_in_one_term_end_the_node() {
+fn two_leaders_in_one_term_end_the_node() {
     for kind in [APPEND, HEARTBEAT, SNAPSHOT] {
         for (mut node, term, known) in [(follower(), 2, 2), (leader(), 3, 1)] {
             let forged = RaftMessage {
@@ -134,8 +142,9 @@ fn h6_two_leaders_in_one_term_end_the_node() {
     assert!(matches!(node.ended(), Some(Ended::Divergence(_))));
 }
 
+/// Hazard H7.
 #[test]
-fn h7_terms_of_entries_neither_fall_nor_pass_the_leaders() {
+fn terms_of_entries_neither_fall_nor_pass_the_leaders() {
     let mut node = follower();
     for terms in [[2, 1], [2, 4], [1, 2], [0, 0], [3, 2]] {
         let list = vec![entry(6, terms[0]), entry(7, terms[1])];
@@ -148,8 +157,9 @@ fn h7_terms_of_entries_neither_fall_nor_pass_the_leaders() {
     assert_eq!((node.term(), node.last_index()), (2, 5));
 }
 
+/// Hazard H8.
 #[test]
-fn h8_no_node_has_a_priority() {
+fn no_node_has_a_priority() {
     let mut node = follower();
     for priority in [-1, 1, i64::MIN, i64::MAX] {
         let request = RaftMessage { priority, ..vote_request(VOTE, 3, 5, 2) };
@@ -161,8 +171,9 @@ fn h8_no_node_has_a_priority() {
     assert!(!sent.is_empty() && sent.iter().all(|(_, message)| message.priority == 0));
 }
 
+/// Hazard H9.
 #[test]
-fn h9_a_read_waits_for_a_round_of_heartbeats() {
+fn a_read_waits_for_a_round_of_heartbeats() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     // A leader that was just partitioned would still be within its leader lease, but must not serve
@@ -177,8 +188,9 @@ fn h9_a_read_waits_for_a_round_of_heartbeats() {
     assert!(cluster.reads.contains(&(1, [2; 16], 2)));
 }
 
+/// Hazard H10.
 #[test]
-fn h10_a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
+fn a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     cluster.isolate(1);
@@ -202,8 +214,9 @@ fn h10_a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
     assert_eq!(before, (node.voters(), node.learners()));
 }
 
+/// Hazard H10.
 #[test]
-fn h10_a_restarted_node_gets_the_changes_after_its_snapshot_again() {
+fn a_restarted_node_gets_the_changes_after_its_snapshot_again() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     cluster.change(1, MembershipChange::AddLearner(id(4)));
@@ -215,8 +228,9 @@ fn h10_a_restarted_node_gets_the_changes_after_its_snapshot_again() {
     assert_eq!(cluster.members[&2].state, cluster.members[&1].state);
 }
 
+/// Hazard H11.
 #[test]
-fn h11_node_0_does_not_exist() {
+fn node_0_does_not_exist() {
     // `NodeId` excludes 0, so no sender is 0, and the absence of a vote is not a vote for node 0.
     assert_eq!(NodeId::new(0), None);
     let result = follower().step(id(1), vote_request(VOTE, 3, 5, 2));
@@ -230,8 +244,9 @@ fn h11_node_0_does_not_exist() {
     }
 }
 
+/// Hazard H12.
 #[test]
-fn h12_founders_start_from_one_snapshot_and_joiners_from_nothing() {
+fn founders_start_from_one_snapshot_and_joiners_from_nothing() {
     let open = |snapshot| {
         let restored = RestoredLog { snapshot, ..founding(&[1], &[]) };
         Consensus::open(options(1), restored)
@@ -265,8 +280,9 @@ fn h12_founders_start_from_one_snapshot_and_joiners_from_nothing() {
     assert_eq!(result, misbehaving(Misbehaving::LogTerm));
 }
 
+/// Hazard H20.
 #[test]
-fn h20_one_schedule_twice_sends_the_same_bytes() {
+fn one_schedule_twice_sends_the_same_bytes() {
     let first = fuzz::lossy_run(7);
     assert!(first.len() > 10_000, "{}", first.len());
     assert!(first == fuzz::lossy_run(7), "two runs of one seed differ");

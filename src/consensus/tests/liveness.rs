@@ -84,8 +84,9 @@ fn a_joiner_gets_a_snapshot_then_entries_then_a_vote_and_leaves() {
     assert_eq!(last.2.context, Bytes::from_static(b"why"));
 }
 
+/// Hazard L1.
 #[test]
-fn l1_a_snapshot_that_failed_is_needed_again() {
+fn a_snapshot_that_failed_is_needed_again() {
     let mut cluster = with_joiner();
     assert_eq!(cluster.needed.len(), 1);
     // Nothing else is sent to the receiver until the snapshot's result is reported.
@@ -96,8 +97,9 @@ fn l1_a_snapshot_that_failed_is_needed_again() {
     assert_eq!(cluster.needed.len(), 2, "asked for again");
 }
 
+/// Hazard L2.
 #[test]
-fn l2_a_snapshot_names_its_receiver_before_it_is_needed() {
+fn a_snapshot_names_its_receiver_before_it_is_needed() {
     let mut cluster = with_joiner();
     for (_, to, meta) in mem::take(&mut cluster.needed) {
         assert!(meta.learners.contains(&to), "{meta:?}");
@@ -110,8 +112,9 @@ fn l2_a_snapshot_names_its_receiver_before_it_is_needed() {
     assert_eq!(result, Err(Rejected::Ignored(Ignored::NotInSnapshot)));
 }
 
+/// Hazard L3.
 #[test]
-fn l3_the_defaults_of_raft_are_not_used() {
+fn the_defaults_of_raft_are_not_used() {
     let config = options(1).to_raft(1).unwrap();
     assert!(config.check_quorum && config.pre_vote && config.batch_append);
     assert_eq!(config.priority, 0);
@@ -147,8 +150,9 @@ fn l3_the_defaults_of_raft_are_not_used() {
     assert!(batches >= 3, "{batches}");
 }
 
+/// Hazard L4.
 #[test]
-fn l4_members_change_one_at_a_time() {
+fn members_change_one_at_a_time() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     let under_way = Err(ChangeError::UnderWay);
     let add = |node| MembershipChange::AddLearner(id(node));
@@ -182,8 +186,9 @@ fn l4_members_change_one_at_a_time() {
     node.propose_change(add(4), Bytes::new()).unwrap();
 }
 
+/// Hazard L4.
 #[test]
-fn l4_impossible_changes_are_refused_and_applied_as_nothing() {
+fn impossible_changes_are_refused_and_applied_as_nothing() {
     let mut node = leader();
     let mut propose = |change| node.propose_change(change, Bytes::new());
     use MembershipChange::{AddLearner, Promote, Remove};
@@ -211,8 +216,9 @@ fn l4_impossible_changes_are_refused_and_applied_as_nothing() {
     }
 }
 
+/// Hazard L4.
 #[test]
-fn l4_a_learner_that_lags_is_not_promoted() {
+fn a_learner_that_lags_is_not_promoted() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[4]);
     cluster.elect(1);
     cluster.tick_all(3);
@@ -235,8 +241,9 @@ fn l4_a_learner_that_lags_is_not_promoted() {
     assert!(cluster.node(1).voters().contains(&id(4)));
 }
 
+/// Hazard L5.
 #[test]
-fn l5_elections_are_forced_only_by_the_leader_of_the_term() {
+fn elections_are_forced_only_by_the_leader_of_the_term() {
     let not_the_leader = Err(Rejected::Ignored(Ignored::NotTheLeader));
     for (from, term) in [(3, 2), (2, 3), (3, 3)] {
         let mut node = follower();
@@ -257,8 +264,9 @@ fn l5_elections_are_forced_only_by_the_leader_of_the_term() {
     assert_eq!((node.role(), node.term()), (Role::Candidate, 3));
 }
 
+/// Hazard L5.
 #[test]
-fn l5_the_leadership_moves_and_a_transfer_that_fails_ends() {
+fn the_leadership_moves_and_a_transfer_that_fails_ends() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[4]);
     cluster.elect(1);
     for to in [1, 4, 9] {
@@ -278,8 +286,9 @@ fn l5_the_leadership_moves_and_a_transfer_that_fails_ends() {
     assert_eq!(cluster.lead(), Some(2));
 }
 
+/// Hazard L6.
 #[test]
-fn l6_each_refusal_of_a_proposal_has_its_name() {
+fn each_refusal_of_a_proposal_has_its_name() {
     let mut node = follower();
     let leader_known = Err(ProposeError::NotLeader { leader: Some(id(2)) });
     assert_eq!(node.propose(Bytes::new()), leader_known);
@@ -297,8 +306,9 @@ fn l6_each_refusal_of_a_proposal_has_its_name() {
     assert_eq!(node.propose(Bytes::from_static(b"x")), transferring);
 }
 
+/// Hazard L7.
 #[test]
-fn l7_a_removed_node_does_not_disrupt_the_cluster() {
+fn a_removed_node_does_not_disrupt_the_cluster() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     // Node 3 does not learn of its removal, and campaigns forever.

@@ -1,5 +1,5 @@
-//! One test per hazard of raft-rs, named after it (docs/design/raft.md, "Hazards"). Most use a
-//! small in-memory cluster whose writes are durable immediately.
+//! Tests of each hazard of raft-rs (docs/design/raft.md, "Hazards"). Most use a small
+//! in-memory cluster whose writes are durable immediately.
 
 mod churn;
 mod contract;

@@ -18,8 +18,9 @@ fn in_every_role(make: impl Fn(u64) -> RaftMessage) -> Vec<Result<(), Rejected>>
     nodes.into_iter().map(step).collect()
 }
 
+/// Hazard P1.
 #[test]
-fn p1_a_heartbeat_beyond_the_log_ends_the_node_as_log_lost() {
+fn a_heartbeat_beyond_the_log_ends_the_node_as_log_lost() {
     let mut node = follower();
     node.step(id(2), heartbeat(2, 6)).unwrap_err();
     let expected = Ended::LogLost { leader: id(2), commit: 6, last_index: 5 };
@@ -35,8 +36,9 @@ fn p1_a_heartbeat_beyond_the_log_ends_the_node_as_log_lost() {
     assert!(node.drain().is_none() && node.persisted().is_empty());
 }
 
+/// Hazard P2.
 #[test]
-fn p2_an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
+fn an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
     let contradictions = [
         append(3, (3, 2), 4, vec![entry(4, 3)]),
         append(3, (4, 1), 4, vec![]),
@@ -58,8 +60,9 @@ fn p2_an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
     assert_eq!(committed, [entry(5, 3)]);
 }
 
+/// Hazard P3.
 #[test]
-fn p3_entries_with_gaps_are_refused() {
+fn entries_with_gaps_are_refused() {
     for indexes in [[7, 8], [6, 8], [5, 6], [6, 6], [u64::MAX, 0]] {
         let results = in_every_role(|term| {
             let list = indexes.map(|index| entry(index, 2)).to_vec();
@@ -70,8 +73,9 @@ fn p3_entries_with_gaps_are_refused() {
     }
 }
 
+/// Hazard P4.
 #[test]
-fn p4_an_append_beyond_the_log_is_rejected_and_commits_nothing() {
+fn an_append_beyond_the_log_is_rejected_and_commits_nothing() {
     let mut node = follower();
     let beyond = append(2, (40, 0), 90, vec![]);
     node.step(id(2), beyond).unwrap_err();
@@ -81,8 +85,9 @@ fn p4_an_append_beyond_the_log_is_rejected_and_commits_nothing() {
     assert_eq!(node.commit(), 4);
 }
 
+/// Hazard P5.
 #[test]
-fn p5_read_index_messages_are_refused() {
+fn read_index_messages_are_refused() {
     for kind in [15, 16] {
         for result in in_every_role(|term| message(kind, term)) {
             let expected = Rejected::Misbehaving(Misbehaving::ForbiddenKind);
@@ -91,8 +96,9 @@ fn p5_read_index_messages_are_refused() {
     }
 }
 
+/// Hazard P6.
 #[test]
-fn p6_proposals_and_transfers_of_peers_are_refused() {
+fn proposals_and_transfers_of_peers_are_refused() {
     for kind in [2, 13] {
         for given in [1, 2, 3] {
             for result in in_every_role(|_| message(kind, given)) {
@@ -103,8 +109,9 @@ fn p6_proposals_and_transfers_of_peers_are_refused() {
     }
 }
 
+/// Hazard P7.
 #[test]
-fn p7_a_vote_request_of_term_0_is_refused() {
+fn a_vote_request_of_term_0_is_refused() {
     for kind in [VOTE, PRE_VOTE] {
         for result in in_every_role(|_| message(kind, 0)) {
             assert_eq!(result, Err(Rejected::Misbehaving(Misbehaving::Term)));
@@ -112,8 +119,9 @@ fn p7_a_vote_request_of_term_0_is_refused() {
     }
 }
 
+/// Hazard P8.
 #[test]
-fn p8_a_snapshot_with_impossible_members_is_refused() {
+fn a_snapshot_with_impossible_members_is_refused() {
     let impossible = [
         meta(9, 2, &[1, 1], &[]),
         meta(9, 2, &[1], &[1]),
@@ -137,8 +145,9 @@ fn p8_a_snapshot_with_impossible_members_is_refused() {
     assert_eq!(missing, Err(Rejected::Misbehaving(Misbehaving::Snapshot)));
 }
 
+/// Hazard P9.
 #[test]
-fn p9_huge_numbers_are_refused_in_every_role() {
+fn huge_numbers_are_refused_in_every_role() {
     type Set = fn(&mut RaftMessage, u64);
     let fields: [Set; 6] = [
         |m, value| m.term = value,
@@ -180,8 +189,9 @@ fn p9_huge_numbers_are_refused_in_every_role() {
     in_every_role(|term| vote_request(VOTE, term + (1 << 32) - 1, edge, 2));
 }
 
+/// Hazard P10.
 #[test]
-fn p10_the_term_before_the_first_entry_is_kept() {
+fn the_term_before_the_first_entry_is_kept() {
     let mut node = follower();
     node.compact(4);
     assert_eq!((node.first_index(), node.term_at(4)), (5, Some(2)));

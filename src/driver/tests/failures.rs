@@ -260,7 +260,7 @@ fn too_many_writes_are_refused_in_order_and_it_recovers() {
 }
 
 #[test]
-fn rule_7_a_full_inbox_leaves_no_hole_in_a_session() {
+fn a_full_inbox_leaves_no_hole_in_a_session() {
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
     let host = |n| {
         let boot = Boot { counter: 1, nonce: n };
@@ -300,7 +300,7 @@ fn rule_7_a_full_inbox_leaves_no_hole_in_a_session() {
 }
 
 #[test]
-fn rule_9_an_open_with_an_unknown_outcome_is_retried_with_its_secret() {
+fn an_open_with_an_unknown_outcome_is_retried_with_its_secret() {
     let mut trio = Trio::new();
     let away = trio.leader() % 3 + 1;
     let (client, ttl) = (trio.client(away), Duration::from_secs(3));

@@ -385,7 +385,7 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
 }
 
 #[test]
-fn rule_8_a_watch_from_an_unapplied_zxid_waits_for_it() {
+fn a_watch_from_an_unapplied_zxid_waits_for_it() {
     let mut trio = Trio::new();
     let leader = trio.leader();
     let away = leader % 3 + 1;

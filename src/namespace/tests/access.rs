@@ -364,7 +364,7 @@ fn a_page_shows_of_unreadable_children_only_their_names() {
 /// An event is delivered to callers that could read the znode at the time and, if it still exists,
 /// can read it now.
 #[test]
-fn rule_12_an_event_is_delivered_to_callers_that_could_read_the_znode() {
+fn an_event_is_delivered_to_callers_that_could_read_the_znode() {
     let mut fixture = Fixture::new();
     let reader = || Identities::new([Identity::Ip([10, 0, 0, 1].into())]).unwrap();
     let principal = Principal::Ip { addr: [10, 0, 0, 1].into(), bits: 32 };

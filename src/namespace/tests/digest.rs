@@ -13,7 +13,7 @@ use crate::{
 
 /// The digest covers the tree, sessions, cached replies, the clock and the history.
 #[test]
-fn rule_2_the_digest_covers_everything() {
+fn the_digest_covers_everything() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 0);
     fixture.txn(id, 1, 0, create("/a", "1", CreateMode::Container));
@@ -77,7 +77,7 @@ fn rule_2_the_digest_covers_everything() {
 
 /// Pins the digest values. A release that computes them differently must increment the version.
 #[test]
-fn rule_2_the_digest_is_versioned() {
+fn the_digest_is_versioned() {
     // The limits of release 0.1.0.
     let first = Parameters { txn_ops_max: 128, ephemerals_max: 10_000, ..parameters() };
     let mut fixture = Fixture::with(first);
@@ -91,7 +91,7 @@ fn rule_2_the_digest_is_versioned() {
 
 /// A change on only one replica alters its digest, and its snapshot is refused.
 #[test]
-fn rule_2_a_corrupt_state_is_detected() {
+fn a_corrupt_state_is_detected() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "data", CreateMode::Persistent));
     let znode = fixture.ns.state.tree.get("/a").unwrap().clone();
@@ -113,7 +113,7 @@ fn rule_2_a_corrupt_state_is_detected() {
 
 /// After any run, the incremental digest equals one computed from scratch.
 #[test]
-fn rule_2_the_digest_is_that_of_the_snapshot_after_random_runs() {
+fn the_digest_is_that_of_the_snapshot_after_random_runs() {
     let seeds = length::pick(2, 20);
     for seed in 0..seeds {
         let mut model = Model::new(tight());

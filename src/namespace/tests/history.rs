@@ -65,7 +65,7 @@ fn an_acl_change_is_an_event_of_the_znode_and_not_of_its_parent() {
 
 /// Replaced data counts towards the history's size limit.
 #[test]
-fn rule_12_the_history_is_bounded_by_the_data_that_it_keeps() {
+fn the_history_is_bounded_by_the_data_that_it_keeps() {
     let bytes_max = 100_000;
     let mut fixture = Fixture::with(Parameters { history_bytes_max: bytes_max, ..parameters() });
     fixture.plain(create("/a", "", CreateMode::Persistent));

@@ -83,7 +83,7 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
 }
 
 #[test]
-fn rule_3_a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
+fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
     let mut fixture = Fixture::new();
     let (id, other) = (fixture.open(1, 2 * SECOND), fixture.open(2, 2 * SECOND));
     let (lease, _) = granted(&fixture.txn(id, 1, 0, grant(2 * SECOND)));
@@ -112,7 +112,7 @@ fn rule_3_a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
 }
 
 #[test]
-fn rule_4_a_lease_expires_on_the_clock_and_its_session_does_not() {
+fn a_lease_expires_on_the_clock_and_its_session_does_not() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 100 * SECOND);
     let (first, _) = granted(&fixture.txn(id, 1, 0, grant(2 * SECOND)));

@@ -7,7 +7,7 @@ use crate::{
 };
 
 #[test]
-fn rule_7_a_number_applies_once_and_in_order() {
+fn a_number_applies_once_and_in_order() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, SECOND);
     let first = fixture.txn(id, 1, 0, create("/a", "", CreateMode::Persistent));
@@ -39,7 +39,7 @@ fn rule_7_a_number_applies_once_and_in_order() {
 }
 
 #[test]
-fn rule_7_moved_gap_and_a_full_window_consume_no_number() {
+fn moved_gap_and_a_full_window_consume_no_number() {
     let mut fixture = Fixture::with(Parameters { window_count_max: 2, ..parameters() });
     let id = fixture.open(1, SECOND);
     let op = || create("/n-", "", CreateMode::PersistentSequential);
@@ -76,7 +76,7 @@ fn the_window_is_bounded_by_bytes() {
 }
 
 #[test]
-fn rule_9_a_repeated_open_gives_the_same_session_and_no_zxid() {
+fn a_repeated_open_gives_the_same_session_and_no_zxid() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 5 * SECOND);
     let zxid = fixture.ns.zxid();
@@ -92,7 +92,7 @@ fn rule_9_a_repeated_open_gives_the_same_session_and_no_zxid() {
 }
 
 #[test]
-fn rule_9_an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
+fn an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 5 * SECOND);
     assert!(fixture.keep_alive(id, 1, 9));
@@ -127,7 +127,7 @@ fn rule_9_an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session(
 /// The network decides which of two open requests is applied first, so neither may replace the
 /// identities of the other.
 #[test]
-fn rule_9_an_open_repeated_with_other_identities_is_refused() {
+fn an_open_repeated_with_other_identities_is_refused() {
     let digest = |user: &&str| Identity::Digest(DigestId::new(user, "hash").unwrap());
     let who = |users: &[&str]| Identities::new(users.iter().map(digest)).unwrap();
     for order in [[&["ann"][..], &[]], [&[], &["ann"]], [&["ann", "bob"], &["bob", "ann"]]] {
@@ -156,7 +156,7 @@ fn rule_9_an_open_repeated_with_other_identities_is_refused() {
 }
 
 #[test]
-fn rule_9_only_a_greater_epoch_attaches() {
+fn only_a_greater_epoch_attaches() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, SECOND);
     fixture.ns.begin_entry(7, 0);
@@ -176,7 +176,7 @@ fn rule_9_only_a_greater_epoch_attaches() {
 }
 
 #[test]
-fn rule_3_only_the_newest_keep_alive_of_the_attachment_renews() {
+fn only_the_newest_keep_alive_of_the_attachment_renews() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 2 * SECOND);
     let base_us = 2 * SECOND + fixture.ns.parameters().tick_us;
@@ -247,7 +247,7 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
 }
 
 #[test]
-fn rule_4_one_advance_is_clamped_and_the_clock_decides_expiry() {
+fn one_advance_is_clamped_and_the_clock_decides_expiry() {
     let mut fixture = Fixture::new();
     let max_us = fixture.ns.parameters().advance_us_max;
     fixture.ns.begin_entry(u64::MAX, 9);

@@ -48,7 +48,7 @@ fn chunks_split_anywhere_and_have_the_requested_size() {
 
 /// A cluster can be restored from any state (docs/design/snapshots.md, "Backups").
 #[test]
-fn rule_12_a_state_that_is_restored_has_no_session_and_no_past() {
+fn a_state_that_is_restored_has_no_session_and_no_past() {
     for (seed, steps) in [(5, 200), (4, 600)] {
         let ns = busy(seed, steps);
         let (zxid, next) = (ns.zxid().as_u64(), ns.state.sessions.next_id());
@@ -105,7 +105,7 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
 
 /// The first store id in the log permanently determines the lineage.
 #[test]
-fn rule_12_the_first_entry_begins_the_lineage() {
+fn the_first_entry_begins_the_lineage() {
     let mut fixture = Fixture::new();
     assert_eq!(restored(&fixture.ns, 9).lineage(), Lineage::NONE);
     let pin = |store| Command::PinStore {
@@ -312,7 +312,7 @@ fn refuses(ns: &Namespace, edits: &[(&str, fn(&mut Kind))]) {
 
 /// The contents before a change exist only in the history, which the digest must cover.
 #[test]
-fn rule_2_another_past_is_another_digest() {
+fn a_different_history_has_a_different_digest() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "1", CreateMode::Persistent));
     fixture.plain(set("/a", "2", None));

@@ -188,7 +188,7 @@ fn views_and_frozen_states_can_be_sent_to_other_threads() {
 
 /// A transaction's events are kept together or not at all (docs/design/watches.md, "The history").
 #[test]
-fn rule_12_the_history_is_trimmed_by_whole_transactions() {
+fn the_history_is_trimmed_by_whole_transactions() {
     let mut fixture = Fixture::with(Parameters { history_count_max: 4, ..parameters() });
     let id = fixture.open(1, 0);
     for seq in 1..=3 {

@@ -37,7 +37,7 @@ fn null_data_reads_as_empty_and_stays_null_until_it_is_replaced() {
 /// Members that differ only in this must have different digests (docs/design/divergence.md, "The
 /// digest").
 #[test]
-fn rule_2_null_and_empty_data_are_two_states() {
+fn null_and_empty_data_are_two_states() {
     let digests = [true, false].map(|is_null| {
         let mut fixture = Fixture::new();
         let op = create("/a", "", CreateMode::Persistent);

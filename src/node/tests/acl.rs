@@ -284,7 +284,7 @@ fn shut() -> Acl {
 
 /// Both the ACL at the time of the event and, if the znode still exists, its current ACL apply.
 #[test]
-fn rule_12_a_replaced_acl_hides_undelivered_events() {
+fn a_replaced_acl_hides_undelivered_events() {
     let mut fixture = Fixture::new();
     let arm = |fixture: &mut Fixture, credit| {
         let (caller, filter) = (Caller::world(), Filter::Subtree(Path::root()));
@@ -340,7 +340,7 @@ fn rule_12_a_replaced_acl_hides_undelivered_events() {
 
 /// An ACL that exists only between two operations of a transaction never grants access.
 #[test]
-fn rule_12_an_acl_inside_a_transaction_grants_nothing() {
+fn an_acl_inside_a_transaction_grants_nothing() {
     let mut fixture = Fixture::new();
     let arm = |fixture: &mut Fixture, from| {
         let (caller, filter) = (Caller::world(), Filter::Subtree(Path::root()));
@@ -504,7 +504,7 @@ fn barrier(session: SessionId) -> Read {
 }
 
 #[test]
-fn rule_7_requests_in_flight_are_limited_and_a_refused_number_is_reused() {
+fn requests_in_flight_are_limited_and_a_refused_number_is_reused() {
     let limits = Limits {
         session_pending_count_max: 3,
         session_pending_bytes_max: 1 << 10,
@@ -546,7 +546,7 @@ fn rule_7_requests_in_flight_are_limited_and_a_refused_number_is_reused() {
 }
 
 #[test]
-fn rule_7_a_rate_limited_session_gets_a_retry_delay() {
+fn a_rate_limited_session_gets_a_retry_delay() {
     // A tick of 50 ms refills half an operation.
     let (mut cluster, session) = limited(Limits::default(), Some((10, 2)));
     let at = id(1);

@@ -57,7 +57,7 @@ fn lives(cluster: &Cluster, at: NodeId, lease: LeaseId) -> bool {
 }
 
 #[test]
-fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
+fn a_lease_deadline_counts_from_the_committed_keep_alive() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, LONG).session;
@@ -96,7 +96,7 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
 /// before its TTL has passed since its last acknowledged keep-alive was sent. Each expires once the
 /// keep-alives stop.
 #[test]
-fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
+fn no_granted_lease_ends_early_and_each_ends() {
     let seeds: u64 = length::pick(6, 24);
     for seed in 1..=seeds {
         let mut random = XorShift(seed);
@@ -147,7 +147,7 @@ fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
 /// A keep-alive that the old leader did not log is resent to the new one immediately, and the
 /// remaining time is unchanged.
 #[test]
-fn rule_10_a_new_leader_keeps_the_remaining_time_of_a_lease() {
+fn a_new_leader_keeps_the_remaining_time_of_a_lease() {
     let mut cluster = Cluster::elected(3);
     let old = cluster.leader().expect("elected");
     let at = follower(&cluster);
@@ -218,7 +218,7 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
 
 /// The expiry is part of a snapshot, so this member never applies its entry.
 #[test]
-fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_reported() {
+fn a_lease_that_ended_before_an_installed_snapshot_is_reported() {
     let mut cluster = super::snapshots::cluster();
     let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
     let session = cluster.open_session(at, 1, LONG).session;
@@ -267,7 +267,7 @@ fn a_revoked_lease_is_reported_before_its_reply() {
 
 /// 10,000 sessions with a TTL of 10 s need at most two entries per second.
 #[test]
-fn rule_10_keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
+fn keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let ttl = Duration::from_secs(10);
@@ -303,7 +303,7 @@ fn rule_10_keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
 
 /// No entries are written once the last lease and session have ended.
 #[test]
-fn rule_10_an_idle_cluster_whose_leases_have_ended_writes_nothing() {
+fn an_idle_cluster_whose_leases_have_ended_writes_nothing() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -321,7 +321,7 @@ fn rule_10_an_idle_cluster_whose_leases_have_ended_writes_nothing() {
 /// All are due at once. Each renewal interval expires a few, earliest deadline first, which
 /// together own no more znodes than one session may.
 #[test]
-fn rule_10_piled_up_expiries_are_spread() {
+fn piled_up_expiries_are_spread() {
     let limits = Limits { expiries_max: 4, ephemerals_max: 6, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
     cluster.elect();

@@ -92,7 +92,7 @@ fn the_first_requests_of_a_restarted_follower_are_answered_within_a_second() {
 }
 
 #[test]
-fn rule_9_a_lost_forwarded_request_is_retried_and_applied_once() {
+fn a_lost_forwarded_request_is_retried_and_applied_once() {
     for answers_lost in [false, true] {
         let mut cluster = Cluster::elected(3);
         let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
@@ -116,7 +116,7 @@ fn rule_9_a_lost_forwarded_request_is_retried_and_applied_once() {
 }
 
 #[test]
-fn rule_9_a_command_without_a_sequence_that_never_arrives_ends_unknown() {
+fn a_command_without_a_sequence_that_never_arrives_ends_unknown() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let txn = create_as("/p-", CreateMode::PersistentSequential);
@@ -134,7 +134,7 @@ fn rule_9_a_command_without_a_sequence_that_never_arrives_ends_unknown() {
 /// A leader logs accepted commands in its own term. Once an entry of a later term is applied, an
 /// earlier command without a response can therefore never take effect.
 #[test]
-fn rule_9_a_command_lost_with_a_leader_is_resent_to_the_next_one() {
+fn a_command_lost_with_a_leader_is_resent_to_the_next_one() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let txn = || create_as("/p-", CreateMode::PersistentSequential);
@@ -157,7 +157,7 @@ fn rule_9_a_command_lost_with_a_leader_is_resent_to_the_next_one() {
 }
 
 #[test]
-fn rule_9_a_command_that_survives_its_leader_is_not_sent_again() {
+fn a_command_that_survives_its_leader_is_not_sent_again() {
     let mut cluster = Cluster::elected(3);
     let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
     let txn = create_as("/p-", CreateMode::PersistentSequential);
@@ -177,7 +177,7 @@ fn rule_9_a_command_that_survives_its_leader_is_not_sent_again() {
 /// The network may duplicate a frame, immediately or much later. A command without a session has no
 /// sequence number, so the state machine cannot detect the duplicate.
 #[test]
-fn rule_9_a_duplicated_frame_of_plain_commands_is_applied_once() {
+fn a_duplicated_frame_of_plain_commands_is_applied_once() {
     let mut cluster = Cluster::elected(3);
     let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
     cluster.record = true;

@@ -58,7 +58,7 @@ fn any_member_accepts_a_change_and_returns_the_same_refusal() {
 
 /// With one of three voters down, removing a healthy one would leave no quorum.
 #[test]
-fn rule_14_no_change_takes_away_the_last_majority() {
+fn no_change_takes_away_the_last_majority() {
     let (mut cluster, leader, [healthy, down]) = three();
     cluster.run(3);
     cluster.kill(down);
@@ -106,7 +106,7 @@ fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
 
 /// The leader has heard from it recently, so it still appears to be alive.
 #[test]
-fn rule_14_a_member_that_has_just_stopped_is_no_majority() {
+fn a_member_that_has_just_stopped_is_no_majority() {
     let mut cluster = Cluster::elected(1);
     cluster.join(2);
     assert_eq!(cluster.change(id(1), Request::AddLearner(id(2))), Ok(()));
@@ -126,7 +126,7 @@ fn rule_14_a_member_that_has_just_stopped_is_no_majority() {
 
 /// A reachable voter that lags counts as unreachable.
 #[test]
-fn rule_14_a_voter_that_lags_is_no_majority() {
+fn a_voter_that_lags_is_no_majority() {
     let (mut cluster, leader, [healthy, lags]) = three();
     cluster.run(3);
     cluster.lose = Box::new(move |frame| {
@@ -142,7 +142,7 @@ fn rule_14_a_voter_that_lags_is_no_majority() {
 }
 
 #[test]
-fn rule_14_an_operator_may_insist() {
+fn an_operator_can_force_a_removal() {
     let (mut cluster, leader, [healthy, down]) = three();
     cluster.run(3);
     cluster.kill(down);
@@ -243,9 +243,9 @@ fn an_unanswered_change_is_unknown_and_an_unsent_one_has_no_effect() {
     assert_eq!(cluster.changed(one, nobody), Some(Err(RequestError::NoLeader)));
 }
 
-/// Rule 9: the network may duplicate any frame, and a leader of another term accepts none of them.
+/// The network may duplicate any frame, and a leader of another term accepts none of them.
 #[test]
-fn rule_9_a_change_is_taken_once_and_in_its_term_alone() {
+fn a_change_is_taken_once_and_in_its_term_alone() {
     let (mut cluster, leader, [one, _]) = three();
     cluster.run(3);
     cluster.record = true;

@@ -18,8 +18,9 @@ fn waiting(cluster: &Cluster, member: NodeId) -> Option<Waiting> {
     cluster.nodes[&member].status().waiting
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_a_single_voter_waits_for_its_operator_to_accept_a_cut_tail() {
+fn a_single_voter_waits_for_its_operator_to_accept_a_cut_tail() {
     let mut cluster = Cluster::elected(1);
     for n in 0..5 {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
@@ -44,8 +45,9 @@ fn s5_a_single_voter_waits_for_its_operator_to_accept_a_cut_tail() {
     assert!(cluster.exists(id(1), "/on"));
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
+fn a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
     let mut cluster = Cluster::elected(3);
     for n in 0..5 {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
@@ -88,8 +90,10 @@ fn s5_a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
 
 /// A disk may return any term. One that wraps around would let the member vote again in a past
 /// term.
+///
+/// Storage rule S5.
 #[test]
-fn s5_no_term_is_left_behind_where_there_is_none_after_it() {
+fn no_term_is_left_behind_where_there_is_none_after_it() {
     let mut cluster = Cluster::elected(1);
     cut(&mut cluster, id(1));
     cluster.accept_cut_tail = true;

@@ -73,7 +73,7 @@ fn assert_replaced(cluster: &mut Cluster, member: NodeId, first_bad: Option<Zxid
 }
 
 #[test]
-fn rule_2_a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
+fn a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     hold_states(&mut cluster);
@@ -117,7 +117,7 @@ fn rule_2_a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
 }
 
 #[test]
-fn rule_2_a_corrupt_leader_stops_and_the_healthy_majority_continues() {
+fn a_corrupt_leader_stops_and_the_healthy_majority_continues() {
     let (mut cluster, bad) = cluster(3);
     hold_states(&mut cluster);
     flip(&mut cluster, bad, b"y");
@@ -142,7 +142,7 @@ fn rule_2_a_corrupt_leader_stops_and_the_healthy_majority_continues() {
 
 /// The replacement completes before the followers time out.
 #[test]
-fn rule_2_a_leader_whose_state_is_replaced_at_once_remains_leader() {
+fn a_leader_whose_state_is_replaced_at_once_remains_leader() {
     let (mut cluster, bad) = cluster(3);
     cluster.node(bad).namespace.corrupt_clock();
     for _ in 0..4 * FEW {
@@ -176,7 +176,7 @@ fn a_leader_whose_state_was_replaced_still_recognizes_a_repeated_frame() {
 
 /// The entry becomes durable only after the corruption was detected.
 #[test]
-fn rule_2_nothing_is_acknowledged_in_quarantine() {
+fn nothing_is_acknowledged_in_quarantine() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let ticket = plain(set("/b"));
@@ -195,7 +195,7 @@ fn rule_2_nothing_is_acknowledged_in_quarantine() {
 }
 
 #[test]
-fn rule_2_an_early_request_is_answered_later() {
+fn an_early_request_is_answered_later() {
     // No comparison happens this early.
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -213,7 +213,7 @@ fn rule_2_an_early_request_is_answered_later() {
 }
 
 #[test]
-fn rule_2_without_a_majority_no_member_is_quarantined_or_stops() {
+fn without_a_majority_no_member_is_quarantined_or_stops() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader);
     flip(&mut cluster, bad[0], b"y");
@@ -240,7 +240,7 @@ fn rule_2_without_a_majority_no_member_is_quarantined_or_stops() {
 
 /// Two of three voters disagree, and the third is down. The lack of a majority must be reported.
 #[test]
-fn rule_2_a_divergence_without_a_majority_is_reported_though_a_voter_is_down() {
+fn a_divergence_without_a_majority_is_reported_though_a_voter_is_down() {
     let (mut cluster, leader) = cluster(3);
     let others = followers(&cluster, leader);
     cluster.kill(others[1]);
@@ -260,7 +260,7 @@ fn rule_2_a_divergence_without_a_majority_is_reported_though_a_voter_is_down() {
 }
 
 #[test]
-fn rule_2_lost_reports_are_requested_again() {
+fn lost_reports_are_requested_again() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     cluster.node(bad).namespace.corrupt_clock();
@@ -288,7 +288,7 @@ fn rule_2_lost_reports_are_requested_again() {
 }
 
 #[test]
-fn rule_2_a_member_that_installs_a_later_snapshot_skips_the_comparison() {
+fn a_member_that_installs_a_later_snapshot_skips_the_comparison() {
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
     let (mut cluster, leader) = with_limits(3, limits);
     let other = followers(&cluster, leader)[0];
@@ -314,7 +314,7 @@ fn rule_2_a_member_that_installs_a_later_snapshot_skips_the_comparison() {
 }
 
 #[test]
-fn rule_2_two_of_five_with_different_corruptions() {
+fn two_of_five_members_with_different_corruptions_are_repaired() {
     let (mut cluster, leader) = cluster(5);
     let bad = followers(&cluster, leader)[..2].to_vec();
     hold_states(&mut cluster);
@@ -334,7 +334,7 @@ fn rule_2_two_of_five_with_different_corruptions() {
 
 /// A peer's state is accepted only if a majority of the voters has it.
 #[test]
-fn rule_2_a_corrupt_state_is_not_replaced_by_another_corrupt_one() {
+fn a_corrupt_state_is_not_replaced_by_another_corrupt_one() {
     let (mut cluster, leader) = cluster(5);
     let [bad, peer, ..] = followers(&cluster, leader)[..] else {
         panic!("four followers");
@@ -362,7 +362,7 @@ fn rule_2_a_corrupt_state_is_not_replaced_by_another_corrupt_one() {
 }
 
 #[test]
-fn rule_2_every_corruption_is_detected() {
+fn every_corruption_is_detected() {
     let limits = Limits { history_count_max: 8, ..Limits::default() };
     for part in ["reply", "clock", "history"] {
         let (mut cluster, leader) = with_limits(3, limits.clone());
@@ -391,7 +391,7 @@ fn rule_2_every_corruption_is_detected() {
 }
 
 #[test]
-fn rule_2_a_learner_compares_and_does_not_vote() {
+fn a_learner_compares_and_does_not_vote() {
     let (mut cluster, leader) = cluster(2);
     cluster.join(3);
     cluster.submit(leader, Request::AddLearner(id(3)));
@@ -412,7 +412,7 @@ fn rule_2_a_learner_compares_and_does_not_vote() {
 }
 
 #[test]
-fn rule_2_a_restart_does_not_end_a_quarantine() {
+fn a_restart_does_not_end_a_quarantine() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     hold_states(&mut cluster);
@@ -442,7 +442,7 @@ fn rule_2_a_restart_does_not_end_a_quarantine() {
 
 /// Its disk lists three members, but the replacement state needs the agreement of three of four.
 #[test]
-fn rule_2_a_quarantined_member_queries_peers_that_joined_later() {
+fn a_quarantined_member_queries_peers_that_joined_later() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let restored = cluster.nodes[&bad].log.applied;
@@ -462,7 +462,7 @@ fn rule_2_a_quarantined_member_queries_peers_that_joined_later() {
 
 /// All peers that it knows have been removed in the meantime.
 #[test]
-fn rule_2_a_quarantined_member_queries_unknown_peers_of_its_cluster() {
+fn a_quarantined_member_queries_unknown_peers_of_its_cluster() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let restored = cluster.nodes[&bad].log.applied;
@@ -493,7 +493,7 @@ fn rule_2_a_quarantined_member_queries_unknown_peers_of_its_cluster() {
 /// If the new state is ahead of the log, entries are not applied twice, and pending requests are
 /// answered from it.
 #[test]
-fn rule_2_pending_requests_are_answered_from_the_replacement_state() {
+fn pending_requests_are_answered_from_the_replacement_state() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let session = cluster.open_session(bad, 7, Duration::from_secs(60)).session;
@@ -522,7 +522,7 @@ fn rule_2_pending_requests_are_answered_from_the_replacement_state() {
 }
 
 #[test]
-fn rule_2_an_idle_cluster_writes_nothing() {
+fn an_idle_cluster_writes_nothing() {
     let (mut cluster, leader) = cluster(3);
     cluster.run(250);
     let last = cluster.nodes[&leader].status().last_index;

@@ -1,4 +1,4 @@
-//! Rule 1 during the bootstrap: at most one cluster forms, whichever disks and messages are lost.
+//! Tests of the bootstrap: at most one cluster forms, whichever disks and messages are lost.
 
 use prost::Message as _;
 
@@ -36,7 +36,7 @@ fn is_wiped(cluster: &Cluster, member: NodeId) -> bool {
 }
 
 #[test]
-fn rule_1_a_sole_founder_listens_first() {
+fn a_sole_founder_listens_first() {
     let mut cluster = Cluster::new(0);
     cluster.found_at_once = false;
     cluster.founders = vec![id(1)];
@@ -69,7 +69,7 @@ fn a_sole_voter_elects_itself_in_its_first_tick_unless_it_expects_others() {
 }
 
 #[test]
-fn rule_1_a_founder_that_lost_its_disk_founds_no_second_cluster() {
+fn a_founder_that_lost_its_disk_founds_no_second_cluster() {
     // Its messages may be lost, because it knows no addresses.
     for is_heard in [true, false] {
         for pause in [0, 5, 60] {
@@ -92,7 +92,7 @@ fn rule_1_a_founder_that_lost_its_disk_founds_no_second_cluster() {
 }
 
 #[test]
-fn rule_1_a_second_cluster_stops_on_contact_with_the_first() {
+fn a_second_cluster_stops_on_contact_with_the_first() {
     let mut cluster = grown();
     cluster.lose = Box::new(|it| it.from == id(1) || it.to == id(1));
     wipe(&mut cluster, id(1), 99);
@@ -110,7 +110,7 @@ fn rule_1_a_second_cluster_stops_on_contact_with_the_first() {
 
 /// Connecting another cluster to it must not stop a cluster.
 #[test]
-fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_continue() {
+fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     let call = |cluster: &mut Cluster, member_since_ms| {
         let own = cluster.nodes[&id(1)].identity.greeting(true);
         let receiver = Some(StoreId::from_bytes([77; 16]));
@@ -158,7 +158,7 @@ fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_continue() {
 /// Two founders commit while the third has missed a confirmation, and then one of the two loses its
 /// disk. The third must not wait forever.
 #[test]
-fn rule_1_contact_with_a_bootstrapped_founder_completes_the_bootstrap() {
+fn contact_with_a_bootstrapped_founder_completes_the_bootstrap() {
     let mut cluster = Cluster::new(3);
     let is_last =
         |it: &Frame| matches!(&it.body, Body::Hello(hello) if hello.agrees || hello.founded);
@@ -178,7 +178,7 @@ fn rule_1_contact_with_a_bootstrapped_founder_completes_the_bootstrap() {
 /// Before the bootstrap completes, a founder can retry with a new disk. Its old disk is then
 /// refused.
 #[test]
-fn rule_1_a_founder_that_loses_its_disk_before_the_founding_takes_part_with_the_new_one() {
+fn a_founder_that_loses_its_disk_before_the_founding_takes_part_with_the_new_one() {
     let mut cluster = Cluster::new(3);
     cluster.lose = Box::new(|it| it.from == id(3));
     cluster.run(20);
@@ -201,7 +201,7 @@ fn rule_1_a_founder_that_loses_its_disk_before_the_founding_takes_part_with_the_
 }
 
 #[test]
-fn rule_1_a_founder_that_the_others_do_not_list_is_notified() {
+fn a_founder_that_the_others_do_not_list_is_notified() {
     for founded in [false, true] {
         let mut cluster = Cluster::new(0);
         cluster.founders = vec![id(1), id(2)];
@@ -224,7 +224,7 @@ fn rule_1_a_founder_that_the_others_do_not_list_is_notified() {
 /// Two processes run as member 3, and founders 1 and 2 switch between them in opposite order. An
 /// earlier message of founder 1 is delayed.
 #[test]
-fn rule_1_an_id_that_was_started_twice_founds_no_two_clusters() {
+fn an_id_that_was_started_twice_founds_no_two_clusters() {
     let mut first = Cluster::new(3);
     let mut second = Cluster::new(0);
     second.founders = first.founders.clone();

@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn rule_1_no_founder_takes_part_before_all_have_pinned_all() {
+fn no_founder_takes_part_before_all_have_pinned_all() {
     let mut cluster = Cluster::new(3);
     // Member 3 receives nothing, so it never confirms that it has pinned the others.
     cluster.lose = Box::new(|frame| frame.to == id(3));
@@ -30,7 +30,7 @@ fn rule_1_no_founder_takes_part_before_all_have_pinned_all() {
 }
 
 #[test]
-fn rule_1_the_first_committed_entry_records_the_stores() {
+fn the_first_committed_entry_records_the_stores() {
     let mut cluster = Cluster::elected(3);
     cluster.run(2);
     let entries = &cluster.disks[&id(1)].entries;
@@ -48,8 +48,9 @@ fn rule_1_the_first_committed_entry_records_the_stores() {
     assert_eq!(pinned.len(), 3);
 }
 
+/// Hazard H4.
 #[test]
-fn rule_1_h4_a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
+fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
     let mut refused = 0;
     for after in 1..40 {
         let mut cluster = Cluster::new(3);
@@ -86,7 +87,7 @@ fn rule_1_h4_a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
 }
 
 #[test]
-fn rule_1_a_rolled_back_disk_is_refused() {
+fn a_rolled_back_disk_is_refused() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let victim = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -107,7 +108,7 @@ fn rule_1_a_rolled_back_disk_is_refused() {
 }
 
 #[test]
-fn rule_1_the_newest_boot_is_durable_at_the_peers() {
+fn the_newest_boot_is_durable_at_the_peers() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let victim = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -129,7 +130,7 @@ fn rule_1_the_newest_boot_is_durable_at_the_peers() {
 /// An older image is started until its boot counter exceeds any that the peers know. The boot that
 /// they know is still not one of its own.
 #[test]
-fn rule_1_a_rolled_back_disk_that_was_opened_often_is_refused() {
+fn a_rolled_back_disk_that_was_opened_often_is_refused() {
     for openings in 1..20 {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().expect("elected");
@@ -156,7 +157,7 @@ fn rule_1_a_rolled_back_disk_that_was_opened_often_is_refused() {
 /// The image is from the store's current boot, so only its acknowledged entries reveal the
 /// rollback.
 #[test]
-fn rule_1_a_disk_that_lost_acknowledged_entries_is_refused() {
+fn a_disk_that_lost_acknowledged_entries_is_refused() {
     for leads in [false, true] {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().expect("elected");
@@ -187,7 +188,7 @@ fn rule_1_a_disk_that_lost_acknowledged_entries_is_refused() {
 
 /// Otherwise it could vote twice in one term.
 #[test]
-fn rule_1_a_disk_that_lost_a_vote_is_refused() {
+fn a_disk_that_lost_a_vote_is_refused() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);
     let images = cluster.disks.clone();
@@ -212,7 +213,7 @@ fn rule_1_a_disk_that_lost_a_vote_is_refused() {
 
 /// Unacknowledged entries may be lost in a power failure, even if a later leader replaces them.
 #[test]
-fn rule_1_a_disk_that_lost_only_unacknowledged_entries_is_accepted() {
+fn a_disk_that_lost_only_unacknowledged_entries_is_accepted() {
     for lost in 0..6 {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().expect("elected");
@@ -241,7 +242,7 @@ fn rule_1_a_disk_that_lost_only_unacknowledged_entries_is_accepted() {
 }
 
 #[test]
-fn rule_1_no_frame_of_a_boot_is_accepted_before_its_handshake() {
+fn no_frame_of_a_boot_is_accepted_before_its_handshake() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let victim = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -266,7 +267,7 @@ fn rule_1_no_frame_of_a_boot_is_accepted_before_its_handshake() {
 
 /// A frame from the previous boot may arrive after one from the current boot.
 #[test]
-fn rule_1_a_late_frame_of_an_earlier_boot_stops_no_member() {
+fn a_late_frame_of_an_earlier_boot_stops_no_member() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let late = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -290,7 +291,7 @@ fn rule_1_a_late_frame_of_an_earlier_boot_stops_no_member() {
 
 /// A founder that restarted as a joiner could vote without having pinned the others.
 #[test]
-fn rule_1_a_founder_stays_one_and_a_joiner_stays_one() {
+fn a_founder_stays_one_and_a_joiner_stays_one() {
     let mut cluster = Cluster::new(3);
     // All frames from member 3 are lost, so the bootstrap does not complete.
     cluster.lose = Box::new(|frame| frame.from == id(3));
@@ -315,7 +316,7 @@ fn rule_1_a_founder_stays_one_and_a_joiner_stays_one() {
 }
 
 #[test]
-fn rule_1_founders_with_different_configurations_report_it() {
+fn founders_with_different_configurations_report_it() {
     let mut cluster = Cluster::new(3);
     cluster.kill(id(3));
     cluster.disks.insert(id(3), Disk::new(3));

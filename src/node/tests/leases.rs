@@ -24,7 +24,7 @@ fn keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) {
 
 /// `until` must be based on the older, committed keep-alive, not on the dropped one.
 #[test]
-fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
+fn a_deadline_counts_from_the_committed_keep_alive() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -53,7 +53,7 @@ fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
 /// before its TTL has passed since the last acknowledged keep-alive was sent. Each expires once the
 /// keep-alives stop.
 #[test]
-fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
+fn no_lease_ends_early_and_each_ends() {
     let seeds: u64 = length::pick(6, 39);
     for seed in 1..=seeds {
         let mut random = XorShift(seed);
@@ -103,7 +103,7 @@ fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
 
 /// The renewal of very many sessions is split into entries that every follower accepts.
 #[test]
-fn rule_10_keep_alives_of_any_number_fit_into_frames() {
+fn keep_alives_of_any_number_fit_into_frames() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let at = follower(&cluster);
@@ -149,7 +149,7 @@ fn forwarded_commands_are_split_into_entries_that_fit() {
 
 /// A renewal 1 ms before a tick, then a transfer: the new leader's first tick does not count.
 #[test]
-fn rule_4_a_leaders_first_tick_does_not_count() {
+fn a_leaders_first_tick_does_not_count() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let at = follower(&cluster);
@@ -176,7 +176,7 @@ fn rule_4_a_leaders_first_tick_does_not_count() {
 
 /// A driver that was suspended for an hour ticks once, which counts as one tick interval.
 #[test]
-fn rule_4_missed_ticks_are_not_made_up_for() {
+fn missed_ticks_are_not_made_up_for() {
     let mut cluster = Cluster::elected(1);
     let session = cluster.open_session(id(1), 1, TTL).session;
     cluster.run(20);
@@ -189,7 +189,7 @@ fn rule_4_missed_ticks_are_not_made_up_for() {
 }
 
 #[test]
-fn rule_10_the_clock_moves_while_a_deadline_exists_and_an_idle_cluster_writes_nothing() {
+fn the_clock_moves_while_a_deadline_exists_and_an_idle_cluster_writes_nothing() {
     let mut cluster = Cluster::elected(3);
     // The states are compared once after the last change.
     cluster.run(200);
@@ -235,7 +235,7 @@ fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (No
 }
 
 #[test]
-fn rule_10_an_origin_sends_its_newest_keep_alives_to_a_new_leader() {
+fn an_origin_sends_its_newest_keep_alives_to_a_new_leader() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -253,7 +253,7 @@ fn rule_10_an_origin_sends_its_newest_keep_alives_to_a_new_leader() {
 
 /// The keep-alive that is resent to the new leader is lost too, but the next ones arrive in time.
 #[test]
-fn rule_10_a_new_leader_expires_nothing_before_a_renewal_interval_after_its_first_commit() {
+fn a_new_leader_expires_nothing_before_a_renewal_interval_after_its_first_commit() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -275,7 +275,7 @@ fn rule_10_a_new_leader_expires_nothing_before_a_renewal_interval_after_its_firs
 
 /// The replicated clock stops while there is no leader, so the lease keeps its remaining time.
 #[test]
-fn rule_10_a_lease_survives_an_outage_and_still_ends() {
+fn a_lease_survives_an_outage_and_still_ends() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -314,7 +314,7 @@ fn ephemeral_nodes_end_with_their_session() {
 
 /// The leader reaps due znodes in small batches, and advances the clock for them.
 #[test]
-fn rule_10_containers_and_ttl_znodes_expire_on_replicated_time() {
+fn containers_and_ttl_znodes_expire_on_replicated_time() {
     let container_grace = Duration::from_secs(1);
     let limits = Limits { container_grace, reaps_max: 2, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
@@ -352,7 +352,7 @@ fn rule_10_containers_and_ttl_znodes_expire_on_replicated_time() {
 }
 
 #[test]
-fn rule_4_a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
+fn a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
     let limits =
         Limits { uncommitted_bytes_max: 4_096, entry_bytes_max: 1_024, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);

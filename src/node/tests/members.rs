@@ -186,7 +186,7 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
 
 /// Instances join and leave, each with a new id. A member's record of them must not grow.
 #[test]
-fn rule_1_pins_of_removed_members_are_dropped() {
+fn pins_of_removed_members_are_dropped() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     for member in 4..=75 {
@@ -214,7 +214,7 @@ fn rule_1_pins_of_removed_members_are_dropped() {
 
 /// Otherwise it would keep time and accept entries by different rules than its cluster.
 #[test]
-fn rule_4_a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
+fn a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let slow = |cluster: &mut Cluster| {

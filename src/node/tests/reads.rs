@@ -14,7 +14,7 @@ fn barrier() -> Read {
 }
 
 #[test]
-fn rule_6_an_unconfirmed_read_times_out() {
+fn an_unconfirmed_read_times_out() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndexReply { .. }));
@@ -27,7 +27,7 @@ fn rule_6_an_unconfirmed_read_times_out() {
 }
 
 #[test]
-fn rule_6_a_read_joins_only_a_round_that_has_not_left() {
+fn a_read_joins_only_a_round_that_has_not_left() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let leader = cluster.leader().expect("elected");
@@ -69,7 +69,7 @@ fn rule_6_a_read_joins_only_a_round_that_has_not_left() {
 /// Two followers start rounds, with a write between them that the second has not seen. The second
 /// round must not be merged into the first.
 #[test]
-fn rule_6_a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
+fn a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let first = follower(&cluster);
@@ -121,7 +121,7 @@ fn a_round_that_overtakes_an_earlier_one_is_answered_without_a_retry() {
 }
 
 #[test]
-fn rule_6_contexts_are_never_used_again_over_a_restart() {
+fn contexts_are_never_used_again_over_a_restart() {
     let mut contexts = Vec::new();
     let mut cluster = Cluster::elected(3);
     for _ in 0..3 {

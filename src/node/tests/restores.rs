@@ -39,7 +39,7 @@ fn state(cluster: &mut Cluster) -> (NodeId, Lineage, Zxid) {
 }
 
 #[test]
-fn rule_12_a_restored_cluster_never_reuses_identifiers() {
+fn a_restored_cluster_never_reuses_identifiers() {
     let (mut old, backup, session) = old();
     let (at, lineage, saved) = state(&mut old);
     // Writes after the backup are lost, and the restored cluster has different events.
@@ -76,7 +76,7 @@ fn rule_12_a_restored_cluster_never_reuses_identifiers() {
 }
 
 #[test]
-fn rule_12_a_watch_resumes_only_in_its_own_history() {
+fn a_watch_resumes_only_in_its_own_history() {
     let (mut old, backup, _) = old();
     let mut one = Cluster::restored("one", 11, &backup);
     let mut two = Cluster::restored("two", 21, &backup);

@@ -74,7 +74,7 @@ fn barrier_out(node: &mut Node, disk: &mut Disk) -> (Write, Token) {
 }
 
 #[test]
-fn rule_5_inputs_are_refused_while_a_barrier_is_out() {
+fn inputs_are_refused_while_a_barrier_is_out() {
     let (mut node, mut disk) = single();
     let (write, token) = barrier_out(&mut node, &mut disk);
     assert!(node.is_blocked());
@@ -93,7 +93,7 @@ fn rule_5_inputs_are_refused_while_a_barrier_is_out() {
 }
 
 #[test]
-fn rule_5_with_plain_entries_pending_the_node_continues_and_answers_in_order() {
+fn with_plain_entries_pending_the_node_continues_and_answers_in_order() {
     let (mut node, mut disk) = single();
     lead(&mut node, &mut disk);
     let mut out = VecDeque::new();
@@ -122,7 +122,7 @@ fn rule_5_with_plain_entries_pending_the_node_continues_and_answers_in_order() {
 
 /// Nothing waits for a local snapshot until the step that installs it.
 #[test]
-fn rule_5_bytes_of_its_own_snapshot_delay_nothing() {
+fn bytes_of_its_own_snapshot_delay_nothing() {
     let limits = Limits { snapshot_log_bytes: 20_000, ..snapshots::small() };
     let mut disk = Disk::new(1);
     let config = Config::founding(ClusterId::named("test"), id(1), [id(1)])
@@ -209,7 +209,7 @@ fn a_member_that_is_restarted_again_and_again_shortens_its_log() {
 }
 
 #[test]
-fn rule_5_a_token_out_of_order_ends_the_node() {
+fn a_token_out_of_order_ends_the_node() {
     let (mut node, mut disk) = single();
     lead(&mut node, &mut disk);
     let (_, first) = write_out(&mut node);
@@ -222,7 +222,7 @@ fn rule_5_a_token_out_of_order_ends_the_node() {
 
 /// Heartbeats from a leader whose disk hangs would prevent the election of a healthy one.
 #[test]
-fn rule_5_a_node_waits_for_a_disk_that_takes_an_election_timeout() {
+fn a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let hung = write_out(cluster.node(leader));
@@ -247,7 +247,7 @@ fn rule_5_a_node_waits_for_a_disk_that_takes_an_election_timeout() {
 }
 
 #[test]
-fn rule_5_a_node_that_is_not_drained_is_not_ticked() {
+fn a_node_that_is_not_drained_is_not_ticked() {
     let (mut node, mut disk) = single();
     lead(&mut node, &mut disk);
     let now = Now { mono: Duration::from_secs(60), wall_ms: 0 };
@@ -258,7 +258,7 @@ fn rule_5_a_node_that_is_not_drained_is_not_ticked() {
 }
 
 #[test]
-fn rule_5_a_dropped_token_ends_the_node() {
+fn a_dropped_token_ends_the_node() {
     let (mut node, mut disk) = single();
     lead(&mut node, &mut disk);
     let (_, token) = write_out(&mut node);
@@ -276,7 +276,7 @@ fn rule_5_a_dropped_token_ends_the_node() {
 }
 
 #[test]
-fn rule_5_a_foreign_or_older_token_is_refused() {
+fn a_foreign_or_older_token_is_refused() {
     let (mut node, mut disk) = single();
     let (mut other, mut other_disk) = single();
     lead(&mut node, &mut disk);
@@ -291,7 +291,7 @@ fn rule_5_a_foreign_or_older_token_is_refused() {
 }
 
 #[test]
-fn rule_5_a_failed_write_ends_the_node_and_leaves_requests_unknown() {
+fn a_failed_write_ends_the_node_and_leaves_requests_unknown() {
     let (mut node, mut disk) = single();
     lead(&mut node, &mut disk);
     let (_, token) = write_out(&mut node);
@@ -309,7 +309,7 @@ fn rule_5_a_failed_write_ends_the_node_and_leaves_requests_unknown() {
 /// A single voter wins a term within one turn. It must send nothing from that term before it is
 /// durable, or a learner could keep an entry that the voter loses.
 #[test]
-fn rule_5_a_new_term_releases_nothing_before_it_is_durable() {
+fn a_new_term_releases_nothing_before_it_is_durable() {
     let mut cluster = Cluster::elected(1);
     cluster.join(2);
     cluster.submit(id(1), Request::AddLearner(id(2)));

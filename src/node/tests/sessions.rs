@@ -12,7 +12,7 @@ const TTL: Duration = Duration::from_secs(10);
 
 /// A client pipelines five writes. The first two are lost on their way to the leader.
 #[test]
-fn rule_7_a_gap_has_no_effect_and_everything_is_sent_again_in_order() {
+fn a_gap_has_no_effect_and_everything_is_sent_again_in_order() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -51,7 +51,7 @@ fn rule_7_a_gap_has_no_effect_and_everything_is_sent_again_in_order() {
 }
 
 #[test]
-fn rule_7_exactly_once_in_order_under_loss_and_crashes() {
+fn exactly_once_in_order_under_loss_and_crashes() {
     for seed in 0..30u64 {
         let mut cluster = Cluster::elected(3);
         let at = follower(&cluster);
@@ -91,7 +91,7 @@ fn rule_7_exactly_once_in_order_under_loss_and_crashes() {
 
 /// Commits take longer than the retry interval, but the log must contain each command once.
 #[test]
-fn rule_7_a_leader_does_not_repeat_its_own_commands() {
+fn a_leader_does_not_repeat_its_own_commands() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let session = cluster.open_session(leader, 1, Duration::from_secs(60)).session;
@@ -123,7 +123,7 @@ fn rule_7_a_leader_does_not_repeat_its_own_commands() {
 }
 
 #[test]
-fn rule_7_a_refused_number_must_be_submitted_again_before_later_ones() {
+fn a_refused_number_must_be_submitted_again_before_later_ones() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -177,7 +177,7 @@ fn an_applied_write_is_answered_again_by_a_member_with_a_full_disk() {
 /// The open request goes to a leader that crashes, and again to the next one. Both entries are
 /// committed.
 #[test]
-fn rule_9_a_repeated_open_gives_one_session() {
+fn a_repeated_open_gives_one_session() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let old = cluster.leader().expect("elected");
@@ -209,7 +209,7 @@ fn rule_9_a_repeated_open_gives_one_session() {
 /// The client repeats its open request on another member while the first one serves the session.
 /// Two attachments with one epoch would receive each other's responses.
 #[test]
-fn rule_9_a_repeated_open_elsewhere_ends_the_first_attachment() {
+fn a_repeated_open_elsewhere_ends_the_first_attachment() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let (first, second) = (follower(&cluster), leader);
@@ -245,7 +245,7 @@ fn rule_9_a_repeated_open_elsewhere_ends_the_first_attachment() {
 }
 
 #[test]
-fn rule_9_a_repeated_open_after_a_restart_is_a_new_attachment() {
+fn a_repeated_open_after_a_restart_is_a_new_attachment() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let opened = cluster.open_session(at, 7, TTL);
@@ -264,7 +264,7 @@ fn rule_9_a_repeated_open_after_a_restart_is_a_new_attachment() {
 }
 
 #[test]
-fn rule_9_a_later_attachment_fences_off_the_older_one() {
+fn a_later_attachment_fences_off_the_older_one() {
     let mut cluster = Cluster::elected(3);
     let (first, second) = (id(1), id(2));
     let opened = cluster.open_session(first, 5, TTL);

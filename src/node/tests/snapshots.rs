@@ -106,7 +106,7 @@ fn a_snapshot_that_its_follower_has_passed_is_not_offered_again() {
 }
 
 #[test]
-fn rule_11_a_transfer_survives_losses_and_changes_of_term() {
+fn a_transfer_survives_losses_and_changes_of_term() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     let other = (1..=3).map(id).find(|&it| it != leader && it != lagging).expect("a third");
@@ -146,7 +146,7 @@ fn rule_11_a_transfer_survives_losses_and_changes_of_term() {
 
 /// The origin's pending command is covered by the installed snapshot.
 #[test]
-fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
+fn pending_commands_are_answered_from_an_installed_snapshot() {
     let mut cluster = cluster();
     let leader = cluster.leader().expect("elected");
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -185,7 +185,7 @@ fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
 
 /// The watches need more than one drain to catch up, and the replies must wait for them.
 #[test]
-fn rule_8_replies_from_an_installed_snapshot_follow_the_earlier_events() {
+fn replies_from_an_installed_snapshot_follow_the_earlier_events() {
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
     let leader = cluster.elect();
@@ -239,7 +239,7 @@ fn rule_8_replies_from_an_installed_snapshot_follow_the_earlier_events() {
 }
 
 #[test]
-fn rule_8_a_session_that_expired_meanwhile_answers_unknown() {
+fn a_session_that_expired_meanwhile_answers_unknown() {
     let mut cluster = cluster();
     let leader = cluster.leader().expect("elected");
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -258,7 +258,7 @@ fn rule_8_a_session_that_expired_meanwhile_answers_unknown() {
 /// A member installs a state in which a session moved elsewhere long ago. The session's old watch
 /// must not deliver the events after the move.
 #[test]
-fn rule_8_a_watch_of_a_moved_session_delivers_nothing_after_the_move() {
+fn a_watch_of_a_moved_session_delivers_nothing_after_the_move() {
     let mut cluster = cluster();
     let leader = cluster.leader().expect("elected");
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -336,8 +336,10 @@ fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
 }
 
 /// A snapshot is written while the state changes, but contains the state at its index.
+///
+/// Storage rule S10.
 #[test]
-fn s10_a_snapshot_has_the_digest_of_the_state_at_its_index() {
+fn a_snapshot_has_the_digest_of_the_state_at_its_index() {
     let limits = Limits { snapshot_log_bytes: 1_024, history_count_max: 16, ..small() };
     let mut cluster = Cluster::with_limits(3, limits);
     let leader = cluster.elect();
@@ -363,8 +365,10 @@ fn s10_a_snapshot_has_the_digest_of_the_state_at_its_index() {
 
 /// The applied state is stored only in snapshots, so every replay of the log must give the same
 /// state.
+///
+/// Storage rule S6.
 #[test]
-fn s6_a_log_that_is_replayed_twice_gives_the_same_state() {
+fn a_log_that_is_replayed_twice_gives_the_same_state() {
     let mut cluster = cluster();
     let leader = cluster.leader().expect("elected");
     let member = (1..=3).map(id).find(|&it| it != leader).expect("a follower");

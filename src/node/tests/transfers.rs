@@ -20,7 +20,7 @@ fn begun(cluster: &Cluster, at: NodeId) -> usize {
 }
 
 #[test]
-fn rule_11_losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
+fn losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
     for every in [2, 3, 7] {
         let mut cluster = cluster();
         let (leader, lagging) = lagging(&mut cluster);
@@ -44,7 +44,7 @@ fn rule_11_losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
 }
 
 #[test]
-fn rule_11_a_transfer_resumes_after_a_long_silence() {
+fn a_transfer_resumes_after_a_long_silence() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     let before = begun(&cluster, lagging);
@@ -104,7 +104,7 @@ fn a_member_catches_up_although_the_leader_offers_a_snapshot_that_it_has_install
 }
 
 #[test]
-fn rule_11_a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
+fn a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     cluster.lose = Box::new(|frame| is_transfer(&frame.body));
@@ -120,7 +120,7 @@ fn rule_11_a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
 }
 
 #[test]
-fn rule_11_a_finished_transfer_releases_the_log_at_once() {
+fn a_finished_transfer_releases_the_log_at_once() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     cluster.start(lagging);
@@ -189,7 +189,7 @@ fn a_transfer_goes_on_from_the_middle_of_a_chunk() {
 }
 
 #[test]
-fn rule_11_an_offer_after_the_install_message_keeps_the_staged_snapshot() {
+fn an_offer_after_the_install_message_keeps_the_staged_snapshot() {
     let mut cluster = cluster();
     let (leader, lagging, message) = staged(&mut cluster);
     let (index, term) = (message.snapshot.as_ref().expect("it is one").index, message.term);
@@ -203,7 +203,7 @@ fn rule_11_an_offer_after_the_install_message_keeps_the_staged_snapshot() {
 }
 
 #[test]
-fn rule_11_members_that_differ_from_those_that_were_staged_end_the_node_before_it_installs() {
+fn members_that_differ_from_those_that_were_staged_end_the_node_before_it_installs() {
     let mut cluster = cluster();
     let (leader, lagging, mut message) = staged(&mut cluster);
     message.snapshot.as_mut().expect("it is one").learners.push(9);
@@ -218,7 +218,7 @@ fn rule_11_members_that_differ_from_those_that_were_staged_end_the_node_before_i
 }
 
 #[test]
-fn rule_11_a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
+fn a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
     let mut cluster = Cluster::with_limits(3, Limits { snapshot_log_bytes: 4_000, ..small() });
     let leader = cluster.elect();
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -276,7 +276,7 @@ fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer
 }
 
 #[test]
-fn rule_11_a_lost_offer_and_a_lost_answer_cost_an_election_timeout_each() {
+fn a_lost_offer_and_a_lost_answer_cost_an_election_timeout_each() {
     let limits = Limits { transfer_ticks_max: 10_000, ..small() };
     let mut cluster = Cluster::with_limits(3, limits);
     cluster.elect();

@@ -72,7 +72,7 @@ fn a_watch_resumes_on_another_member_without_a_gap() {
 
 /// The client moves to a member that has not yet applied a transaction that it has seen.
 #[test]
-fn rule_8_a_watch_from_a_later_transaction_waits_for_it() {
+fn a_watch_from_a_later_transaction_waits_for_it() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let behind = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -98,7 +98,7 @@ fn rule_8_a_watch_from_a_later_transaction_waits_for_it() {
 }
 
 #[test]
-fn rule_9_a_session_that_moves_leaves_no_watch_behind() {
+fn a_session_that_moves_leaves_no_watch_behind() {
     let mut cluster = Cluster::elected(3);
     let (first, second) = (id(1), id(2));
     let session = cluster.open_session(first, 5, Duration::from_secs(10)).session;

@@ -89,8 +89,10 @@ fn power_cut_at_every_operation_loses_nothing() {
 
 /// After an error the process keeps running, and must do no harm. The page cache either survives,
 /// or is lost in a later power failure.
+///
+/// Storage rule S1.
 #[test]
-fn s1_an_error_at_every_operation_loses_nothing() {
+fn an_error_at_every_operation_loses_nothing() {
     for seed in 0..2 {
         let writes = script(seed, 120);
         let mut survived = 0;
@@ -176,8 +178,9 @@ fn power_cut_during_recovery_loses_nothing() {
     }
 }
 
+/// Storage rule S1.
 #[test]
-fn s1_after_a_failed_sync_only_durable_data_counts() {
+fn after_a_failed_sync_only_durable_data_counts() {
     for seed in 0..4 {
         let writes = script(seed, 60);
         for nth in 1.. {

@@ -78,8 +78,9 @@ fn files(fs: &MemoryFs) -> Vec<std::path::PathBuf> {
     counted.map(|name| dir().join(name)).collect()
 }
 
+/// Storage rule S3.
 #[test]
-fn s3_every_flipped_bit_is_an_error_or_a_known_cut() {
+fn every_flipped_bit_is_an_error_or_a_known_cut() {
     let stride = length::pick(23, 1);
     let (fs, states) = small_store();
     let mut cuts = 0;
@@ -98,8 +99,9 @@ fn s3_every_flipped_bit_is_an_error_or_a_known_cut() {
     assert!((5000 / stride..=8192_usize.div_ceil(stride)).contains(&cuts), "{cuts}");
 }
 
+/// Storage rule S3.
 #[test]
-fn s3_a_file_cut_at_any_byte_is_an_error() {
+fn a_file_cut_at_any_byte_is_an_error() {
     let (fs, _) = small_store();
     for path in files(&fs) {
         let sound = fs.contents(&path).expect("it is there");
@@ -112,8 +114,9 @@ fn s3_a_file_cut_at_any_byte_is_an_error() {
     }
 }
 
+/// Storage rule S3.
 #[test]
-fn s3_damage_below_a_later_batch_names_segment_and_offset() {
+fn damage_below_a_later_batch_names_segment_and_offset() {
     let (fs, _) = small_store();
     let path =
         files(&fs).into_iter().find(|path| path.to_str().is_some_and(|path| path.contains("wal-")));
@@ -127,8 +130,9 @@ fn s3_damage_below_a_later_batch_names_segment_and_offset() {
     }
 }
 
+/// Storage rule S4.
 #[test]
-fn s4_zeros_are_the_end_only_if_nothing_follows() {
+fn zeros_are_the_end_only_if_nothing_follows() {
     let (fs, states) = small_store();
     for path in files(&fs) {
         let sound = fs.contents(&path).expect("it is there");
@@ -154,8 +158,9 @@ fn last_batch(bytes: &[u8]) -> usize {
     places.next_back().unwrap_or(bytes.len())
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_a_torn_batch_is_cut_without_suspicion() {
+fn a_torn_batch_is_cut_without_suspicion() {
     // A batch with a missing sector was never acknowledged, so the node may continue to vote.
     let (fs, [_, after]) = small_store();
     for seed in 0..200 {
@@ -177,8 +182,9 @@ fn s5_a_torn_batch_is_cut_without_suspicion() {
     }
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_a_cut_is_remembered_until_the_node_has_noted_it() {
+fn a_cut_is_remembered_until_the_node_has_noted_it() {
     let (fs, _) = small_store();
     let path = files(&fs)
         .into_iter()
@@ -206,7 +212,7 @@ fn s5_a_cut_is_remembered_until_the_node_has_noted_it() {
 }
 
 #[test]
-fn f4_f6_random_bytes_are_errors() {
+fn random_bytes_are_errors() {
     let (fs, states) = small_store();
     let mut random = 3;
     for round in 0..3000 {

@@ -1,4 +1,4 @@
-//! Tests of the storage rules, named after them (docs/design/storage.md, "Rules").
+//! Tests of the storage rules (docs/design/storage.md, "Rules").
 
 use std::sync::Arc;
 
@@ -25,8 +25,9 @@ fn persisted_writes_are_recovered() {
     assert!(!again.tail_cut);
 }
 
+/// Storage rule S1.
 #[test]
-fn s1_the_first_error_poisons_for_good() {
+fn the_first_error_poisons_the_log_permanently() {
     for fault in [Fault::FailWrite(1), Fault::FailSync(1)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -43,8 +44,9 @@ fn s1_the_first_error_poisons_for_good() {
     }
 }
 
+/// Storage rule S2.
 #[test]
-fn s2_a_segment_is_durable_before_its_first_record() {
+fn a_segment_is_durable_before_its_first_record() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=200 {
@@ -57,8 +59,9 @@ fn s2_a_segment_is_durable_before_its_first_record() {
     assert!(wal.status().segments > 5);
 }
 
+/// Storage rule S7.
 #[test]
-fn s7_missing_files_are_errors() {
+fn missing_files_are_errors() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=60 {
@@ -84,8 +87,9 @@ fn s7_missing_files_are_errors() {
     assert!(matches!(error, WalError::ManifestMissing { .. }), "{error}");
 }
 
+/// Storage rule S7.
 #[test]
-fn s7_old_snapshots_are_deleted_after_the_new_one_was_read_back() {
+fn old_snapshots_are_deleted_after_the_new_one_was_read_back() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=60, 1)).expect("a sound disk");
@@ -117,8 +121,9 @@ fn s7_old_snapshots_are_deleted_after_the_new_one_was_read_back() {
     assert_eq!(count(&fs), 3);
 }
 
+/// Storage rule S8.
 #[test]
-fn s8_an_install_with_reset_drops_the_log_and_keeps_the_rest() {
+fn an_install_with_reset_drops_the_log_and_keeps_the_rest() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     let mut write = entries(1..=9, 1);
@@ -137,8 +142,9 @@ fn s8_an_install_with_reset_drops_the_log_and_keeps_the_rest() {
     assert_eq!(snapshot_bytes(&restored), Some((100, 3, b"state".to_vec())));
 }
 
+/// Storage rule S8.
 #[test]
-fn s8_a_finished_snapshot_survives_and_can_be_installed() {
+fn a_finished_snapshot_survives_and_can_be_installed() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     let write = Write { snapshot: staged(7, 2, &[9; 1500]), ..Write::default() };
@@ -155,8 +161,9 @@ fn s8_a_finished_snapshot_survives_and_can_be_installed() {
     assert_eq!(snapshot_bytes(&restored), Some((7, 2, vec![9; 1500])));
 }
 
+/// Storage rule S9.
 #[test]
-fn s9_a_gap_is_refused() {
+fn a_gap_is_refused() {
     for wrong in [entries(5..=5, 1), entries(2..=2, 1), entries(0..=0, 1)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -167,8 +174,9 @@ fn s9_a_gap_is_refused() {
     }
 }
 
+/// Storage rule S9.
 #[test]
-fn s9_replacing_the_end_is_one_step() {
+fn replacing_the_end_is_one_step() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=10, 1)).expect("a sound disk");
@@ -180,8 +188,9 @@ fn s9_replacing_the_end_is_one_step() {
     assert_eq!(terms, [1, 1, 1, 1, 1, 2, 2, 2]);
 }
 
+/// Storage rule S12.
 #[test]
-fn s12_a_scrub_finds_rot_in_full_segments() {
+fn a_scrub_finds_rot_in_full_segments() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=100 {
@@ -203,8 +212,9 @@ fn s12_a_scrub_finds_rot_in_full_segments() {
     assert!(wal.status().poisoned.is_some());
 }
 
+/// Storage rule S12.
 #[test]
-fn s12_a_scrub_finds_rot_in_the_snapshots_that_are_kept() {
+fn a_scrub_finds_rot_in_the_snapshots_that_are_kept() {
     for (rotten, byte) in [(0, 700), (1, 700), (1, 9 << 20)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -239,8 +249,9 @@ fn s12_a_scrub_finds_rot_in_the_snapshots_that_are_kept() {
     }
 }
 
+/// Storage rule S12.
 #[test]
-fn s12_a_snapshot_that_is_dropped_while_it_is_scrubbed_is_no_error() {
+fn a_snapshot_that_is_dropped_while_it_is_scrubbed_is_no_error() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");
@@ -255,8 +266,9 @@ fn s12_a_snapshot_that_is_dropped_while_it_is_scrubbed_is_no_error() {
     assert_eq!(wal.status().poisoned, None);
 }
 
+/// Storage rule S13.
 #[test]
-fn s13_the_store_knows_whose_it_is() {
+fn the_identity_of_a_store_is_checked() {
     let fs = MemoryFs::new();
     let (wal, _) = open_small(&fs).expect("a new store");
     let open = |cluster, id| {
@@ -336,8 +348,9 @@ fn lack_of_space_for_a_spare_shows_before_a_write_fails() {
     assert!(!wal.status().no_space);
 }
 
+/// Storage rule S7.
 #[test]
-fn s7_the_log_stays_until_the_snapshot_was_read_back() {
+fn the_log_stays_until_the_snapshot_was_read_back() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=100 {
@@ -353,8 +366,10 @@ fn s7_the_log_stays_until_the_snapshot_was_read_back() {
 }
 
 /// The page cache can contain data that never reached the disk.
+///
+/// Storage rule S12.
 #[test]
-fn s12_reading_back_bypasses_the_page_cache() {
+fn reading_back_bypasses_the_page_cache() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");
@@ -396,8 +411,10 @@ fn entries_after_the_last_index_are_a_misuse() {
 }
 
 /// Direct I/O is not simulated. It writes whole blocks into segments that contain older sectors.
+///
+/// Storage rule S8.
 #[test]
-fn s8_real_segments_hold_all_batches_when_they_are_used_again() {
+fn real_segments_hold_all_batches_when_they_are_used_again() {
     let temp = tempfile::tempdir().expect("a folder");
     let open = || open_in(Arc::new(crate::wal::OsFs), temp.path()).expect("it opens");
     let (mut wal, mut kept) = (open().0, Vec::new());

@@ -30,8 +30,9 @@ impl Store {
 
 const SEGMENT: &str = "wal-0000000000000001.log";
 
+/// Storage rule S4.
 #[test]
-fn s4_a_zeroed_last_block_is_corruption() {
+fn a_zeroed_last_block_is_corruption() {
     for (offset, length) in [(4096, 4096), (0, 8192)] {
         let store = Store::new();
         store.zero(SEGMENT, offset, length);
@@ -40,8 +41,9 @@ fn s4_a_zeroed_last_block_is_corruption() {
     }
 }
 
+/// Storage rule S5.
 #[test]
-fn s5_a_zeroed_last_batch_is_an_ambiguous_truncation() {
+fn a_zeroed_last_batch_is_an_ambiguous_truncation() {
     let store = Store::new();
     store.zero(SEGMENT, 8192 - 512, 512);
     // The second open ignores the watermark, which is then from an earlier boot.

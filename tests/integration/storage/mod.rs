@@ -42,7 +42,7 @@ fn crash(script: &Script, run: u64, share: (u64, u64)) -> Report {
 
 /// Acknowledged writes survive a crash at any boundary, and a second crash during the recovery.
 #[test]
-fn g5_a_crash_at_any_boundary_loses_nothing_acknowledged() {
+fn a_crash_at_any_boundary_loses_nothing_acknowledged() {
     let script = script::record(ALONE);
     let mut report = Report::default();
     let shares = length::pick(1, 2);
@@ -57,7 +57,7 @@ fn g5_a_crash_at_any_boundary_loses_nothing_acknowledged() {
 /// The same holds for a follower, whose log is replaced by snapshots and whose log tail is replaced
 /// by a new leader.
 #[test]
-fn g5_a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
+fn a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
     let script = script::record(FOLLOWS);
     let (mut resets, mut replaced, mut last) = (0, 0, 0);
     for step in &script.steps {
@@ -76,7 +76,7 @@ fn g5_a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
 
 /// Any corruption of a log, a snapshot or a manifest gives a typed error, or a reported truncation.
 #[test]
-fn g6_damage_is_refused_or_reported() {
+fn damage_is_refused_or_reported() {
     let script = script::record(LARGE);
     let (mut files, mut states) = (damage::Report::default(), damage::Report::default());
     let store = |segment_bytes| Store::of(&script, segment_bytes, 64 << 10);
