@@ -308,8 +308,11 @@ impl Lineage {
     /// Parses the output of `Display`.
     #[cfg(feature = "tcp")]
     pub(crate) fn from_hex(text: &str) -> Option<Self> {
-        let is_hex = text.len() == 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
-        u128::from_str_radix(text, 16).ok().filter(|_| is_hex).map(|it| Self(it.to_be_bytes()))
+        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        u128::from_str_radix(text, 16)
+            .ok()
+            .filter(|_| is_hex)
+            .map(|number| Self(number.to_be_bytes()))
     }
 
     /// Derives the lineage from the first store id in the cluster's log. That id was generated at
@@ -328,7 +331,8 @@ impl Lineage {
         if bytes.len() > Self::PREDECESSORS_MAX * 16 {
             return None;
         }
-        let decode = |bytes: &[u8]| bytes.try_into().ok().map(Self).filter(|&it| it != Self::NONE);
+        let decode =
+            |bytes: &[u8]| bytes.try_into().ok().map(Self).filter(|&lineage| lineage != Self::NONE);
         bytes.chunks(16).map(decode).collect()
     }
 }

@@ -211,7 +211,7 @@ impl Mutant {
     /// Selects a mutant for the whole process, or disables mutants if `mutant` is `None`.
     #[cfg(quorate_mutants)]
     pub fn choose(mutant: Option<Self>) {
-        CHOSEN.store(mutant.map_or(0, |it| it as usize + 1), Ordering::Relaxed);
+        CHOSEN.store(mutant.map_or(0, |mutant| mutant as usize + 1), Ordering::Relaxed);
     }
 }
 

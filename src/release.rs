@@ -74,7 +74,8 @@ impl Release {
     /// Decodes a release. Returns `None` for 0.
     pub(crate) fn from_u32(number: u32) -> Option<Self> {
         let [a, b, c, d] = number.to_be_bytes();
-        let (major, minor) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
+        let major = u16::from_be_bytes([a, b]);
+        let minor = u16::from_be_bytes([c, d]);
         (number > 0).then_some(Self { major, minor })
     }
 }
@@ -86,7 +87,9 @@ impl fmt::Display for Release {
 }
 
 const fn number(digits: &str) -> u16 {
-    let (digits, mut at, mut number) = (digits.as_bytes(), 0, 0);
+    let digits = digits.as_bytes();
+    let mut at = 0;
+    let mut number = 0;
     while at < digits.len() {
         number = number * 10 + (digits[at] - b'0') as u16;
         at += 1;

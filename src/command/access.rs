@@ -47,12 +47,12 @@ pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
             Record::World(true) => Principal::World,
             Record::Auth(true) => Principal::Auth,
             Record::World(false) | Record::Auth(false) => return Err(invalid()),
-            Record::Digest(it) => Principal::Digest(digest(&it)?),
+            Record::Digest(bytes) => Principal::Digest(digest(&bytes)?),
             Record::Ip(address) => Principal::Ip {
                 addr: ip(&address.addr)?,
                 bits: u8::try_from(address.bits).map_err(|_| invalid())?,
             },
-            Record::X509(it) => Principal::X509(subject(&it)?),
+            Record::X509(bytes) => Principal::X509(subject(&bytes)?),
         };
         // Do not ignore a permission from a later release: members that know it would grant it.
         grants.push(Grant { principal, rights: rights.ok_or(CommandError::UnknownKind)? });
@@ -87,9 +87,9 @@ pub(crate) fn identities_from_bytes(mut bytes: Bytes) -> Result<Identities, Comm
         let record = proto::IdentityRecord::decode_length_delimited(&mut bytes)
             .map_err(|_| CommandError::Malformed("identity"))?;
         identities.push(match record.kind.ok_or(CommandError::UnknownKind)? {
-            Record::Digest(it) => Identity::Digest(digest(&it)?),
-            Record::Ip(it) => Identity::Ip(ip(&it)?),
-            Record::X509(it) => Identity::X509(subject(&it)?),
+            Record::Digest(bytes) => Identity::Digest(digest(&bytes)?),
+            Record::Ip(bytes) => Identity::Ip(ip(&bytes)?),
+            Record::X509(bytes) => Identity::X509(subject(&bytes)?),
             Record::Super(true) => Identity::Super,
             Record::Super(false) => return Err(invalid()),
         });

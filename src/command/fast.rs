@@ -53,7 +53,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let last = || last.into_iter().flatten();
     let op = bytes_len(path.as_bytes())
         + data.map_or(0, |data| present_len(data))
-        + last().map(|it| number_len(it.1)).sum::<usize>();
+        + last().map(|(_, number)| number_len(number)).sum::<usize>();
     let zookeeper = u64::from(txn.is_for_zookeeper());
     let txn = 1 + encoded_len_varint(op as u64) + op + 2 * usize::from(txn.is_for_zookeeper());
     let numbers = [session.as_u64(), *epoch, *seq, *acked];
@@ -82,10 +82,12 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
 
 /// Appends a key and a varint in one call, because each write to a `BytesMut` has a fixed cost.
 fn put_field(key: u8, mut value: u64, out: &mut BytesMut) {
-    let (mut field, mut last) = ([key; 11], 1);
+    let mut field = [key; 11];
+    let mut last = 1;
     while value >= 0x80 {
         field[last] = value as u8 | 0x80;
-        (value, last) = (value >> 7, last + 1);
+        value >>= 7;
+        last += 1;
     }
     field[last] = value as u8;
     out.extend_from_slice(&field[..=last]);
@@ -128,7 +130,9 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let mut fields = Fields::new(command.bytes(1)?);
     command.end()?;
     let session = session(fields.number(1)).ok()?;
-    let (epoch, seq, acked) = (fields.number(2), fields.number(3), fields.number(4));
+    let epoch = fields.number(2);
+    let seq = fields.number(3);
+    let acked = fields.number(4);
     let mut txn = Fields::new(fields.bytes(5)?);
     fields.end()?;
     let body = Body::One(step(record, &mut txn)?);
@@ -142,24 +146,29 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
 fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
     if let Some(create) = txn.bytes(2) {
         let mut fields = Fields::new(create);
-        let (path, data) = (fields.bytes(1)?, fields.bytes(2));
+        let path = fields.bytes(1)?;
+        let data = fields.bytes(2);
         let mode = mode_from_code(u32::try_from(fields.number(3)).ok()?, 0, None)?;
         let acl = fields.flag(7)?.then(Acl::open);
         fields.end()?;
-        let path = match mode.is_sequential() {
-            true => PathPrefix::from_bytes(path).ok()?,
-            false => Path::from_bytes(path).ok()?.into(),
+        let path = if mode.is_sequential() {
+            PathPrefix::from_bytes(path).ok()?
+        } else {
+            Path::from_bytes(path).ok()?.into()
         };
-        let (null, data) = (data.is_none(), record.slice_ref(data.unwrap_or_default()));
+        let null = data.is_none();
+        let data = record.slice_ref(data.unwrap_or_default());
         return Some(Step { op: Op::Create { path, data, mode, acl }, null });
     }
     if let Some(set) = txn.bytes(3) {
         let mut fields = Fields::new(set);
-        let (path, data) = (fields.bytes(1)?, fields.bytes(2));
+        let path = fields.bytes(1)?;
+        let data = fields.bytes(2);
         let version = fields.maybe_number(3);
         fields.end()?;
         let path = Path::from_bytes(path).ok()?;
-        let (null, data) = (data.is_none(), record.slice_ref(data.unwrap_or_default()));
+        let null = data.is_none();
+        let data = record.slice_ref(data.unwrap_or_default());
         return Some(Step { op: Op::Set { path, data, version }, null });
     }
     if let Some(put) = txn.bytes(8) {
@@ -176,7 +185,8 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         return Some(Op::DeleteIfPresent { path }.into());
     }
     let mut fields = Fields::new(txn.bytes(4)?);
-    let (path, version) = (fields.bytes(1)?, fields.maybe_number(2));
+    let path = fields.bytes(1)?;
+    let version = fields.maybe_number(2);
     fields.end()?;
     Some(Op::Delete { path: Path::from_bytes(path).ok()?, version }.into())
 }

@@ -209,7 +209,8 @@ impl Batch {
         if !self.0.has_remaining() {
             return None;
         }
-        let length = decode_varint(&mut self.0).ok().and_then(|it| usize::try_from(it).ok());
+        let length =
+            decode_varint(&mut self.0).ok().and_then(|length| usize::try_from(length).ok());
         let Some(length) = length.filter(|&length| length <= self.0.len()) else {
             // Without a valid length, the following commands cannot be located.
             self.0.clear();
@@ -295,8 +296,11 @@ impl Command {
                 store: Bytes::copy_from_slice(store.as_bytes()),
             }),
             Self::CompareStates { index, version, digest } => {
-                let (index, version, digest) = (*index, *version, *digest);
-                Kind::CompareStates(proto::CompareStates { index, version, digest })
+                Kind::CompareStates(proto::CompareStates {
+                    index: *index,
+                    version: *version,
+                    digest: *digest,
+                })
             }
             Self::AwaitVoters { count } => Kind::AwaitVoters(proto::AwaitVoters { count: *count }),
             Self::AllowShortSessions => Kind::AllowShortSessions(true),
@@ -344,8 +348,8 @@ impl Command {
                 epoch: record.epoch,
                 seq: record.seq,
             },
-            Kind::KeepAlives(it) => Self::KeepAlives(keep_alives(it.items)?),
-            Kind::Expire(it) => Self::Expire { lease: lease(it.lease)? },
+            Kind::KeepAlives(batch) => Self::KeepAlives(keep_alives(batch.items)?),
+            Kind::Expire(expire) => Self::Expire { lease: lease(expire.lease)? },
             Kind::ReapNode(record) => {
                 Self::ReapNode { path: path(&record.path)?, czxid: Zxid::new(record.czxid) }
             }
@@ -374,7 +378,7 @@ impl Command {
                 return Err(CommandError::UnknownKind);
             }
             Kind::RaiseRelease(record) => Self::RaiseRelease {
-                origin: record.origin.map(|it| origin(Some(it))).transpose()?,
+                origin: record.origin.map(|sender| origin(Some(sender))).transpose()?,
                 release: Release::from_u32(record.release).ok_or(CommandError::Field("release"))?,
             },
         })

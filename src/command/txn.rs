@@ -30,11 +30,11 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
     }
     let op = match txn.body() {
         Body::One(step) => match step_to_record(step) {
-            op_record::Kind::Create(it) => txn_record::Op::Create(it),
-            op_record::Kind::Set(it) => txn_record::Op::Set(it),
-            op_record::Kind::Delete(it) => txn_record::Op::Delete(it),
-            op_record::Kind::Put(it) => txn_record::Op::Put(it),
-            op_record::Kind::DeleteIfPresent(it) => txn_record::Op::DeleteIfPresent(it),
+            op_record::Kind::Create(op) => txn_record::Op::Create(op),
+            op_record::Kind::Set(op) => txn_record::Op::Set(op),
+            op_record::Kind::Delete(op) => txn_record::Op::Delete(op),
+            op_record::Kind::Put(op) => txn_record::Op::Put(op),
+            op_record::Kind::DeleteIfPresent(op) => txn_record::Op::DeleteIfPresent(op),
             other => txn_record::Op::Other(proto::OpRecord { kind: Some(other) }),
         },
         Body::Many { then, otherwise } => txn_record::Op::Branches(proto::BranchesRecord {
@@ -50,14 +50,14 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
     use txn_record::Op as Record;
     let record = record.ok_or(CommandError::Field("txn"))?;
     let body = match record.op.ok_or(CommandError::UnknownKind)? {
-        Record::Create(it) => Body::One(create(it)?),
-        Record::Set(it) => Body::One(set(it)?),
-        Record::Delete(it) => Body::One(step_from_record(op_record::Kind::Delete(it))?),
-        Record::Put(it) => Body::One(step_from_record(op_record::Kind::Put(it))?),
-        Record::DeleteIfPresent(it) => {
-            Body::One(step_from_record(op_record::Kind::DeleteIfPresent(it))?)
+        Record::Create(op) => Body::One(create(op)?),
+        Record::Set(op) => Body::One(set(op)?),
+        Record::Delete(op) => Body::One(step_from_record(op_record::Kind::Delete(op))?),
+        Record::Put(op) => Body::One(step_from_record(op_record::Kind::Put(op))?),
+        Record::DeleteIfPresent(op) => {
+            Body::One(step_from_record(op_record::Kind::DeleteIfPresent(op))?)
         }
-        Record::Other(it) => match it.kind.ok_or(CommandError::UnknownKind)? {
+        Record::Other(other) => match other.kind.ok_or(CommandError::UnknownKind)? {
             // These have a dedicated record, and each transaction must have only one encoding.
             op_record::Kind::Create(_)
             | op_record::Kind::Set(_)
@@ -122,7 +122,7 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
                 Lifetime::Ttl(ttl) => u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
                 Lifetime::Unlimited | Lifetime::Container => 0,
             },
-            acl: acl.as_ref().filter(|it| !it.is_open()).map(acl_to_bytes).unwrap_or_default(),
+            acl: acl.as_ref().filter(|acl| !acl.is_open()).map(acl_to_bytes).unwrap_or_default(),
             lease: mode.lease().map_or(0, LeaseId::as_u64),
             open: acl.as_ref().is_some_and(Acl::is_open),
         }),
@@ -181,15 +181,15 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
 pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandError> {
     use op_record::Kind as Record;
     Ok(Step::from(match record {
-        Record::Create(it) => return create(it),
-        Record::Set(it) => return set(it),
-        Record::Delete(it) => Op::Delete { path: path(&it.path)?, version: it.version },
-        Record::Put(it) => Op::Put { path: path(&it.path)?, data: it.data },
-        Record::DeleteIfPresent(it) => Op::DeleteIfPresent { path: path(&it.path)? },
-        Record::DeleteTree(it) => Op::DeleteTree { path: path(&it)? },
-        Record::Check(it) => Op::Check(guard_from_record(it)?),
-        Record::Get(it) => Op::Get { path: path(&it)? },
-        Record::Exists(it) => Op::Exists { path: path(&it)? },
+        Record::Create(op) => return create(op),
+        Record::Set(op) => return set(op),
+        Record::Delete(op) => Op::Delete { path: path(&op.path)?, version: op.version },
+        Record::Put(op) => Op::Put { path: path(&op.path)?, data: op.data },
+        Record::DeleteIfPresent(op) => Op::DeleteIfPresent { path: path(&op.path)? },
+        Record::DeleteTree(bytes) => Op::DeleteTree { path: path(&bytes)? },
+        Record::Check(guard) => Op::Check(guard_from_record(guard)?),
+        Record::Get(bytes) => Op::Get { path: path(&bytes)? },
+        Record::Exists(bytes) => Op::Exists { path: path(&bytes)? },
         Record::GetIfPresent(record) => Op::GetIfPresent { path: path(&record)? },
         Record::PutLeased(record) => Op::PutLeased {
             path: path(&record.path)?,
@@ -214,7 +214,7 @@ pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandE
             acl: acl_from_bytes(record.acl)?,
             version: record.version,
         },
-        Record::GetAcl(it) => Op::GetAcl { path: path(&it)? },
+        Record::GetAcl(bytes) => Op::GetAcl { path: path(&bytes)? },
         Record::SetQuota(record) => Op::SetQuota {
             path: path(&record.path)?,
             quota: record.quota.as_ref().map(quota_from_record),
@@ -280,12 +280,14 @@ fn create(record: proto::CreateRecord) -> Result<Step, CommandError> {
         (Some(acl), open) if open || acl.is_open() => return Err(CommandError::Field("acl")),
         (listed, open) => listed.or_else(|| open.then(Acl::open)),
     };
-    let (null, data) = (record.data.is_none(), record.data.unwrap_or_default());
+    let null = record.data.is_none();
+    let data = record.data.unwrap_or_default();
     Ok(Step { op: Op::Create { path, data, mode, acl }, null })
 }
 
 fn set(record: proto::SetRecord) -> Result<Step, CommandError> {
-    let (null, data) = (record.data.is_none(), record.data.unwrap_or_default());
+    let null = record.data.is_none();
+    let data = record.data.unwrap_or_default();
     Ok(Step { op: Op::Set { path: path(&record.path)?, data, version: record.version }, null })
 }
 
@@ -332,7 +334,7 @@ fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
         Check::Czxid(czxid) => Record::Czxid(czxid.as_u64()),
         Check::Owner(owner) => Record::Owner(owner.as_u64()),
         Check::Compare { field, is, to } => Record::Compare(proto::CompareRecord {
-            field: FIELDS.iter().position(|it| it == field).unwrap_or(FIELDS.len()) as u32,
+            field: FIELDS.iter().position(|known| known == field).unwrap_or(FIELDS.len()) as u32,
             relation: relation_code(*is),
             to: *to,
         }),
@@ -358,7 +360,7 @@ fn guard_from_record(record: proto::GuardRecord) -> Result<Guard, CommandError> 
             is: relation(record.relation)?,
             to: record.to,
         },
-        Record::Value(it) => Check::Value { is: relation(it.relation)?, to: it.to },
+        Record::Value(value) => Check::Value { is: relation(value.relation)?, to: value.to },
     };
     let check = if record.or_absent { Check::AbsentOr(Box::new(check)) } else { check };
     Ok(Guard { path: path(&record.path)?, check })

@@ -77,9 +77,9 @@ impl Fields {
     /// Removes all fields called `name` and returns the first: a record's own value takes
     /// precedence over those of its loggers.
     fn take(&mut self, name: &str) -> Option<Box<dyn Value>> {
-        let at = self.0.iter().position(|(it, _)| it == name)?;
+        let at = self.0.iter().position(|(key, _)| key == name)?;
         let (_, field) = self.0.remove(at);
-        self.0.retain(|(it, _)| it != name);
+        self.0.retain(|(key, _)| key != name);
         Some(match field {
             Field::Number(number) => Box::new(number),
             Field::Text(text) => Box::new(field::display(text)),

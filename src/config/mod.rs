@@ -212,7 +212,7 @@ impl Config {
     #[cfg(feature = "driver")]
     pub(crate) fn limit_frames(&mut self, bytes: usize) -> Result<(), ConfigError> {
         check_frame_limit(bytes)?;
-        self.frame_bytes_max = Some(self.frame_bytes_max.map_or(bytes, |it| it.min(bytes)));
+        self.frame_bytes_max = Some(self.frame_bytes_max.map_or(bytes, |max| max.min(bytes)));
         Ok(())
     }
 

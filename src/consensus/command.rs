@@ -330,7 +330,8 @@ impl Consensus {
         if self.ended.is_some() {
             return Err(ApplyError::Ended);
         }
-        let (index, applied) = (entry.index, self.applied_index());
+        let index = entry.index;
+        let applied = self.applied_index();
         if index <= applied.max(self.raw.store().members_since()) {
             return Err(ApplyError::OutOfOrder { index, applied });
         }
@@ -415,8 +416,8 @@ impl Consensus {
         if self.is_transferring() {
             return Err(ProposeError::Transferring);
         }
-        let (under_way, max) =
-            (self.raw.raft.uncommitted_size(), self.options.uncommitted_bytes_max);
+        let under_way = self.raw.raft.uncommitted_size();
+        let max = self.options.uncommitted_bytes_max;
         if under_way > 0 && under_way + bytes > max {
             return Err(ProposeError::Overloaded { bytes: under_way + bytes, max });
         }

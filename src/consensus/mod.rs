@@ -258,7 +258,8 @@ impl Consensus {
         if self.may_vote {
             self.tick_raft();
             self.tick_grace();
-            let (raft, patience) = (&mut self.raw.raft, self.options.election_ticks as usize * 2);
+            let raft = &mut self.raw.raft;
+            let patience = self.options.election_ticks as usize * 2;
             // A learner never campaigns, so it must time out its leader explicitly.
             if !raft.promotable() && raft.election_elapsed >= patience {
                 raft.leader_id = raft::INVALID_ID;
@@ -472,7 +473,9 @@ impl Consensus {
             MessageType::MsgHeartbeat => self.acknowledged = None,
             MessageType::MsgAppend => {
                 let messages = &mut self.raw.raft.msgs;
-                let Some(answer) = messages.get(waiting).filter(|it| !it.reject) else { return };
+                let Some(answer) = messages.get(waiting).filter(|answer| !answer.reject) else {
+                    return;
+                };
                 let told = Some((answer.term, answer.index));
                 if only_commits && told == self.acknowledged {
                     messages.truncate(waiting);
@@ -505,7 +508,8 @@ impl Consensus {
             held.splice(0..0, mem::take(&mut messages));
         } else {
             // Heartbeat responses acknowledge only the term, so they need not wait.
-            let at_once = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
+            let at_once =
+                |message: &Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
             if held.iter().any(at_once) {
                 let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(at_once);
                 messages.extend(now);
@@ -568,8 +572,9 @@ impl Consensus {
     /// Adds the leader's durable index, and the position of its slowest member, to
     /// its appends and heartbeats.
     fn tell_durable<'a>(&self, messages: impl Iterator<Item = &'a mut (NodeId, RaftMessage)>) {
-        let (append, heartbeat) = (MessageType::MsgAppend, MessageType::MsgHeartbeat);
-        for (_, message) in messages.filter(|it| it.1.term == self.term()) {
+        let append = MessageType::MsgAppend;
+        let heartbeat = MessageType::MsgHeartbeat;
+        for (_, message) in messages.filter(|(_, message)| message.term == self.term()) {
             if [append as u32, heartbeat as u32].contains(&message.kind) {
                 message.durable = self.durable_index();
                 message.needed_after = self.needed_after;
@@ -646,7 +651,9 @@ impl Consensus {
     /// Updates the election timeout, the known leader and related state after a call into raft.
     fn settle(&mut self) {
         let raft = &mut self.raw.raft;
-        let (id, term, role) = (raft.id, raft.term, raft.state as u64);
+        let id = raft.id;
+        let term = raft.term;
+        let role = raft.state as u64;
         let election_ticks = self.options.election_ticks;
         let ticks = timeout::timeout_ticks(self.options.seed, id, term, role, election_ticks);
         raft.set_randomized_election_timeout(ticks as usize);

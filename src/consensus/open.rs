@@ -57,9 +57,10 @@ impl Options {
             check_quorum: true,
             pre_vote: true,
             // Lease reads depend on bounded clock drift and pauses. A heartbeat round does not.
-            read_only_option: match Mutant::ReadUnconfirmed.active() {
-                true => ReadOnlyOption::LeaseBased,
-                false => ReadOnlyOption::Safe,
+            read_only_option: if Mutant::ReadUnconfirmed.active() {
+                ReadOnlyOption::LeaseBased
+            } else {
+                ReadOnlyOption::Safe
             },
             batch_append: true,
             // Use equal priorities: any one voter with an up-to-date log must be electable.
@@ -216,9 +217,10 @@ fn tail(
     let Some(first) = entries.first() else {
         return Ok((snapshot, entries));
     };
-    let mut previous = match first.index > snapshot.index {
-        true => snapshot,
-        false => Position { index: first.index.wrapping_sub(1), term: 1 },
+    let mut previous = if first.index > snapshot.index {
+        snapshot
+    } else {
+        Position { index: first.index.wrapping_sub(1), term: 1 }
     };
     for entry in &entries {
         let follows =

@@ -143,7 +143,10 @@ impl Consensus {
         let context = raft::GetEntriesContext::empty(false);
         let entries = self.raw.raft.raft_log.entries(index + 1, None, context).unwrap_or_default();
         let entries = entries.into_iter().map(super::convert::entry_from_raft);
-        entries.filter(|it| it.kind == crate::wire::EntryKind::Normal).map(|it| it.data).collect()
+        entries
+            .filter(|entry| entry.kind == crate::wire::EntryKind::Normal)
+            .map(|entry| entry.data)
+            .collect()
     }
 
     /// Returns `true` if the entry at `index` is in the tail and is not a leader's empty entry.

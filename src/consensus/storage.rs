@@ -234,7 +234,8 @@ impl Storage for TailStore {
     /// snapshot is therefore reported as unavailable, and raft retries, until the change that adds
     /// the receiver is applied.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let (index, members) = (self.applied, self.members_at(self.applied));
+        let index = self.applied;
+        let members = self.members_at(self.applied);
         let named = |members: &&Members| {
             members.voters.binary_search(&to).is_ok() || members.learners.binary_search(&to).is_ok()
         };

@@ -38,7 +38,7 @@ impl Consensus {
         self.early_pre_vote = None;
         // By then, voters that have not seen the connection close have timed out.
         let ticks_max = 2 * self.options.election_ticks as usize;
-        self.suspicion.take_if(|it| it.ticks >= ticks_max);
+        self.suspicion.take_if(|suspicion| suspicion.ticks >= ticks_max);
         if let Some(suspicion) = &mut self.suspicion {
             let turn = suspicion.ticks.checked_rem(suspicion.successors.len());
             suspicion.is_due |= turn.is_some_and(|at| suspicion.successors[at] == self.id);
@@ -58,7 +58,7 @@ impl Consensus {
         let is_behind = !self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term);
         if let Some(suspicion) = self.suspicion.as_mut().filter(|_| is_behind) {
             // The preceding successor cannot get this vote, so do not wait for its turn to end.
-            suspicion.is_due |= suspicion.successors.windows(2).any(|it| it == [from, self.id]);
+            suspicion.is_due |= suspicion.successors.windows(2).any(|pair| pair == [from, self.id]);
         }
     }
 
@@ -71,15 +71,16 @@ impl Consensus {
             // To raft this is a delayed message. The sender retries if it is rejected.
             let _ = self.try_step(from, request);
         }
-        if self.suspicion.as_ref().is_some_and(|it| it.is_due) {
+        if self.suspicion.as_ref().is_some_and(|suspicion| suspicion.is_due) {
             let must_wait = self.campaign() == Err(CampaignError::WriteOut);
-            self.suspicion.iter_mut().for_each(|it| it.is_due = must_wait);
+            self.suspicion.iter_mut().for_each(|suspicion| suspicion.is_due = must_wait);
         }
     }
 
     /// Ends the suspicion if a leader has spoken or an election has begun.
     pub(super) fn settle_suspicion(&mut self) {
-        let (term, has_leader) = (self.term(), self.leader().is_some());
-        self.suspicion.take_if(|it| has_leader || it.term != term);
+        let term = self.term();
+        let has_leader = self.leader().is_some();
+        self.suspicion.take_if(|suspicion| has_leader || suspicion.term != term);
     }
 }

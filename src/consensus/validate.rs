@@ -233,13 +233,15 @@ fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
     // Every log starts after a snapshot with index and term of at least 1 (H12), so an append never
     // follows index 0. raft would treat log term 0 as matching any index beyond the log (H3).
     require(message.index != 0 && message.log_term != 0, Misbehaving::LogTerm)?;
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     check_committed(view, from, index, term)?;
     for entry in &message.entries {
         let follows = entry.index == index + 1 && entry.index < NUMBER_END;
         let in_term = entry.term >= term && entry.term <= message.term;
         require(follows && in_term && readable(entry), Misbehaving::Entries)?;
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
         check_committed(view, from, index, term)?;
     }
     Ok(())
@@ -247,7 +249,8 @@ fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
 
 fn check_heartbeat(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
-    let (commit, last_index) = (message.commit, view.last_index);
+    let commit = message.commit;
+    let last_index = view.last_index;
     // A heartbeat's commit index never exceeds what this node has acknowledged. A node with a
     // truncated tail is expected to have less, and does not vote until it has caught up.
     if commit > last_index && view.may_vote {

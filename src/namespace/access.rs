@@ -49,7 +49,7 @@ impl<'a> Lists<'a> {
     /// Indexes all changes of one transaction.
     pub(crate) fn new(changes: impl IntoIterator<Item = &'a Change> + Clone) -> Self {
         let mut by_path = BTreeMap::new();
-        let lists = |it: &Change| it.values().any(|value| value.acl().is_some());
+        let lists = |change: &Change| change.values().any(|value| value.acl().is_some());
         if changes.clone().into_iter().nth(1).is_some() && changes.clone().into_iter().any(lists) {
             for change in changes {
                 by_path.entry(change.path.as_str()).or_insert_with(Vec::new).push(change);
@@ -94,11 +94,11 @@ impl<'a> Lists<'a> {
             return Some(Detail::BeforeAndAfter);
         }
         let one = [change];
-        let same = self.by_path.get(change.path.as_str()).map_or(&one[..], |it| &it[..]);
-        if !same.iter().all(|it| it.values().next().is_none_or(may_read)) {
+        let same = self.by_path.get(change.path.as_str()).map_or(&one[..], |changes| &changes[..]);
+        if !same.iter().all(|change| change.values().next().is_none_or(may_read)) {
             return None;
         }
-        let before = same.iter().all(|it| it.before.as_ref().is_none_or(may_read));
+        let before = same.iter().all(|change| change.before.as_ref().is_none_or(may_read));
         let last = same.last().is_none_or(|last| std::ptr::eq(*last, change));
         Some(match (before, last) {
             (true, _) => Detail::BeforeAndAfter,
@@ -280,7 +280,8 @@ impl Tree {
         let znode = self.existing(path)?;
         znode.require(path.as_str(), who, Rights::ADMIN)?;
         let special = znode.special.as_deref().cloned().unwrap_or_default();
-        let (path, actual) = (path.clone(), special.aversion);
+        let path = path.clone();
+        let actual = special.aversion;
         if let Some(expected) = version.filter(|&version| version != actual) {
             let actual = znode.shown(actual, who);
             return Err(OpError::BadVersion { path, expected, actual });
@@ -291,7 +292,7 @@ impl Tree {
         let special = Special { acl: KeptAcl::new(acl), aversion: actual + 1, ..special };
         let hash = digest::of_path(path.as_str());
         let changed = self.change_hashed(path.as_str(), hash, |znode| {
-            let after = znode.value.with(|it| it.special = Some(Arc::new(special)));
+            let after = znode.value.with(|attributes| attributes.special = Some(Arc::new(special)));
             let before = mem::replace(&mut znode.value, after.clone());
             (znode.stat(), before, after, znode.listing())
         });

@@ -120,7 +120,8 @@ pub(super) fn of_data(path: u64, data: Option<&[u8]>) -> u64 {
 /// Hashes a znode without its data and children, which are separate items.
 pub(super) fn of_znode(path: u64, znode: &Znode) -> u64 {
     let mut hash = Hash::new(Kind::Znode);
-    let (listing, owner) = (znode.listing(), znode.owner.map_or(0, LeaseId::as_u64));
+    let listing = znode.listing();
+    let owner = znode.owner.map_or(0, LeaseId::as_u64);
     for word in [
         path,
         znode.czxid.as_u64(),

@@ -31,12 +31,12 @@ impl Namespace {
         let clock_us = self.state.clock_us;
         let over = |deadline_us| clock_us >= deadline_us || Mutant::ExpiryUnchecked.active();
         let id = lease.session();
-        if let Some(session) = self.session(id).filter(|it| over(it.deadline_us)) {
+        if let Some(session) = self.session(id).filter(|session| over(session.deadline_us)) {
             self.end_session(id);
             return Applied::Expired { session: id, epoch: session.epoch };
         }
-        let granted = self.state.sessions.lease(lease).filter(|it| over(it.deadline_us));
-        let Some(session) = granted.map(|it| it.session) else {
+        let granted = self.state.sessions.lease(lease).filter(|granted| over(granted.deadline_us));
+        let Some(session) = granted.map(|granted| granted.session) else {
             return Applied::NotExpired { lease };
         };
         let ended = self.state.sessions.remove_lease(lease);

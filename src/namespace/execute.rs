@@ -145,7 +145,8 @@ impl<'a> Run<'a> {
     fn all(mut self, steps: &[Step], held: bool) -> Result<Outcome, OpError> {
         self.is_one_of_many = steps.len() > 1;
         let mut results = Vec::with_capacity(steps.len());
-        let (mut value, max) = (0, results_bytes_max(&self.state.parameters));
+        let mut value = 0;
+        let max = results_bytes_max(&self.state.parameters);
         for (index, step) in (0..).zip(steps) {
             let result = self.step(step);
             let result =
@@ -164,7 +165,8 @@ impl<'a> Run<'a> {
     /// Executes one operation. If it fails, it has changed nothing, unless it moves a znode.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
         let version = self.version(&step.op);
-        let (state, who) = (&mut *self.state, &self.actor.who);
+        let state = &mut *self.state;
+        let who = &self.actor.who;
         match &step.op {
             Op::Create { path, data, mode, acl } => {
                 let data = step.given(data).map(|data| &data[..]);
@@ -208,10 +210,13 @@ impl<'a> Run<'a> {
                 }
                 Ok(Outcome::QuotaSet)
             }
-            Op::Check(guard) => match holds(&state.tree, guard, (who, self.zookeeper))? {
-                true => Ok(Outcome::Checked),
-                false => Err(OpError::GuardFailed { index: 0, path: guard.path.clone() }),
-            },
+            Op::Check(guard) => {
+                if holds(&state.tree, guard, (who, self.zookeeper))? {
+                    Ok(Outcome::Checked)
+                } else {
+                    Err(OpError::GuardFailed { index: 0, path: guard.path.clone() })
+                }
+            }
             Op::GetIfPresent { path } if state.tree.get(path.as_str()).is_none() => {
                 Ok(Outcome::Absent)
             }
@@ -284,13 +289,15 @@ impl<'a> Run<'a> {
         acl: Option<&Acl>,
         creation: Creation,
     ) -> Result<Outcome, OpError> {
-        let (sessions, parameters) = (&self.state.sessions, &self.state.parameters);
+        let sessions = &self.state.sessions;
+        let parameters = &self.state.parameters;
         let owner = match (mode.is_ephemeral(), self.actor.session) {
             (false, _) => None,
             (true, Some(actor)) => Some(sessions.check_owner(actor, mode.lease(), parameters)?),
             (true, None) => return Err(OpError::EphemeralWithoutSession),
         };
-        let (nodes, max) = (self.state.tree.len() as u64 + 1, parameters.nodes_max);
+        let nodes = self.state.tree.len() as u64 + 1;
+        let max = parameters.nodes_max;
         if nodes > max {
             return Err(OpError::Limit { limit: LimitName::Nodes, value: nodes, max });
         }
@@ -426,7 +433,7 @@ impl<'a> Run<'a> {
     fn revoke(&mut self, lease: LeaseId) -> Result<Outcome, OpError> {
         let session = self.actor.session.ok_or(OpError::LeaseWithoutSession)?;
         let sessions = &mut self.state.sessions;
-        if sessions.lease(lease).is_none_or(|it| it.session != session) {
+        if sessions.lease(lease).is_none_or(|granted| granted.session != session) {
             return Err(OpError::NoLease { lease });
         }
         let ended = sessions.remove_lease(lease);
@@ -441,7 +448,8 @@ impl<'a> Run<'a> {
     }
 
     fn delete_tree(&mut self, path: &Path) -> Result<Outcome, OpError> {
-        let (tree, who) = (&mut self.state.tree, &self.actor.who);
+        let tree = &mut self.state.tree;
+        let who = &self.actor.who;
         let deleted = tree.delete_tree(path, self.nodes_left, who, self.at);
         let changes = deleted.map_err(|error| self.of_txn(error))?;
         let nodes = changes.len() as u64;
@@ -548,7 +556,8 @@ fn results_bytes_max(parameters: &Parameters) -> u64 {
 }
 
 fn check_results(parameters: &Parameters, outcome: &Outcome) -> Result<(), OpError> {
-    let (value, max) = (outcome_bytes(outcome), results_bytes_max(parameters));
+    let value = outcome_bytes(outcome);
+    let max = results_bytes_max(parameters);
     let verbose = !matches!(
         outcome,
         Outcome::Created { .. } | Outcome::Set { .. } | Outcome::Deleted | Outcome::Closed

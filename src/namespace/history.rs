@@ -233,10 +233,11 @@ impl History {
     }
 
     fn first_after(&self, zxid: Zxid) -> usize {
-        let (mut low, mut high) = (0, self.changes.len());
+        let mut low = 0;
+        let mut high = self.changes.len();
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.changes.get(middle).is_some_and(|it| it.zxid <= zxid) {
+            if self.changes.get(middle).is_some_and(|change| change.zxid <= zxid) {
                 low = middle + 1;
             } else {
                 high = middle;

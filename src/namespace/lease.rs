@@ -103,7 +103,7 @@ impl Sessions {
 
     /// Renews a lease if the keep-alive is the newest of the current attachment.
     pub(super) fn keep_lease_alive(&mut self, id: LeaseId, item: &KeepAlive, base_us: u64) -> bool {
-        let attached = self.get(item.session).is_some_and(|it| it.epoch == item.epoch);
+        let attached = self.get(item.session).is_some_and(|session| session.epoch == item.epoch);
         let newest = self.lease(id).is_some_and(|lease| {
             let heard = (lease.epoch, lease.keep_alive);
             lease.session == item.session && heard < (item.epoch, item.number)
@@ -113,7 +113,8 @@ impl Sessions {
         };
         let lease = Arc::make_mut(lease);
         self.sum.remove(digest::of_lease(id, lease));
-        (lease.epoch, lease.keep_alive) = (item.epoch, item.number);
+        lease.epoch = item.epoch;
+        lease.keep_alive = item.number;
         self.by_deadline.remove(&(lease.deadline_us, id));
         lease.deadline_us = base_us.saturating_add(lease.ttl_us);
         self.by_deadline.insert((lease.deadline_us, id));
@@ -140,7 +141,7 @@ impl Sessions {
     ) -> Result<LeaseId, OpError> {
         let lease = lease.unwrap_or(session.lease());
         self.check_lease(session, lease)?;
-        let value = self.get(session).map_or(0, |it| it.owned) + 1;
+        let value = self.get(session).map_or(0, |holder| holder.owned) + 1;
         let max = parameters.ephemerals_max;
         if value > max {
             return Err(OpError::Limit { limit: LimitName::Ephemerals, value, max });
@@ -185,8 +186,12 @@ impl Sessions {
     /// Returns the state at `clock_us` of a session's own lease or an additional one.
     pub(super) fn lease_stat(&self, id: LeaseId, clock_us: u64) -> Option<LeaseStat> {
         let (session, ttl_us, deadline_us, nodes) = match (self.get(id.session()), self.lease(id)) {
-            (Some(it), _) => (id.session(), it.ttl_us, it.deadline_us, it.ephemerals.len()),
-            (None, Some(it)) => (it.session, it.ttl_us, it.deadline_us, it.ephemerals.len()),
+            (Some(session), _) => {
+                (id.session(), session.ttl_us, session.deadline_us, session.ephemerals.len())
+            }
+            (None, Some(lease)) => {
+                (lease.session, lease.ttl_us, lease.deadline_us, lease.ephemerals.len())
+            }
             (None, None) => return None,
         };
         Some(LeaseStat {
@@ -200,17 +205,18 @@ impl Sessions {
 
     /// Returns the ephemeral znodes of a session's own lease or an additional one.
     pub(super) fn ephemerals(&self, id: LeaseId) -> Option<&OrdSet<Arc<str>>> {
-        let own = self.get(id.session()).map(|it| &it.ephemerals);
-        own.or_else(|| self.lease(id).map(|it| &it.ephemerals))
+        let own = self.get(id.session()).map(|session| &session.ephemerals);
+        own.or_else(|| self.lease(id).map(|lease| &lease.ephemerals))
     }
 
     /// Returns the ids of all leases after `after`, in order, including the sessions' own.
     pub(super) fn leases_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let first = after.map_or(Bound::Unbounded, |it| Bound::Excluded(it.session()));
+        let first = after.map_or(Bound::Unbounded, |lease| Bound::Excluded(lease.session()));
         let mut own = self.by_id.range((first, Bound::Unbounded)).map(|(id, _)| id.lease());
         let mut granted = self.leases.range((start, Bound::Unbounded)).map(|(id, _)| *id);
-        let (mut next_own, mut next_granted) = (own.next(), granted.next());
+        let mut next_own = own.next();
+        let mut next_granted = granted.next();
         iter::from_fn(move || match (next_own, next_granted) {
             (Some(one), other) if other.is_none_or(|other| one < other) => {
                 mem::replace(&mut next_own, own.next())
@@ -232,8 +238,9 @@ impl Sessions {
         let mut due = Vec::new();
         for (deadline_us, id) in self.by_deadline.iter().take(max) {
             // A session's count includes its leases, which end with it.
-            let owned = self.get(id.session()).map(|it| it.owned);
-            let owned = owned.or_else(|| self.lease(*id).map(|it| it.ephemerals.len() as u64));
+            let owned = self.get(id.session()).map(|session| session.owned);
+            let owned =
+                owned.or_else(|| self.lease(*id).map(|lease| lease.ephemerals.len() as u64));
             nodes += owned.unwrap_or(0);
             if *deadline_us > clock_us || (nodes > nodes_max && !due.is_empty()) {
                 break;

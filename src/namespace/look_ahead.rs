@@ -6,11 +6,11 @@ impl Namespace {
     /// Prefetches the memory that these commands will need, without changing anything. The CPU
     /// overlaps independent loads, whereas applying the commands would stall on each in turn.
     pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
-        let ops = commands.filter_map(|it| match it {
+        let ops = commands.filter_map(|command| match command {
             Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => Some(txn.ops()),
             _ => None,
         });
-        let paths = ops.flatten().filter_map(|it| match it {
+        let paths = ops.flatten().filter_map(|op| match op {
             Op::Set { path, .. }
             | Op::Put { path, .. }
             | Op::PutLeased { path, .. }

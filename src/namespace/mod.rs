@@ -204,13 +204,14 @@ impl Namespace {
                 Applied::Plain { origin, reply }
             }
             Command::OpenSession { origin, secret, ttl_us, ref identities } => {
-                match self.open_session(&origin, (secret, identities.clone()), ttl_us) {
+                match self.open_session(&origin, secret, identities.clone(), ttl_us) {
                     Ok((opened, old)) => self.session_applied(origin, Ok(opened), old),
                     Err(error) => self.session_applied(origin, Err(error), None),
                 }
             }
             Command::AttachSession { origin, session, secret, epoch, ref identities } => {
-                let (deadline_us, sessions) = (self.deadline_base(), &mut self.state.sessions);
+                let deadline_us = self.deadline_base();
+                let sessions = &mut self.state.sessions;
                 match sessions.attach(session, secret, (epoch, identities.clone()), deadline_us) {
                     Ok((attached, old)) => self.session_applied(origin, Ok(attached), Some(old)),
                     Err(error) => self.session_applied(origin, Err(error), None),
@@ -378,7 +379,7 @@ impl Namespace {
         let sessions = self.state.sessions.by_id.values();
         let sessions =
             sessions.map(|session| session.ttl_us.max(session.deadline_us.saturating_sub(base_us)));
-        let leases = self.state.sessions.leases.values().map(|it| it.ttl_us);
+        let leases = self.state.sessions.leases.values().map(|lease| lease.ttl_us);
         std::time::Duration::from_micros(sessions.chain(leases).max().unwrap_or(0))
     }
 
@@ -416,12 +417,12 @@ impl Namespace {
     }
 
     pub(crate) fn session(&self, id: SessionId) -> Option<SessionState> {
-        self.state.sessions.get(id).map(|it| it.state(id))
+        self.state.sessions.get(id).map(|session| session.state(id))
     }
 
     /// Returns the session and the TTL of an additional lease.
     pub(crate) fn lease(&self, id: LeaseId) -> Option<(SessionId, u64)> {
-        self.state.sessions.lease(id).map(|it| (it.session, it.ttl_us))
+        self.state.sessions.lease(id).map(|lease| (lease.session, lease.ttl_us))
     }
 
     /// Returns the cached reply to a session's command (docs/design/requests.md, "When a snapshot
@@ -481,7 +482,8 @@ impl Namespace {
     fn open_session(
         &mut self,
         origin: &Origin,
-        (secret, identities): (SecretHash, Identities),
+        secret: SecretHash,
+        identities: Identities,
         ttl_us: u64,
     ) -> Result<(SessionState, Option<u64>), OpError> {
         let opener = (Opener { node: origin.node, boot_nonce: origin.boot_nonce }, identities);

@@ -30,7 +30,8 @@ impl Names {
             return;
         };
         let text = [&run[..at], name, "/", &run[at..]].concat();
-        let (key, end) = (key.cloned(), at + name.len() + 1);
+        let key = key.cloned();
+        let end = at + name.len() + 1;
         self.count += 1;
         if text.len() <= RUN_BYTES_MAX || text.len() == name.len() + 1 {
             return self.put(key, &text);
@@ -133,9 +134,11 @@ impl Names {
 
 /// Returns the offset of `name` in `run`, or the offset at which to insert it as an error.
 fn search(run: &str, name: &str) -> Result<usize, usize> {
-    let (run, name) = (run.as_bytes(), name.as_bytes());
+    let run = run.as_bytes();
+    let name = name.as_bytes();
     // Both bounds are at the start of a name or at the end of the run.
-    let (mut low, mut high) = (0, run.len());
+    let mut low = 0;
+    let mut high = run.len();
     while low < high {
         let middle = low + (high - low) / 2;
         let slash = |byte: &u8| *byte == b'/';

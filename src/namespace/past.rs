@@ -87,7 +87,8 @@ impl Past {
     pub fn diff(&self, from: Zxid, to: Zxid) -> Result<Diff, PastError> {
         self.check(from)?;
         self.check(to)?;
-        let (earlier, later) = (from.min(to), from.max(to));
+        let earlier = from.min(to);
+        let later = from.max(to);
         let later = self.back(self.now.clone().into_past(), later, |_| {});
         let mut paths = BTreeSet::new();
         let earlier = self.back(later.clone(), earlier, |path| {
@@ -120,7 +121,8 @@ impl Past {
 
 impl fmt::Debug for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (oldest, changes) = (self.oldest(), self.history.len());
+        let oldest = self.oldest();
+        let changes = self.history.len();
         write!(f, "Past({:?}, {changes} changes after {oldest:?})", self.now)
     }
 }
@@ -173,16 +175,21 @@ impl Iterator for Diff {
 
     fn next(&mut self) -> Option<Difference> {
         while let Some(path) = self.paths.pop_first() {
-            let (before, after) = (self.before.znode(&path), self.after.znode(&path));
+            let before = self.before.znode(&path);
+            let after = self.after.znode(&path);
             let hidden = [before, after].into_iter().flatten().any(|(_, may_read)| !may_read);
             if hidden {
                 continue;
             }
-            let (before, after) = (before.map(|it| it.0), after.map(|it| it.0));
-            if let Some(kind) = kind(before.map(|it| &it.value), after.map(|it| &it.value)) {
+            let before = before.map(|(znode, _)| znode);
+            let after = after.map(|(znode, _)| znode);
+            if let Some(kind) =
+                kind(before.map(|znode| &znode.value), after.map(|znode| &znode.value))
+            {
                 let content =
                     |znode: &Znode| Content { data: znode.shared_data(), stat: znode.stat() };
-                let (before, after) = (before.map(content), after.map(content));
+                let before = before.map(content);
+                let after = after.map(content);
                 return Some(Difference { path, kind, before, after });
             }
         }
@@ -238,8 +245,8 @@ fn kind(before: Option<&Value>, after: Option<&Value>) -> Option<DifferenceKind>
             Some(DifferenceKind::Recreated)
         }
         (Some(before), Some(after)) => {
-            let (data, acl) =
-                (before.version != after.version, before.aversion() != after.aversion());
+            let data = before.version != after.version;
+            let acl = before.aversion() != after.aversion();
             (data || acl).then_some(DifferenceKind::Changed { data, acl })
         }
     }

@@ -173,7 +173,8 @@ impl Tree {
         let near = keys.take_while(|key| key.starts_with(path.as_str()));
         let below = near.filter(|key| path.is_root() || super::tree::is_below(key, path.as_str()));
         let deepest = below.map(above).max().unwrap_or_else(|| above(path.as_str()));
-        let (value, max) = (deepest as u64 + 1, QUOTAS_NESTED_MAX);
+        let value = deepest as u64 + 1;
+        let max = QUOTAS_NESTED_MAX;
         if value > max {
             return Err(OpError::Limit { limit: LimitName::NestedQuotas, value, max });
         }
@@ -183,12 +184,14 @@ impl Tree {
     fn usage(&self, path: &Path, max: u64) -> Result<Usage, OpError> {
         let mut usage = Usage::default();
         let top = self.existing(path)?;
-        let (mut walk, mut next) = (Walk::below(top), Some(top));
+        let mut walk = Walk::below(top);
+        let mut next = Some(top);
         while let Some(znode) = next {
             usage.nodes += 1;
             usage.bytes += znode.data().len() as u64;
             if usage.nodes > max {
-                let (limit, value) = (LimitName::SubtreeNodes, usage.nodes);
+                let limit = LimitName::SubtreeNodes;
+                let value = usage.nodes;
                 return Err(OpError::Limit { limit, value, max });
             }
             next = walk.next(self);
@@ -199,7 +202,8 @@ impl Tree {
 
 /// Returns the deepest path at or above `path` that is a string prefix of `other`.
 fn common<'a>(path: &'a str, other: &str) -> &'a str {
-    let (path_bytes, other) = (path.as_bytes(), other.as_bytes());
+    let path_bytes = path.as_bytes();
+    let other = other.as_bytes();
     let same = path_bytes.iter().zip(other).take_while(|(one, two)| one == two).count();
     let end = match path_bytes.get(same) {
         Some(b'/') | None => same,

@@ -34,8 +34,12 @@ impl Replica {
     /// Opens a session with a secret derived from `number`.
     pub fn open_session(&mut self, number: u64) -> Option<SessionId> {
         let secret = Secret::from_bytes(u128::from(number).to_le_bytes()).hash();
-        let (origin, identities) = (self.origin, Identities::none());
-        let command = Command::OpenSession { origin, secret, ttl_us: 0, identities };
+        let command = Command::OpenSession {
+            origin: self.origin,
+            secret,
+            ttl_us: 0,
+            identities: Identities::none(),
+        };
         match self.apply_command(&command) {
             Applied::Session { result, .. } => result.ok().map(|state| state.id),
             _ => None,

@@ -112,7 +112,8 @@ impl Session {
         }
         if Mutant::GapTaken.active() && seq > self.last_seq + 1 {
             self.acknowledge(self.last_seq);
-            (self.acked, self.last_seq) = (seq - 1, seq - 1);
+            self.acked = seq - 1;
+            self.last_seq = seq - 1;
         }
         let expected = self.last_seq + 1;
         if seq > expected {
@@ -301,7 +302,7 @@ pub(crate) fn outcome_bytes(outcome: &Outcome) -> u64 {
         Outcome::Node { data, .. } => data.len() as u64,
         Outcome::Listed(page) => {
             let children = page.children.iter().map(child_bytes).sum::<usize>();
-            children as u64 + page.resume.as_ref().map_or(0, |it| it.len() as u64)
+            children as u64 + page.resume.as_ref().map_or(0, |resume| resume.len() as u64)
         }
         Outcome::Txn { results, .. } => results.iter().map(in_txn_bytes).sum(),
         Outcome::Acl { acl, .. } => acl.bytes() as u64,

@@ -179,7 +179,9 @@ impl Sessions {
             if let Some(ttl_us) = short_ttl_us {
                 self.shorten(item.session, ttl_us, parameters);
             }
-            self.renew(item.session, base_us, |it| it.kept_alive(item.number, item.acked));
+            self.renew(item.session, base_us, |session| {
+                session.kept_alive(item.number, item.acked)
+            });
         }
         newest
     }
@@ -217,7 +219,8 @@ impl Sessions {
         window: Option<ReplyWindow>,
         parameters: &Parameters,
     ) -> Admission {
-        let admission = self.change(id, |it| it.admit(id, epoch, seq, window, parameters));
+        let admission =
+            self.change(id, |session| session.admit(id, epoch, seq, window, parameters));
         admission.unwrap_or(Admission::Refuse(OpError::SessionEnded { session: id }))
     }
 

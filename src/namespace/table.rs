@@ -126,7 +126,8 @@ impl Table {
     /// Returns the bucket index of a hash: its low bits, or one bit fewer if that bucket does not
     /// exist yet.
     fn place(&self, hash: u32) -> usize {
-        let (count, hash) = (self.buckets.len(), hash as usize);
+        let count = self.buckets.len();
+        let hash = hash as usize;
         let half = count.next_power_of_two() / 2;
         let place = hash & (2 * half).saturating_sub(1);
         if place < count { place } else { place - half }

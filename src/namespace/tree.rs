@@ -198,7 +198,8 @@ impl Tree {
         self.check_quotas(path.as_str(), quota::data(more), who)?;
         let hash = digest::of_path(path.as_str());
         let data_hash = digest::of_data(hash, znode.payload());
-        let (listing, children) = (znode.listing(), znode.children());
+        let listing = znode.listing();
+        let children = znode.children();
         let after = znode.replaced(path.as_str(), data, write, at);
         let stat = after.stat(listing, children);
         let replace = |znode: &mut Znode| std::mem::replace(&mut znode.value, after.clone());
@@ -383,7 +384,9 @@ impl Tree {
 
     /// Restores the saved indexes after all later changes were [undone](Self::undo).
     pub(super) fn put_back(&mut self, Indexes { due, quotas, sum }: Indexes) {
-        (self.due, self.quotas, self.sum) = (due, quotas, sum);
+        self.due = due;
+        self.quotas = quotas;
+        self.sum = sum;
     }
 
     /// Undoes the latest change. The deadline index and the digest are not updated, so the tree is
@@ -391,8 +394,9 @@ impl Tree {
     pub(super) fn undo(&mut self, change: &Change) {
         cost::count(Unit::Change, 1);
         let path = change.path.shared();
-        let bytes = |value: &Option<Value>| value.as_ref().map_or(0, |it| it.data().len());
-        let (before, after) = (bytes(&change.before), bytes(&change.after));
+        let bytes = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.data().len());
+        let before = bytes(&change.before);
+        let after = bytes(&change.after);
         self.weight.change(change.before.as_ref(), change.after.as_ref());
         match (change.kind, &change.before) {
             (Some(EventKind::Created), _) => {
@@ -437,7 +441,9 @@ impl Tree {
     /// Simulates memory corruption of the root's modification time.
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn corrupt_time(&mut self) {
-        self.change("/", |root| root.value = root.value.with(|it| it.mtime_ms ^= 1));
+        self.change("/", |root| {
+            root.value = root.value.with(|attributes| attributes.mtime_ms ^= 1)
+        });
     }
 
     /// Simulates memory corruption of a znode's data.
@@ -461,8 +467,10 @@ impl Tree {
         self.weight.change(None, Some(&znode.value));
         let metered = self.meter(&path, None);
         // Its descendants were removed first, so the usage is that of the znode alone.
-        let metered =
-            metered.map(|it| Metered { usage: quota::node(znode.data().len()), quota: it.quota });
+        let metered = metered.map(|metered| Metered {
+            usage: quota::node(znode.data().len()),
+            quota: metered.quota,
+        });
         let change = Change {
             zxid: at.zxid,
             kind: Some(EventKind::Deleted),

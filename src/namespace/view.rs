@@ -60,7 +60,8 @@ impl View {
     /// Creates the placeholder for a remote client, which has no tree. Reads of znodes fail.
     #[cfg(feature = "driver")]
     pub(crate) fn absent(lineage: Lineage, zxid: Zxid) -> Self {
-        let (tree, sessions) = (Tree::absent(), Sessions::new());
+        let tree = Tree::absent();
+        let sessions = Sessions::new();
         Self::new((lineage, zxid, 0), tree, sessions).seen_by(Identities::none())
     }
 

@@ -48,7 +48,8 @@ impl Walk {
                     prefetch(tree, &self.path, rest);
                 }
                 self.path.push_str(&rest[..length]);
-                (level.last, level.next) = (level.next, level.next + length + 1);
+                level.last = level.next;
+                level.next += length + 1;
                 let znode = tree.get(&self.path)?;
                 self.enter(znode);
                 return Some(znode);
@@ -63,7 +64,8 @@ impl Walk {
 
     fn enter(&mut self, znode: &Znode) {
         if let Some(names) = znode.names().filter(|names| names.len() > 0) {
-            let (parent, run) = (self.path.len(), Arc::clone(names.first_run()));
+            let parent = self.path.len();
+            let run = Arc::clone(names.first_run());
             self.levels.push(Level { parent, run, next: 0, last: 0 });
         }
     }

@@ -14,9 +14,10 @@ pub(super) struct Weight {
 impl Weight {
     /// Updates the totals for a znode whose value changed from `was` to `now`.
     pub(super) fn change(&mut self, now: Option<&Value>, was: Option<&Value>) {
-        let length = |it: &Value| (it.path_bytes().len() + it.data().len()) as u64;
-        let bytes = |it: Option<&Value>| it.map_or(0, length);
-        let owned = |it: Option<&Value>| u64::from(it.is_some_and(|it| it.owner.is_some()));
+        let length = |value: &Value| (value.path_bytes().len() + value.data().len()) as u64;
+        let bytes = |value: Option<&Value>| value.map_or(0, length);
+        let owned =
+            |value: Option<&Value>| u64::from(value.is_some_and(|value| value.owner.is_some()));
         self.bytes = self.bytes.wrapping_add(bytes(now)).wrapping_sub(bytes(was));
         self.owned = self.owned.wrapping_add(owned(now)).wrapping_sub(owned(was));
     }

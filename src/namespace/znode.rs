@@ -110,8 +110,11 @@ impl Znode {
     ) -> Result<(), OpError> {
         match expected {
             Some(expected) if expected != self.version && !Mutant::VersionIgnored.active() => {
-                let (path, actual) = (path.clone(), self.shown(self.version, who));
-                Err(OpError::BadVersion { path, expected, actual })
+                Err(OpError::BadVersion {
+                    path: path.clone(),
+                    expected,
+                    actual: self.shown(self.version, who),
+                })
             }
             _ => Ok(()),
         }
@@ -174,7 +177,7 @@ impl Znode {
 
     /// Restarts the lifetime at `clock_us`.
     pub(super) fn count_from(&mut self, clock_us: u64) {
-        self.value = self.value.with(|it| it.count_from(clock_us));
+        self.value = self.value.with(|attributes| attributes.count_from(clock_us));
     }
 
     /// Returns the fields that creating or deleting a child changes.
@@ -239,9 +242,11 @@ impl Value {
     pub(super) fn new(path: &str, attributes: Attributes, data: Option<&[u8]>) -> Self {
         let null = data.is_none();
         let path_bytes = u16::try_from(path.len()).expect("a path has at most 65,535 bytes");
-        let (data, header) = (data.unwrap_or_default(), Header { attributes, path_bytes, null });
+        let data = data.unwrap_or_default();
+        let header = Header { attributes, path_bytes, null };
         // Concatenate them on the stack if they fit.
-        let (mut few, length) = ([0; 512], path.len() + data.len());
+        let mut few = [0; 512];
+        let length = path.len() + data.len();
         if let Some(bytes) = few.get_mut(..length) {
             let (front, back) = bytes.split_at_mut(path.len());
             front.copy_from_slice(path.as_bytes());
@@ -343,7 +348,8 @@ impl Deref for Value {
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, bytes) = (self.path(), self.payload().map(<[u8]>::len));
+        let path = self.path();
+        let bytes = self.payload().map(<[u8]>::len);
         write!(f, "Value({path}, {bytes:?} bytes, {:?})", self.header().attributes)
     }
 }
@@ -359,17 +365,17 @@ impl AsRef<[u8]> for Payload {
 
 impl Attributes {
     pub(super) fn lifetime(&self) -> Lifetime {
-        self.special.as_ref().map_or(Lifetime::Unlimited, |it| it.lifetime)
+        self.special.as_ref().map_or(Lifetime::Unlimited, |special| special.lifetime)
     }
 
     /// Returns the number of changes to the ACL.
     pub(super) fn aversion(&self) -> u64 {
-        self.special.as_ref().map_or(0, |it| it.aversion)
+        self.special.as_ref().map_or(0, |special| special.aversion)
     }
 
     /// Returns the start of the lifetime, or 0 if the lifetime is unlimited.
     pub(super) fn since_us(&self) -> u64 {
-        self.special.as_ref().map_or(0, |it| it.since_us)
+        self.special.as_ref().map_or(0, |special| special.since_us)
     }
 
     /// Restarts the lifetime at `clock_us`.

@@ -416,8 +416,9 @@ impl Node {
         let zxid = self.namespace.zxid();
         let from = watch.from.unwrap_or(zxid);
         let from = if Mutant::WatchHurries.active() { from.min(zxid) } else { from };
-        let own = Some(self.namespace.lineage()).filter(|&it| it != Lineage::NONE);
-        if watch.from.is_some() && own.is_some_and(|own| watch.lineage.is_some_and(|it| it != own))
+        let own = Some(self.namespace.lineage()).filter(|&lineage| lineage != Lineage::NONE);
+        if watch.from.is_some()
+            && own.is_some_and(|own| watch.lineage.is_some_and(|lineage| lineage != own))
         {
             return Err(SubmitError::Compacted { from, resume_at: zxid });
         }
@@ -503,16 +504,17 @@ impl Node {
         if !self.is_leader() || self.check_running().is_err() {
             return false;
         }
-        if self.leadership.as_ref().is_some_and(|it| it.heir.is_some()) {
+        if self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some()) {
             return true;
         }
         let progress = |id: &NodeId| Some((self.consensus.progress(*id)?, *id));
         let mut voters = self.others();
-        voters.retain(|id| self.membership.members.get(id).is_some_and(|it| it.voter));
+        voters.retain(|id| self.membership.members.get(id).is_some_and(|member| member.voter));
         let replicating = voters.iter().filter_map(progress);
-        let replicating = replicating
-            .filter(|(it, _)| it.replication == crate::consensus::Replication::Replicate);
-        let heir = replicating.max_by_key(|(it, _)| it.active).map(|(_, id)| id);
+        let replicating = replicating.filter(|(progress, _)| {
+            progress.replication == crate::consensus::Replication::Replicate
+        });
+        let heir = replicating.max_by_key(|(progress, _)| progress.active).map(|(_, id)| id);
         if let Some(leadership) = &mut self.leadership {
             leadership.heir = heir;
         }
@@ -591,7 +593,7 @@ impl Node {
     /// Returns the epoch of a session's current attachment, according to the applied state. The
     /// next attachment must use a greater epoch.
     pub fn session_epoch(&self, session: SessionId) -> Option<u64> {
-        self.namespace.session(session).map(|it| it.epoch)
+        self.namespace.session(session).map(|state| state.epoch)
     }
 
     /// Returns the reason why the node has stopped, or `None` if it is running.
@@ -619,10 +621,10 @@ impl Node {
     /// Fails while the node is blocked or holds back a write, because Raft accepts no input then.
     fn check_no_write(&self) -> Result<(), Misuse> {
         self.disk.check(self.clock.tick)?;
-        match self.disk.held.is_some() {
-            true => Err(Misuse::NotDrained),
-            false => Ok(()),
+        if self.disk.held.is_some() {
+            return Err(Misuse::NotDrained);
         }
+        Ok(())
     }
 
     fn check_running(&self) -> Result<(), SubmitError> {

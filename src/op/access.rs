@@ -249,7 +249,7 @@ impl Identities {
     pub fn new(identities: impl IntoIterator<Item = Identity>) -> Result<Self, AccessError> {
         let identities: Arc<[Identity]> = identities.into_iter().collect();
         check_count("identities", identities.len(), Self::MAX)?;
-        Ok(Self(Some(identities).filter(|it| !it.is_empty())))
+        Ok(Self(Some(identities).filter(|identities| !identities.is_empty())))
     }
 
     /// Returns the identities in their original order.
@@ -474,7 +474,8 @@ fn check_count(what: &'static str, value: usize, max: usize) -> Result<(), Acces
 }
 
 fn check_text(text: &str) -> Result<(), AccessError> {
-    let (value, max) = (text.len(), Acl::TEXT_BYTES_MAX);
+    let value = text.len();
+    let max = Acl::TEXT_BYTES_MAX;
     if value > max {
         return Err(AccessError::TooLong { value, max });
     }

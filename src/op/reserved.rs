@@ -14,7 +14,7 @@ pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zo
 
 /// Returns whether `path` is at or below a reserved znode.
 pub(crate) fn contains(path: &str) -> bool {
-    let is_below = |top| path.strip_prefix(top).is_some_and(|it: &str| it.starts_with('/'));
+    let is_below = |top| path.strip_prefix(top).is_some_and(|rest: &str| rest.starts_with('/'));
     [STOPPING, SUCCEEDED].into_iter().any(|top| path == top || is_below(top))
 }
 

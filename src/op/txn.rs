@@ -365,9 +365,9 @@ impl Txn {
 
     /// Returns the total size of all paths, names and payloads.
     pub(crate) fn bytes(&self) -> usize {
-        let guard = |it: &Guard| it.path.as_str().len() + it.check.data_bytes();
-        let op = |it: &Op| {
-            it.name_bytes().iter().sum::<usize>() + it.data_bytes() + initial_acl_bytes(it)
+        let guard = |guard: &Guard| guard.path.as_str().len() + guard.check.data_bytes();
+        let op = |op: &Op| {
+            op.name_bytes().iter().sum::<usize>() + op.data_bytes() + initial_acl_bytes(op)
         };
         self.guards.iter().map(guard).chain(self.ops().map(op)).fold(0, usize::saturating_add)
     }
@@ -403,8 +403,10 @@ impl Txn {
         let above = |limit, value: usize, max: u64| {
             (value as u64 > max).then_some((limit, value as u64, max))
         };
-        if let (Body::One(step), true) = (&self.body, self.guards.is_empty()) {
-            return op_excess(&step.op, payload_max);
+        if let Body::One(step) = &self.body {
+            if self.guards.is_empty() {
+                return op_excess(&step.op, payload_max);
+            }
         }
         let guards = self.guards.iter().map(|guard| guard.check.data_bytes());
         let acls = self.ops().map(initial_acl_bytes);
@@ -450,7 +452,8 @@ fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
         }
         Op::List(_) | Op::DeleteRange(_) => {
             let longest = op.name_bytes().into_iter().max().unwrap_or(0);
-            let (value, max) = (longest as u64, Path::BYTES_MAX as u64);
+            let value = longest as u64;
+            let max = Path::BYTES_MAX as u64;
             (value > max).then_some((LimitName::PathBytes, value, max))
         }
         _ => None,

@@ -222,7 +222,10 @@ pub(super) fn steps(record_bytes: usize) -> Vec<(&'static str, Vec<Write>)> {
         ("truncating the log", vec![entries(25..=26, 2, 10)]),
         ("large records", vec![large, entries(28..=28, 2, 10)]),
         ("a snapshot that is not installed", vec![snapshot(stage(10, 5))]),
-        ("installing a snapshot", own_snapshot.into_iter().map(|it| snapshot(vec![it])).collect()),
+        (
+            "installing a snapshot",
+            own_snapshot.into_iter().map(|step| snapshot(vec![step])).collect(),
+        ),
         ("compaction", vec![compact(10), entries(29..=29, 2, 10), compact(20)]),
         ("replacing the log with a snapshot", vec![snapshot(received_snapshot)]),
         ("appending after a snapshot", vec![entries(31..=35, 3, 10), vote(3)]),

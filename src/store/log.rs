@@ -228,17 +228,23 @@ impl StoreLog {
             } else if ENTRIES.contains(&key) {
                 let malformed = || StoreError::corrupt(format!("record {key} is not a log entry"));
                 restored.entries.push(records::decode_entry(key, body).ok_or_else(malformed)?);
-            } else if self.header.snapshot.is_some_and(|it| it.slot.keys().contains(&key)) {
+            } else if self
+                .header
+                .snapshot
+                .is_some_and(|snapshot| snapshot.slot.keys().contains(&key))
+            {
                 chunks.push(body);
             }
         }
-        restored.snapshot =
-            self.header.snapshot.map(|it| RestoredSnapshot::new(it.index, it.term, chunks));
+        restored.snapshot = self
+            .header
+            .snapshot
+            .map(|snapshot| RestoredSnapshot::new(snapshot.index, snapshot.term, chunks));
         Ok(restored)
     }
 
     fn snapshot_step(&mut self, step: &SnapshotWrite) -> Result<(), StoreError> {
-        let unfinished = self.staged.as_mut().filter(|it| !it.is_finished);
+        let unfinished = self.staged.as_mut().filter(|staged| !staged.is_finished);
         match (step, unfinished) {
             (&SnapshotWrite::Begin { index, term }, _) if index < INDEX_END => {
                 let position = SnapshotPosition { index, term, slot: self.header.staging_slot() };
@@ -271,8 +277,10 @@ impl StoreLog {
 
     fn install(&mut self, index: u64, term: u64, reset_log: bool) -> Result<(), StoreError> {
         self.remove(self.obsolete_chunks());
-        let staged = self.staged.take().map(|it| it.position);
-        let Some(position) = staged.filter(|it| (it.index, it.term) == (index, term)) else {
+        let staged = self.staged.take().map(|staged| staged.position);
+        let Some(position) =
+            staged.filter(|position| (position.index, position.term) == (index, term))
+        else {
             return Err(StoreError::misuse(format!("snapshot {index} was not staged")));
         };
         if index < self.header.snapshot_index() || (!reset_log && index > self.last_index()) {
@@ -310,7 +318,7 @@ impl StoreLog {
     }
 
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StoreError> {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
         let allowed = self.header.snapshot_index() + 1..=self.last_index() + 1;
         if !allowed.contains(&first.index)
             || last.index >= INDEX_END
@@ -372,7 +380,7 @@ impl StoreLog {
 
     fn remove(&mut self, keys: Range<u64>) {
         let present: Vec<u64> = self.index.range(keys).map(|(&key, _)| key).collect();
-        if let (Some(&first), Some(&last)) = (present.first(), present.last()) {
+        if let Some((&first, &last)) = present.first().zip(present.last()) {
             present.iter().for_each(|&key| self.uncount(key));
             self.commits.push(Change::Remove { keys: first..last + 1 });
         }
@@ -394,9 +402,10 @@ impl StoreLog {
     }
 
     fn usage_of(&mut self, key: u64) -> &mut u64 {
-        match key == LOCAL_KEY || ENTRIES.contains(&key) {
-            true => &mut self.usage.log_bytes,
-            false => &mut self.usage.snapshot_bytes,
+        if key == LOCAL_KEY || ENTRIES.contains(&key) {
+            &mut self.usage.log_bytes
+        } else {
+            &mut self.usage.snapshot_bytes
         }
     }
 
@@ -428,8 +437,15 @@ fn read_header(
     store: StoreId,
 ) -> Result<Header, StoreError> {
     if records.is_empty() {
-        let (hard_state, snapshot) = (None, None);
-        return Ok(Header { cluster, node, store, boots: 0, hard_state, snapshot, digest: 0 });
+        return Ok(Header {
+            cluster,
+            node,
+            store,
+            boots: 0,
+            hard_state: None,
+            snapshot: None,
+            digest: 0,
+        });
     }
     let missing = || StoreError::corrupt("it has records but no valid header");
     let record = records.remove(&HEADER_KEY).ok_or_else(missing)?;

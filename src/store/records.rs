@@ -63,9 +63,11 @@ impl Header {
         for number in [state.term, state.vote, state.commit] {
             body.put_u64_le(number);
         }
-        body.put_u8(self.snapshot.map_or(0, |it| if it.slot == Slot::First { 1 } else { 2 }));
-        body.put_u64_le(self.snapshot.map_or(0, |it| it.index));
-        body.put_u64_le(self.snapshot.map_or(0, |it| it.term));
+        body.put_u8(
+            self.snapshot.map_or(0, |snapshot| if snapshot.slot == Slot::First { 1 } else { 2 }),
+        );
+        body.put_u64_le(self.snapshot.map_or(0, |snapshot| snapshot.index));
+        body.put_u64_le(self.snapshot.map_or(0, |snapshot| snapshot.term));
         body
     }
 
@@ -103,7 +105,7 @@ impl Header {
     }
 
     pub(super) fn snapshot_index(&self) -> u64 {
-        self.snapshot.map_or(0, |it| it.index)
+        self.snapshot.map_or(0, |snapshot| snapshot.index)
     }
 }
 

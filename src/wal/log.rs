@@ -399,9 +399,8 @@ impl Wal {
 
     /// Ensures that the active segment is empty and at least `bytes` long.
     fn fresh_segment(&mut self, bytes: u64) -> Result<(), WalError> {
-        if let (Some(Active { offset: 0, .. }), Some(segment)) =
-            (&self.active, self.segments.back())
-        {
+        let is_unused = matches!(self.active, Some(Active { offset: 0, .. }));
+        if let Some(segment) = self.segments.back().filter(|_| is_unused) {
             if segment.length >= bytes {
                 return Ok(());
             }
@@ -435,7 +434,7 @@ impl Wal {
 
     /// Appends one batch to the active segment and syncs it.
     fn write_batch(&mut self, write: &Write) -> Result<(), WalError> {
-        let (Some(active), Some(segment)) = (&mut self.active, self.segments.back_mut()) else {
+        let Some((active, segment)) = self.active.as_mut().zip(self.segments.back_mut()) else {
             return Err(WalError::misuse("there is no active segment"));
         };
         let begins = active.offset == 0;
@@ -502,13 +501,16 @@ impl Wal {
             // The write waits for this, so it takes a segment that needs only one sync.
             self.make_spare(bytes.max(self.next_length().min(chore::SYNCED_BYTES)))?;
         }
-        let (sequence, dir) = (self.manifest.active_segment + 1, self.dir.clone());
-        let (name, path) = (segment_name(sequence), dir.join(segment_name(sequence)));
+        let sequence = self.manifest.active_segment + 1;
+        let dir = self.dir.clone();
+        let name = segment_name(sequence);
+        let path = dir.join(segment_name(sequence));
         let Some(at) = self.spares.iter().position(fits) else {
             return Err(WalError::misuse("the preallocated spare segment is missing"));
         };
         let Spare { name: spare, length } = &mut self.spares[at];
-        let (from, length) = (dir.join(&*spare), *length);
+        let from = dir.join(&*spare);
+        let length = *length;
         let file = self.fs.open(&from).map_err(|error| WalError::io("open", &from, error))?;
         if *spare != name {
             self.fs
@@ -519,7 +521,8 @@ impl Wal {
         }
         self.fs.sync_dir(&dir).map_err(|error| WalError::io("sync", &dir, error))?;
         let before = (self.manifest.active_segment, self.manifest.active_length);
-        (self.manifest.active_segment, self.manifest.active_length) = (sequence, length);
+        self.manifest.active_segment = sequence;
+        self.manifest.active_length = length;
         if let Err(error) = self.write_manifest() {
             (self.manifest.active_segment, self.manifest.active_length) = before;
             return Err(error);
@@ -546,7 +549,8 @@ impl Wal {
 
     fn spare_name(&mut self) -> String {
         self.spares_made += 1;
-        let (boot, made) = (self.manifest.boot.counter, self.spares_made);
+        let boot = self.manifest.boot.counter;
+        let made = self.spares_made;
         format!("{SPARE_PREFIX}{boot:x}-{made:x}.log")
     }
 
@@ -598,12 +602,12 @@ impl Wal {
 
     fn scrub_after(&self, place: Scrub) -> Option<Scrub> {
         match place {
-            Scrub::Segment(it) if it.lsn < it.end_lsn => Some(place),
+            Scrub::Segment(segment) if segment.lsn < segment.end_lsn => Some(place),
             Scrub::Segment(segment) => {
                 self.scrub_segment(segment.sequence + 1).or_else(|| self.scrub_snapshot(0))
             }
-            Scrub::Snapshot(it) if it.at < it.file.length => Some(place),
-            Scrub::Snapshot(it) => self.scrub_snapshot(it.file.serial + 1),
+            Scrub::Snapshot(snapshot) if snapshot.at < snapshot.file.length => Some(place),
+            Scrub::Snapshot(snapshot) => self.scrub_snapshot(snapshot.file.serial + 1),
         }
     }
 }

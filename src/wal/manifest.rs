@@ -101,7 +101,8 @@ impl Manifest {
         let staged = dir.join(MANIFEST_STAGED);
         let bytes = self.encode();
         // A file cannot be truncated, so a longer one is unusable.
-        let reserved = reservation.filter(|it| it.length <= bytes.len()).map(|_| fs.open(&staged));
+        let reserved =
+            reservation.filter(|reserved| reserved.length <= bytes.len()).map(|_| fs.open(&staged));
         let file = match reserved {
             Some(Ok(file)) => file,
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {

@@ -48,5 +48,5 @@ pub(crate) fn owner(
     fs: &dyn Fs,
     dir: &std::path::Path,
 ) -> Result<Option<(ClusterId, NodeId)>, WalError> {
-    Ok(manifest::Manifest::read(fs, dir)?.map(|it| (it.cluster, it.node)))
+    Ok(manifest::Manifest::read(fs, dir)?.map(|manifest| (manifest.cluster, manifest.node)))
 }

@@ -173,7 +173,10 @@ fn check_owner(
         manifest.tail_cut_lsn,
         manifest.next_serial,
     ];
-    let snapshots = manifest.snapshots.iter().flat_map(|it| [it.index, it.term, it.serial]);
+    let snapshots = manifest
+        .snapshots
+        .iter()
+        .flat_map(|snapshot| [snapshot.index, snapshot.term, snapshot.serial]);
     let in_range = numbers.into_iter().chain(snapshots).all(|number| number < NUMBER_END);
     let begins = manifest.first_segment >= 1 && manifest.first_lsn >= 1;
     if !in_range || !begins || manifest.active_segment + 1 < manifest.first_segment {
@@ -301,12 +304,14 @@ fn settle(fs: &dyn Fs, dir: &Path, manifest: &Manifest, log: &Recovered) -> Resu
 /// and the local record.
 fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: u64) {
     let snapshot = manifest.snapshots.first().map_or(0, |file| file.index);
-    let written = segments.iter().filter(|it| it.first_lsn < next_lsn).count();
+    let written = segments.iter().filter(|segment| segment.first_lsn < next_lsn).count();
     let full = written.saturating_sub(1);
-    let covered = segments.iter().take(full).take_while(|it| it.index_max <= snapshot).count();
+    let covered =
+        segments.iter().take(full).take_while(|segment| segment.index_max <= snapshot).count();
     segments.drain(..covered);
     if let Some(first) = segments.first() {
-        (manifest.first_segment, manifest.first_lsn) = (first.sequence, first.first_lsn);
+        manifest.first_segment = first.sequence;
+        manifest.first_lsn = first.first_lsn;
     }
 }
 

@@ -354,7 +354,8 @@ impl Reader {
     /// Counts the records in the segment from its readable batch headers, without verifying the
     /// batches.
     fn records(&self, sequence: u64) -> Result<usize, WalError> {
-        let (mut records, mut at) = (0, SECTOR as u64);
+        let mut records = 0;
+        let mut at = SECTOR as u64;
         while at + SECTOR as u64 <= self.length {
             let header = BatchHeader::decode(&self.read(at, SECTOR as u64)?).filter(|header| {
                 let fits = header.extent() <= self.length - at;

@@ -213,8 +213,8 @@ impl Body {
             ),
             Self::Raft(message) => message.encode(out),
             Self::Forward(Forward { commands, term, number }) => {
-                let (commands, term, number) = (commands.clone(), *term, *number);
-                put(out, &proto::Forward { commands, term, number });
+                let commands = commands.clone();
+                put(out, &proto::Forward { commands, term: *term, number: *number });
             }
             &Self::ReadIndex { ref context, is_deferrable } => {
                 let context = Bytes::copy_from_slice(context);
@@ -273,14 +273,14 @@ impl Body {
     fn encode_of_members(&self, out: &mut Vec<u8>) {
         match self {
             Self::ChangeAsk(ChangeAsk { change, term, number, force }) => {
-                let (change, term, number, force) = (change.clone(), *term, *number, *force);
-                put(out, &proto::ChangeAsk { change, term, number, force });
+                let change = change.clone();
+                put(out, &proto::ChangeAsk { change, term: *term, number: *number, force: *force });
             }
             Self::ChangeRefused { context, why } => {
                 let context = Bytes::copy_from_slice(context);
-                let (node, number) = why.as_ref().map_or((0, 0), |it| (it.node, it.number));
-                let reason = why.as_ref().map(|it| it.reason);
-                let silent = why.iter().flat_map(|it| &it.silent);
+                let (node, number) = why.as_ref().map_or((0, 0), |why| (why.node, why.number));
+                let reason = why.as_ref().map(|why| why.reason);
+                let silent = why.iter().flat_map(|why| &why.silent);
                 let silent = silent.flat_map(|id| id.as_u64().to_le_bytes()).collect::<Vec<_>>();
                 let silent = silent.into();
                 put(out, &proto::ChangeRefused { context, reason, node, number, silent });
@@ -336,8 +336,7 @@ impl Body {
             }
             8 => {
                 let record: proto::SnapshotPull = parse(bytes, "snapshot pull")?;
-                let (index, term, offset) = (record.index, record.term, record.offset);
-                Self::SnapshotPull { index, term, offset }
+                Self::SnapshotPull { index: record.index, term: record.term, offset: record.offset }
             }
             9 => {
                 let record: proto::SnapshotChunk = parse(bytes, "snapshot chunk")?;

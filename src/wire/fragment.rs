@@ -112,7 +112,8 @@ impl Fragment {
     fn decode_missing(mut bytes: &[u8]) -> Option<Self> {
         let id = bytes.try_get_u64_le().ok()?;
         let is_valid = bytes.len() % 4 == 0 && bytes.len() / 4 <= MISSING_MAX;
-        let indexes = is_valid.then(|| bytes.chunks(4).map(|mut it| it.get_u32_le()).collect())?;
+        let indexes =
+            is_valid.then(|| bytes.chunks(4).map(|mut chunk| chunk.get_u32_le()).collect())?;
         Some(Self::Missing { id, indexes })
     }
 }

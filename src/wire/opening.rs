@@ -98,7 +98,7 @@ impl Hello {
             opening: Some(self.opening.to_record()),
             receiver: self
                 .receiver
-                .map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
+                .map_or(Bytes::new(), |store| Bytes::copy_from_slice(store.as_bytes())),
             release: self.release.to_told(),
             disk_full: self.disk_full,
             member_since_ms: self.member_since_ms,

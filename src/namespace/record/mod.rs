@@ -86,9 +86,9 @@ pub(super) fn znode_to_record(znode: &Znode, metered: Option<&Metered>) -> proto
         next_sequence: znode.listing().next_sequence,
         since_us: znode.since_us(),
         acl: znode.acl().map(acl_to_bytes).unwrap_or_default(),
-        quota: metered.map(|it| quota_to_record(&it.quota)),
-        usage_nodes: metered.map_or(0, |it| it.usage.nodes),
-        usage_bytes: metered.map_or(0, |it| it.usage.bytes),
+        quota: metered.map(|metered| quota_to_record(&metered.quota)),
+        usage_nodes: metered.map_or(0, |metered| metered.usage.nodes),
+        usage_bytes: metered.map_or(0, |metered| metered.usage.bytes),
     }
 }
 
@@ -115,9 +115,9 @@ pub(super) fn change_to_record(change: &Change) -> proto::ChangeRecord {
 fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
     let metered = change.metered.as_deref();
     let mut record = proto::ZnodeRecord {
-        quota: metered.map(|it| quota_to_record(&it.quota)),
-        usage_nodes: metered.map_or(0, |it| it.usage.nodes),
-        usage_bytes: metered.map_or(0, |it| it.usage.bytes),
+        quota: metered.map(|metered| quota_to_record(&metered.quota)),
+        usage_nodes: metered.map_or(0, |metered| metered.usage.nodes),
+        usage_bytes: metered.map_or(0, |metered| metered.usage.bytes),
         ..proto::ZnodeRecord::default()
     };
     let Some(before) = &change.before else {

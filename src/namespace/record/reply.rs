@@ -47,7 +47,7 @@ pub(crate) fn reply_from_record(record: proto::ReplyRecord) -> Option<Reply> {
         Record::Set(stat) => Ok(Outcome::Set { stat: stat_from_record(&stat)? }),
         Record::Deleted(_) => Ok(Outcome::Deleted),
         Record::Closed(_) => Ok(Outcome::Closed),
-        Record::Other(it) => Ok(outcome_from_record(it, true)?),
+        Record::Other(outcome) => Ok(outcome_from_record(outcome, true)?),
         Record::Error(error) => Err(error_from_record(&error)?),
     };
     Some(Reply { zxid: Zxid::new(record.zxid), result })
@@ -130,11 +130,13 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
             lease: LeaseId::new(record.lease)?,
             ttl: Duration::from_micros(record.ttl_us),
         },
-        Record::Revoked(it) => Outcome::Revoked { lease: LeaseId::new(it.lease)?, nodes: it.nodes },
+        Record::Revoked(revoked) => {
+            Outcome::Revoked { lease: LeaseId::new(revoked.lease)?, nodes: revoked.nodes }
+        }
         Record::Node(record) => {
             Outcome::Node { data: own(&record.data), stat: stat_from_record(&record.stat?)? }
         }
-        Record::Exists(it) => Outcome::Exists(match it.stat {
+        Record::Exists(exists) => Outcome::Exists(match exists.stat {
             Some(stat) => Some(stat_from_record(&stat)?),
             None => None,
         }),

@@ -82,9 +82,11 @@ impl Body {
         )?;
         let lineage = match &head.lineage[..] {
             [] => Some(Lineage::NONE),
-            bytes => {
-                bytes.try_into().ok().map(Lineage::from_bytes).filter(|&it| it != Lineage::NONE)
-            }
+            bytes => bytes
+                .try_into()
+                .ok()
+                .map(Lineage::from_bytes)
+                .filter(|&lineage| lineage != Lineage::NONE),
         };
         let predecessors = Lineage::decode_list(&head.predecessors);
         let ancestry = Ancestry {
@@ -167,7 +169,8 @@ impl Body {
         record: &proto::SessionRecord,
     ) -> Result<proto::SessionRecord, &'static str> {
         self.close_session()?;
-        let (state, parameters) = (&self.state, &self.state.widest);
+        let state = &self.state;
+        let parameters = &self.state.widest;
         let id = SessionId::new(record.session).ok_or("the session's id is not valid")?;
         check(
             record.session > self.session_last && record.session < state.sessions.next_id(),
@@ -359,7 +362,8 @@ impl Body {
         };
         let znode = Znode::new(value, listing_of(&stat, record.next_sequence));
         let quota = record.quota.as_ref().map(quota_from_record);
-        let (nodes, bytes) = (record.usage_nodes, record.usage_bytes);
+        let nodes = record.usage_nodes;
+        let bytes = record.usage_bytes;
         check(quota.is_some() || (nodes, bytes) == (0, 0), "the znode's usage is not valid")?;
         self.open.push(Open {
             children: stat.children,

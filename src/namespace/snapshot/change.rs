@@ -157,14 +157,16 @@ fn replaced(
         let acl = acl.and_then(KeptAcl::new);
         let special = Special::new(acl, stat.aversion, now.lifetime(), now.since_us());
         before.special = special.map(Arc::new);
-        change.before = Some(now.with(|it| *it = before));
+        change.before = Some(now.with(|attributes| *attributes = before));
         check(
             stat.aversion.checked_add(1) == Some(now.aversion()),
             "the ACL versions are not consecutive",
         )?;
     } else {
         check(!stat.null || record.data.is_empty(), "null data must be empty")?;
-        (before.mzxid, before.mtime_ms, before.version) = (stat.mzxid, stat.mtime_ms, stat.version);
+        before.mzxid = stat.mzxid;
+        before.mtime_ms = stat.mtime_ms;
+        before.version = stat.version;
         // A put makes a container persistent, or sets a TTL. No other write changes a lifetime.
         if matches!(
             (stat.lifetime, now.lifetime()),

@@ -103,7 +103,7 @@ impl Decoder {
             let record = self.record;
             let kind = proto::SnapshotRecord::decode(raw.slice(start..))
                 .ok()
-                .and_then(|it| it.kind)
+                .and_then(|decoded| decoded.kind)
                 .ok_or(SnapshotError::Record { record, what: "this release cannot decode it" })?;
             let again = self.take(kind)?;
             self.scratch.clear();
@@ -114,7 +114,7 @@ impl Decoder {
                     what: "its encoding is not canonical",
                 });
             }
-            if let (0, Some(body)) = (self.record, &mut self.body) {
+            if let Some(body) = self.body.as_mut().filter(|_| self.record == 0) {
                 body.head_crc = crc32c::crc32c(&raw[start..]);
             }
             self.record += 1;
@@ -172,7 +172,7 @@ impl Decoder {
                     .try_into()
                     .map(ClusterId::from_bytes)
                     .map_err(|_| at_record("the cluster's id must be 16 bytes long"))?;
-                if let Some(expected) = self.cluster.filter(|&it| it != cluster) {
+                if let Some(expected) = self.cluster.filter(|&expected| expected != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }
                 let (body, again) = Body::new(head, self.earlier.take()).map_err(at_record)?;

@@ -40,8 +40,14 @@ impl Encoder {
     /// Creates an encoder. `members` and `removed` are as in `SnapshotHead`.
     pub(crate) fn new(state: Frozen, cluster: ClusterId, members: Bytes, removed: Bytes) -> Self {
         let (pending, head_crc) = encode_head(&state, cluster, members, removed);
-        let (next, record) = (Next::Session(None), Vec::new());
-        Self { state, next, pending, record, changes_written: 0, head_crc }
+        Self {
+            state,
+            next: Next::Session(None),
+            pending,
+            record: Vec::new(),
+            changes_written: 0,
+            head_crc,
+        }
     }
 
     /// Returns the next `bytes_max` bytes, fewer for the last chunk, and then `None`.
@@ -71,7 +77,8 @@ impl Encoder {
 
     /// Encodes the next record or advances to the next section. Returns `false` at the end.
     fn put_next(&mut self) -> bool {
-        let (out, state) = (&mut self.record, &self.state);
+        let out = &mut self.record;
+        let state = &self.state;
         self.next = match &mut self.next {
             Next::Session(after) => match state.sessions.after(*after) {
                 Some((id, session)) => {
@@ -84,7 +91,7 @@ impl Encoder {
                 let session = state.sessions.get(*id);
                 let next = session.and_then(|session| session.lease_after(*after));
                 if let Some((next, lease)) =
-                    next.and_then(|it| Some((it, state.sessions.lease(it)?)))
+                    next.and_then(|lease| Some((lease, state.sessions.lease(lease)?)))
                 {
                     put(out, Kind::Lease(lease_to_record(next, lease)));
                     Next::Lease(*id, Some(next))

@@ -74,24 +74,34 @@ impl Node {
             let zxid = self.namespace.zxid();
             return self.drain.outputs.push(Output::Reply { ticket, zxid, result });
         }
-        let (tick, due) = (self.clock.tick, self.clock.tick);
-        self.pending.change = Some(PendingChange { ticket, change, force, tick, sent: None, due });
+        self.pending.change = Some(PendingChange {
+            ticket,
+            change,
+            force,
+            tick: self.clock.tick,
+            sent: None,
+            due: self.clock.tick,
+        });
     }
 
     /// Sends the pending change to the leader, if one is known.
     pub(in crate::node) fn send_pending_change(&mut self) {
-        let (Some(leader), term) = (self.following.leader, self.following.term) else {
+        let Some(leader) = self.following.leader else {
             return;
         };
-        let is_due = |it: &&mut PendingChange| it.sent.is_none() && it.due <= self.clock.tick;
+        let term = self.following.term;
+        let is_due =
+            |pending: &&mut PendingChange| pending.sent.is_none() && pending.due <= self.clock.tick;
         let Some(pending) = self.pending.change.as_mut().filter(is_due) else {
             return;
         };
-        let (number, nonce) = (self.following.next_number(), self.identity.own.boot.nonce);
+        let number = self.following.next_number();
+        let nonce = self.identity.own.boot.nonce;
         let sent = Sent::new(term, number, nonce);
         let context = sent.context;
         pending.sent = Some(sent);
-        let (change, force) = (pending.change, pending.force);
+        let change = pending.change;
+        let force = pending.force;
         if leader != self.config.id {
             let change = change.encode(Bytes::copy_from_slice(&context));
             return self.send(leader, Body::ChangeAsk(ChangeAsk { change, term, number, force }));
@@ -145,7 +155,8 @@ impl Node {
     /// Resends the change to the leader of the same term, in case it was lost. The frame number is
     /// reused, so that the leader can deduplicate it.
     pub(in crate::node) fn repeat_change(&mut self) {
-        let (term, leader) = (self.following.term, self.following.leader);
+        let term = self.following.term;
+        let leader = self.following.leader;
         let Some(leader) = leader.filter(|&leader| leader != self.config.id) else {
             return;
         };
@@ -155,14 +166,15 @@ impl Node {
         };
         if sent.term == term {
             let change = change.encode(Bytes::copy_from_slice(&sent.context));
-            let (number, force) = (sent.number(), *force);
-            self.send(leader, Body::ChangeAsk(ChangeAsk { change, term, number, force }));
+            let ask = ChangeAsk { change, term, number: sent.number(), force: *force };
+            self.send(leader, Body::ChangeAsk(ask));
         }
     }
 
     /// Resends the pending change every `repeat` ticks, and fails it after `give_up` ticks.
     pub(in crate::node) fn tick_change(&mut self, repeat: u64, give_up: u64) {
-        let waited = self.pending.change.as_ref().map_or(0, |it| self.clock.tick - it.tick);
+        let waited =
+            self.pending.change.as_ref().map_or(0, |pending| self.clock.tick - pending.tick);
         if waited > 0 && waited % repeat == 0 {
             self.repeat_change();
         }
@@ -181,25 +193,27 @@ impl Node {
     /// Completes the pending change when the node stops. A member that removes itself may learn of
     /// its success only this way, because peers reject it and need not send it the entry.
     pub(in crate::node) fn change_ended(&mut self, ended: &Ended) {
-        let (own, removed) = (self.config.id, matches!(ended, Ended::Removed { .. }));
-        let is_done = |it: &PendingChange| removed && it.change == MembershipChange::Remove(own);
+        let own = self.config.id;
+        let removed = matches!(ended, Ended::Removed { .. });
+        let is_done =
+            |pending: &PendingChange| removed && pending.change == MembershipChange::Remove(own);
         let is_done = self.pending.change.as_ref().is_some_and(is_done);
-        self.end_change(match is_done {
-            true => Ok(()),
-            false => Err(RequestError::Unknown(Unknown::NodeEnded)),
-        });
+        let result = if is_done { Ok(()) } else { Err(RequestError::Unknown(Unknown::NodeEnded)) };
+        self.end_change(result);
     }
 
     /// Completes the pending change, if any.
     pub(in crate::node) fn end_change(&mut self, result: Result<(), RequestError>) {
         if let Some(PendingChange { ticket, .. }) = self.pending.change.take() {
-            let (zxid, result) = (self.namespace.zxid(), result.map(|()| None));
+            let zxid = self.namespace.zxid();
+            let result = result.map(|()| None);
             self.drain.outputs.push(Output::Reply { ticket, zxid, result });
         }
     }
 
     fn change_refused(&mut self, context: [u8; 16], why: Option<RequestError>) {
-        let pending = self.pending.change.as_mut().filter(|it| it.was_sent_under(&context));
+        let pending =
+            self.pending.change.as_mut().filter(|pending| pending.was_sent_under(&context));
         match (pending, why) {
             (Some(_), Some(why)) => self.end_change(Err(why)),
             (Some(pending), None) => (pending.sent, pending.due) = (None, self.clock.tick + 1),
@@ -223,8 +237,8 @@ impl Node {
             // The applied membership is current, unless another change is in progress.
             MembershipChange::AddLearner(id) if self.membership.removed.contains(&id) => {
                 // Notify the member: it may have been removed before it knew of any peer.
-                let (known, promise) = (None, Promise::default());
-                self.send(id, Body::Refused { reason: Refusal::Removed, known, promise });
+                let promise = Promise::default();
+                self.send(id, Body::Refused { reason: Refusal::Removed, known: None, promise });
                 return refused(MembershipError::IdReused(id));
             }
             // The requesting member has checked the rules, but this leader may not have applied
@@ -243,7 +257,7 @@ impl Node {
             // Raft resets `active` once per election timeout, until the next heartbeat.
             MembershipChange::Promote(id)
                 if self.keeps_up(id)
-                    && self.consensus.progress(id).is_some_and(|it| !it.active) =>
+                    && self.consensus.progress(id).is_some_and(|progress| !progress.active) =>
             {
                 return Err(None);
             }
@@ -253,8 +267,8 @@ impl Node {
         if let Some(silent) = self.lost_majority(change).filter(|_| !force) {
             self.heard.quorum_check_since = None;
             // A new leader may not have heard from every live member yet.
-            let has_begun = self.leadership.as_ref().is_some_and(|it| {
-                self.clock.tick - it.since_tick <= u64::from(self.consensus.lag_ticks_max())
+            let has_begun = self.leadership.as_ref().is_some_and(|leadership| {
+                self.clock.tick - leadership.since_tick <= u64::from(self.consensus.lag_ticks_max())
             });
             return Err((!has_begun).then_some(RequestError::NoMajorityLeft { silent }));
         }

@@ -97,8 +97,11 @@ impl Node {
                     && self.membership.removed.contains(&peer)
                 {
                     // An empty joiner sends nothing, and must learn that it needs a new id.
-                    let (known, promise) = (None, Promise::default());
-                    self.send(peer, Body::Refused { reason: Refusal::Removed, known, promise });
+                    let promise = Promise::default();
+                    self.send(
+                        peer,
+                        Body::Refused { reason: Refusal::Removed, known: None, promise },
+                    );
                 }
             }
         }
@@ -121,7 +124,7 @@ impl Node {
             return;
         }
         let previous = self.configured.probes.insert(from, probe);
-        let is_new = previous.is_none_or(|it| it.lineage != probe.lineage);
+        let is_new = previous.is_none_or(|previous| previous.lineage != probe.lineage);
         if is_new && self.is_unrelated(probe.lineage) {
             slog::warn!(
                 self.config.logger,
@@ -166,11 +169,12 @@ impl Node {
     pub(in crate::node) fn configured_members(&self) -> BTreeSet<NodeId> {
         let members = &self.membership.members;
         let current = |id: &NodeId| {
-            let is_same = |it: &&NodeId| self.is_same_server(**it, *id);
+            let is_same = |member: &&NodeId| self.is_same_server(**member, *id);
             let same: Vec<NodeId> = members.keys().filter(is_same).copied().collect();
             // A learner that is about to replace a voter is not expected to vote yet.
-            let voters: Vec<NodeId> = same.iter().copied().filter(|it| members[it].voter).collect();
-            [voters, same].into_iter().find(|it| !it.is_empty()).unwrap_or(vec![*id])
+            let voters: Vec<NodeId> =
+                same.iter().copied().filter(|member| members[member].voter).collect();
+            [voters, same].into_iter().find(|ids| !ids.is_empty()).unwrap_or(vec![*id])
         };
         self.config.configured_members.iter().flat_map(current).collect()
     }
@@ -228,7 +232,9 @@ impl Node {
     }
 
     pub(super) fn is_same_server(&self, one: NodeId, other: NodeId) -> bool {
-        self.config.id_modulus.map_or(one == other, |it| one.as_u64() % it == other.as_u64() % it)
+        self.config
+            .id_modulus
+            .map_or(one == other, |modulus| one.as_u64() % modulus == other.as_u64() % modulus)
     }
 
     fn is_unrelated(&self, lineage: Lineage) -> bool {

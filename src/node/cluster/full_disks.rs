@@ -19,9 +19,10 @@ pub(in crate::node) struct FullDisks {
 
 impl FullDisks {
     pub(in crate::node) fn tell(&mut self, member: NodeId, is_full: bool, tick: u64) {
-        match is_full {
-            true => drop(self.told.insert(member, tick)),
-            false => drop(self.told.remove(&member)),
+        if is_full {
+            self.told.insert(member, tick);
+        } else {
+            self.told.remove(&member);
         }
     }
 }
@@ -30,8 +31,8 @@ impl Node {
     /// Returns the members whose disks are known to be full. Old reports are ignored, because the
     /// member may have freed space since.
     pub(in crate::node) fn full_disks(&self) -> BTreeSet<NodeId> {
-        let (tick, valid) =
-            (self.clock.tick, u64::from(self.config.election_ticks) * REPORT_VALID_ELECTIONS);
+        let tick = self.clock.tick;
+        let valid = u64::from(self.config.election_ticks) * REPORT_VALID_ELECTIONS;
         let told = self.full_disks.told.iter().filter(|(_, at)| tick - **at <= valid);
         let own = self.disk.usage.is_full.then_some(self.config.id);
         told.map(|(member, _)| *member).chain(own).collect()
@@ -54,9 +55,10 @@ impl Node {
     /// Returns the error for a request that the node cannot accept because it is blocked.
     #[cfg(feature = "driver")]
     pub(crate) fn blocked_error(&self) -> crate::node::SubmitError {
-        match self.disk.is_out_of_space() {
-            true => crate::node::SubmitError::DiskFull,
-            false => crate::node::SubmitError::DiskHangs { waited: self.disk.blocked_for() },
+        if self.disk.is_out_of_space() {
+            crate::node::SubmitError::DiskFull
+        } else {
+            crate::node::SubmitError::DiskHangs { waited: self.disk.blocked_for() }
         }
     }
 
@@ -68,14 +70,14 @@ impl Node {
         if self.is_out() || !(news || again) {
             return;
         }
-        match is_full {
-            true if news => slog::warn!(
+        if !is_full {
+            slog::info!(self.config.logger, "the disk has free space again");
+        } else if news {
+            slog::warn!(
                 self.config.logger,
                 "the disk is nearly full: free space; until then, this member rejects writes that \
                  grow the tree"
-            ),
-            false => slog::info!(self.config.logger, "the disk has free space again"),
-            true => {}
+            );
         }
         for member in self.others() {
             self.greet(member, false);
@@ -91,9 +93,11 @@ impl Node {
             return;
         }
         let full = self.full_disks();
-        let votes = |id: &NodeId| self.membership.members.get(id).is_some_and(|it| it.voter);
+        let votes =
+            |id: &NodeId| self.membership.members.get(id).is_some_and(|member| member.voter);
         let has_room = self.synced().into_iter().filter(|id| votes(id) && !full.contains(id));
-        let matched = |id: &NodeId| self.consensus.progress(*id).map_or(0, |it| it.matched);
+        let matched =
+            |id: &NodeId| self.consensus.progress(*id).map_or(0, |progress| progress.matched);
         if let Some(to) = has_room.max_by_key(matched) {
             slog::info!(self.config.logger, "transferring leadership to a member with free space";
                 "peer" => to.as_u64());

@@ -100,7 +100,8 @@ impl Node {
     /// Returns `true` if a quorum of the voters after `change` has responded since the change was
     /// requested. Without this check, a member that has just crashed would count as responsive.
     pub(in crate::node) fn has_confirmed_quorum(&mut self, change: MembershipChange) -> bool {
-        let (mut after, tick) = (self.membership.clone(), self.clock.tick);
+        let mut after = self.membership.clone();
+        let tick = self.clock.tick;
         after.apply(change);
         let voters = after.voters();
         if voters == self.membership.voters() || Mutant::MajorityUnchecked.active() {

@@ -158,9 +158,10 @@ pub enum LocalRecordError {
     /// of configuration as at the first start.
     #[error(
         "the store {}; use the kind of configuration with which it was created",
-        match founder {
-            true => "belongs to a founder, but the member is configured to join a cluster",
-            false => "belongs to a member that joined, but the member is configured as a founder",
+        if *founder {
+            "belongs to a founder, but the member is configured to join a cluster"
+        } else {
+            "belongs to a member that joined, but the member is configured as a founder"
         }
     )]
     OtherKind {
@@ -224,13 +225,14 @@ impl Identity {
         if record.founder != self.founders.is_some() {
             return Err(LocalRecordError::OtherKind { founder: record.founder });
         }
-        if let Some(configured) = self.backup.filter(|it| record.backup != Some(*it)) {
+        if let Some(configured) = self.backup.filter(|backup| record.backup != Some(*backup)) {
             return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
         }
         if record.founder {
             // Use the stored checksums: a later release may encode the same configuration
             // differently, and the backup may no longer be available.
-            (self.bootstrap, self.backup) = (record.bootstrap, record.backup);
+            self.bootstrap = record.bootstrap;
+            self.backup = record.backup;
         }
         if record.rolled_back {
             return Err(LocalRecordError::RolledBack);
@@ -238,7 +240,8 @@ impl Identity {
         if record.second {
             return Err(LocalRecordError::SecondCluster);
         }
-        let replaced = record.replaced.chunks(16).map(|it| it.try_into().map(StoreId::from_bytes));
+        let replaced =
+            record.replaced.chunks(16).map(|bytes| bytes.try_into().map(StoreId::from_bytes));
         self.replaced =
             replaced.collect::<Result<_, _>>().map_err(|_| malformed(record.version))?;
         // Founders of 0.1.0 did not record the time. Mark it as unknown, so that it is not set to
@@ -407,8 +410,8 @@ impl Identity {
             if other(known.store) && membership.store(from).is_none() {
                 return self.replace(from, sender, hello);
             }
-            let newer = self.reported.get(&from).filter(|it| it.store == sender.store);
-            let told = newer.is_none_or(|it| is_newer_or_same(*it, sender));
+            let newer = self.reported.get(&from).filter(|reported| reported.store == sender.store);
+            let told = newer.is_none_or(|reported| is_newer_or_same(*reported, sender));
             let newest = told && is_newer_or_same(known, sender);
             let newest = newest || Mutant::RolledBackAccepted.active();
             if known.store == sender.store && !newest {
@@ -427,7 +430,7 @@ impl Identity {
             // The leader may have joined after the end of this member's log. Accept an unknown peer
             // if a member has reported it, or if its log lists this store as a member.
             let introduced = self.introduced.get(&from) == Some(&sender.store);
-            let knows_us = hello.is_some_and(|it| it.receiver == Some(self.own.store));
+            let knows_us = hello.is_some_and(|hello| hello.receiver == Some(self.own.store));
             if !expected && !introduced && !knows_us {
                 return Err(Refusal::NotAMember);
             }
@@ -514,7 +517,9 @@ impl Identity {
         promise: Promise,
     ) -> Option<Ended> {
         let known = known.filter(|pin| pin.node == self.id).map(|pin| pin.incarnation);
-        let (id, store, own) = (self.id, self.own.store, self.own.boot);
+        let id = self.id;
+        let store = self.own.store;
+        let own = self.own.boot;
         if Mutant::RolledBackAccepted.active() && reason == Refusal::RolledBack {
             return None;
         }
@@ -589,8 +594,9 @@ impl Identity {
     /// Returns the latest known incarnation of a member, whether pinned or reported.
     pub(crate) fn known(&self, id: NodeId) -> Option<Incarnation> {
         let pin = self.pins.get(&id)?;
-        let is_newer =
-            |it: &&Incarnation| it.store == pin.store && it.boot.counter > pin.boot.counter;
+        let is_newer = |reported: &&Incarnation| {
+            reported.store == pin.store && reported.boot.counter > pin.boot.counter
+        };
         self.reported.get(&id).filter(is_newer).or(Some(pin)).copied()
     }
 

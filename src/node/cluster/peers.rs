@@ -123,7 +123,8 @@ impl Node {
         if frame.cluster != self.config.cluster {
             return Err(StepError::OtherCluster);
         }
-        let (from, to) = (frame.from, frame.to);
+        let from = frame.from;
+        let to = frame.to;
         let address = self.address_of(here);
         if self.address_of(from) != peer || self.address_of(to) != address || peer == address {
             return Err(StepError::Address { from, to, peer, here });
@@ -238,7 +239,8 @@ impl Node {
         let release = self.config.release;
         let disk_full = self.disk.usage.is_full;
         let member_since_ms = receiver.map_or(0, |_| self.missed_since_ms(to));
-        let (agrees, greeting) = (self.identity.agrees(to), self.identity.greeting(reply));
+        let agrees = self.identity.agrees(to);
+        let greeting = self.identity.greeting(reply);
         let hello = Hello { receiver, release, disk_full, member_since_ms, agrees, ..greeting };
         self.send(to, Body::Hello(hello));
     }
@@ -250,16 +252,14 @@ impl Node {
     /// unresponsive members, which may have lost their disks and could bootstrap another cluster.
     pub(in crate::node) fn tick_hellos(&mut self) {
         let founding = !self.identity.takes_part();
-        let every = match founding {
-            true => self.config.heartbeat_ticks,
-            false => self.config.election_ticks,
-        };
+        let every = if founding { self.config.heartbeat_ticks } else { self.config.election_ticks };
         if self.clock.tick % u64::from(every) != 1 % u64::from(every) {
             return;
         }
-        let greeted = match founding {
-            true => self.identity.unconfirmed(),
-            false => self.identity.awaiting_hello(&self.membership),
+        let greeted = if founding {
+            self.identity.unconfirmed()
+        } else {
+            self.identity.awaiting_hello(&self.membership)
         };
         let missed = if founding { Vec::new() } else { self.missed() };
         for member in greeted.into_iter().chain(missed).collect::<BTreeSet<_>>() {
@@ -325,7 +325,7 @@ impl Node {
     /// restart.
     fn contradiction(&self, message: &RaftMessage) -> Option<String> {
         let meta = message.snapshot.as_ref().filter(|_| message.term >= self.consensus.term())?;
-        let incoming = self.transfers.incoming.as_ref().filter(|it| it.durable)?;
+        let incoming = self.transfers.incoming.as_ref().filter(|incoming| incoming.durable)?;
         if (meta.index, meta.term) != (incoming.id.index, incoming.id.term) {
             return None;
         }
@@ -439,8 +439,8 @@ impl Node {
     /// because every member must be able to decode the log. A frame is accepted at most once, and
     /// only in its term (docs/design/requests.md, "Frames of commands").
     fn handle_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
-        let (bytes_max, entry_bytes_max) =
-            (self.config.limits.pending_bytes_max, self.config.limits.entry_bytes_max);
+        let bytes_max = self.config.limits.pending_bytes_max;
+        let entry_bytes_max = self.config.limits.entry_bytes_max;
         let Forward { commands, term, number } = forward;
         if self.leadership.is_none() || term != self.consensus.term() {
             return Ok(());
@@ -493,7 +493,8 @@ impl Node {
             return Err(malformed("a command is too large to be replicated".into()));
         }
         let bytes = parts.iter().map(Bytes::len).sum();
-        let has_room = |it: &Leadership| bytes == 0 || it.has_room(bytes, bytes_max);
+        let has_room =
+            |leadership: &Leadership| bytes == 0 || leadership.has_room(bytes, bytes_max);
         // If the queue is full, drop the frame. Its sender retransmits it.
         if !self.leadership.as_ref().is_some_and(has_room)
             || !self.takes_forward(from, term, number)
@@ -502,7 +503,7 @@ impl Node {
         }
         if let Some(leadership) = &mut self.leadership {
             leadership.forwarded(from, self.clock.now.mono);
-            keep_alives.into_iter().for_each(|it| leadership.hold(it));
+            keep_alives.into_iter().for_each(|keep_alive| leadership.hold(keep_alive));
             parts.into_iter().for_each(|part| leadership.push(part));
         }
         Ok(())

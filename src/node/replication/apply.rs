@@ -39,8 +39,11 @@ impl Node {
         let resend = (!self.is_leader()).then_some(resend);
         self.pending.tick(&self.clock, resend, give_up, zxid, &mut self.drain.outputs);
         for waiting in self.reads.tick(self.clock.tick, give_up) {
-            let (ticket, result) = (waiting.ticket, Err(RequestError::TimedOut));
-            self.drain.outputs.push(Output::Read { ticket, zxid, result });
+            self.drain.outputs.push(Output::Read {
+                ticket: waiting.ticket,
+                zxid,
+                result: Err(RequestError::TimedOut),
+            });
             waiting.session().into_iter().for_each(|session| self.unblock(session));
         }
         self.tick_change(election, give_up);
@@ -90,8 +93,10 @@ impl Node {
     /// Applies a command. `covered` is set if the state already includes its entry. Returns whether
     /// the command does more than request a state comparison.
     pub(super) fn take_command(&mut self, command: &Command, covered: bool) -> bool {
-        if let (Command::ReapNode { .. }, Some(leadership)) = (command, &mut self.leadership) {
-            leadership.reaper.record_reap();
+        if let Some(leadership) = &mut self.leadership {
+            if matches!(command, Command::ReapNode { .. }) {
+                leadership.reaper.record_reap();
+            }
         }
         match *command {
             Command::PinStore { node, store } => {
@@ -210,7 +215,8 @@ impl Node {
             return;
         }
         revoked(&reply, |lease| self.end_lease(session, lease));
-        let (zxid, result) = (reply.zxid, reply.result.map_err(RequestError::Op));
+        let zxid = reply.zxid;
+        let result = reply.result.map_err(RequestError::Op);
         let answer = self.pending.answer_seq(session, epoch, seq, zxid, result);
         self.drain.outputs.extend(answer);
         self.unblock(session);
@@ -222,7 +228,7 @@ impl Node {
 
     fn answer_session(&mut self, origin: &OriginId, result: Result<SessionState, OpError>) {
         if let Ok(state) = &result {
-            let older = self.pending.session(state.id).map(|it| it.epoch);
+            let older = self.pending.session(state.id).map(|queue| queue.epoch);
             if older.is_some_and(|epoch| epoch < state.epoch) {
                 self.detach(state.id, Detach::Moved);
             }
@@ -239,14 +245,17 @@ impl Node {
             let base_us = self.namespace.parameters().deadline_base(self.namespace.clock_us());
             let fresh = base_us.saturating_add(state.ttl_us);
             // A repeated open that did not renew the session guarantees no additional time.
-            let until = match state.deadline_us == fresh {
-                true => self.until(asked, state.ttl_us),
-                false => asked,
-            };
+            let until =
+                if state.deadline_us == fresh { self.until(asked, state.ttl_us) } else { asked };
             let ttl = Duration::from_micros(state.ttl_us);
-            let (session, epoch, last_seq) = (state.id, state.epoch, state.last_seq);
-            let lineage = self.namespace.lineage();
-            Attachment { session, epoch, ttl, until, last_seq, lineage }
+            Attachment {
+                session: state.id,
+                epoch: state.epoch,
+                ttl,
+                until,
+                last_seq: state.last_seq,
+                lineage: self.namespace.lineage(),
+            }
         });
         self.drain.outputs.push(Output::Session { ticket, result });
     }
@@ -262,8 +271,8 @@ impl Node {
         if self.reads.len() == 0 {
             return;
         }
-        let position = self.pending.session(session).map(|it| it.position());
-        self.reads.unblock(session, position.map_or(u64::MAX, |it| it.answered));
+        let position = self.pending.session(session).map(|queue| queue.position());
+        self.reads.unblock(session, position.map_or(u64::MAX, |position| position.answered));
     }
 
     pub(in crate::node) fn apply_change(&mut self, entry: &LogEntry) {
@@ -283,7 +292,7 @@ impl Node {
             self.drain.garbage.add(self.transfers.states.remove(&id));
         }
         let pending = self.pending.change.as_ref();
-        if let Some(asked) = pending.filter(|it| it.was_sent_under(&applied.context)) {
+        if let Some(asked) = pending.filter(|pending| pending.was_sent_under(&applied.context)) {
             self.end_change(match applied.change {
                 Some(_) => Ok(()),
                 None => Err(RequestError::Membership(self.membership.refusal(asked.change))),

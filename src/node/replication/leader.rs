@@ -282,7 +282,7 @@ impl Node {
                 &mut self.reads,
             );
             outbox.commands.into_iter().for_each(|part| leadership.push(part));
-            outbox.keep_alives.into_iter().for_each(|it| leadership.hold(it));
+            outbox.keep_alives.into_iter().for_each(|keep_alive| leadership.hold(keep_alive));
         }
         let others = self.membership.members.keys().filter(|id| **id != self.config.id);
         let followers = others.filter_map(|&id| Some((id, streamed(&self.consensus, id)?)));

@@ -44,7 +44,7 @@ impl Node {
             applied: self.log.applied,
             last_index: self.consensus.last_index(),
             zxid: self.namespace.zxid().as_u64(),
-            pins: self.pins().fold(0, |sum, (_, it)| sum.wrapping_add(it.boot.nonce)),
+            pins: self.pins().fold(0, |sum, (_, pin)| sum.wrapping_add(pin.boot.nonce)),
         }
     }
 

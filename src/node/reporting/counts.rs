@@ -74,7 +74,7 @@ impl Node {
     /// On the leader, returns the number of entries that each peer has not acknowledged.
     pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
         let last = self.consensus.last_index();
-        let matched = |id| self.consensus.progress(id).map_or(last, |it| it.matched);
+        let matched = |id| self.consensus.progress(id).map_or(last, |progress| progress.matched);
         self.others().into_iter().map(|id| (id, last.saturating_sub(matched(id)))).collect()
     }
 }

@@ -558,7 +558,8 @@ impl Node {
 
     pub(in crate::node) fn role(&self) -> Role {
         use crate::consensus::Role as Raft;
-        let learner = !self.membership.members.get(&self.config.id).is_some_and(|it| it.voter);
+        let learner =
+            !self.membership.members.get(&self.config.id).is_some_and(|member| member.voter);
         match self.consensus.role() {
             Raft::Follower if learner => Role::Learner,
             Raft::Follower => Role::Follower,

@@ -40,13 +40,15 @@ impl Following {
 impl Node {
     /// Handles a change of leader or term.
     pub(in crate::node) fn follow_leader(&mut self) {
-        let (leader, term) = (self.consensus.leader(), self.consensus.term());
+        let leader = self.consensus.leader();
+        let term = self.consensus.term();
         if (leader, term) == (self.following.leader, self.following.term) {
             return;
         }
         self.report_leader(leader, term);
         self.following.has_resigned = self.leadership.is_some() && term == self.following.term;
-        (self.following.leader, self.following.term) = (leader, term);
+        self.following.leader = leader;
+        self.following.term = term;
         self.reads.rounds.repeat();
         self.leadership = None;
         if leader == Some(self.config.id) {
@@ -100,14 +102,17 @@ impl Node {
                 let number = self.following.next_number();
                 self.send_forward(leader, number, command);
             }
-            let (mut at, mut plain) = (0, &plain[..]);
+            let mut at = 0;
+            let mut plain = &plain[..];
             while at < commands.len() {
                 let end = at + fitting(&commands[at..], self.config.limits.message_bytes_max);
                 let number = self.following.next_number();
                 self.send_forward(leader, number, commands[at..end].concat().into());
-                let (sent, later) = plain.split_at(plain.partition_point(|it| it.0 < end));
+                let (sent, later) =
+                    plain.split_at(plain.partition_point(|&(position, _)| position < end));
                 self.pending.sent_in(number, sent);
-                (at, plain) = (end, later);
+                at = end;
+                plain = later;
             }
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
@@ -141,7 +146,8 @@ impl Node {
     pub(in crate::node) fn ask_for_transfer(&mut self, to: NodeId) -> Result<(), SubmitError> {
         let leader = self.following.leader.ok_or(SubmitError::NoLeader)?;
         self.drain.is_due = true;
-        let (term, number) = (self.following.term, self.following.next_number());
+        let term = self.following.term;
+        let number = self.following.next_number();
         self.send(leader, Body::TransferAsk { to, term, number });
         Ok(())
     }

@@ -57,93 +57,97 @@ impl Image {
     }
 }
 
-fn to_record(it: Status) -> proto::StatusRecord {
-    let members = it.members.iter().map(|(id, member)| proto::StandingRecord {
+fn to_record(status: Status) -> proto::StatusRecord {
+    let members = status.members.iter().map(|(id, member)| proto::StandingRecord {
         id: id.as_u64(),
         voter: member.voter,
-        store: member.store.map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
+        store: member.store.map_or(Bytes::new(), |store| Bytes::copy_from_slice(store.as_bytes())),
     });
-    let peers = it.peers.into_iter().map(|(id, it)| proto::PeerRecord {
+    let peers = status.peers.into_iter().map(|(id, peer)| proto::PeerRecord {
         id: id.as_u64(),
-        address: it.address.into(),
-        connected: it.connected,
+        address: peer.address.into(),
+        connected: peer.connected,
     });
-    let rejected = it.rejected_messages.into_iter();
+    let rejected = status.rejected_messages.into_iter();
     let rejected = rejected.map(|(why, count)| proto::RejectedRecord { why: why.into(), count });
     proto::StatusRecord {
-        id: it.id.as_u64(),
-        store: Bytes::copy_from_slice(it.incarnation.store.as_bytes()),
-        boot: it.incarnation.boot.counter,
-        nonce: it.incarnation.boot.nonce,
-        role: match it.role {
+        id: status.id.as_u64(),
+        store: Bytes::copy_from_slice(status.incarnation.store.as_bytes()),
+        boot: status.incarnation.boot.counter,
+        nonce: status.incarnation.boot.nonce,
+        role: match status.role {
             Role::Follower => 1,
             Role::PreCandidate => 2,
             Role::Candidate => 3,
             Role::Leader => 4,
             Role::Learner => 5,
         },
-        term: it.term,
-        leader: it.leader.map_or(0, NodeId::as_u64),
-        commit: it.commit,
-        applied: it.applied,
-        last_index: it.last_index,
-        last_term: it.last_term,
-        zxid: it.zxid.as_u64(),
-        lineage: Bytes::copy_from_slice(it.lineage.as_bytes()),
-        predecessors: Lineage::encode_list(&it.predecessors).into(),
-        configured: numbers(&it.configured),
-        applicants: numbers(&it.applicants),
-        warnings: it.warnings.clone(),
+        term: status.term,
+        leader: status.leader.map_or(0, NodeId::as_u64),
+        commit: status.commit,
+        applied: status.applied,
+        last_index: status.last_index,
+        last_term: status.last_term,
+        zxid: status.zxid.as_u64(),
+        lineage: Bytes::copy_from_slice(status.lineage.as_bytes()),
+        predecessors: Lineage::encode_list(&status.predecessors).into(),
+        configured: numbers(&status.configured),
+        applicants: numbers(&status.applicants),
+        warnings: status.warnings.clone(),
         members: members.collect(),
-        belongs: it.belongs,
-        waiting: it.waiting.map_or(Bytes::new(), |it| it.to_string().into()),
-        strangers: numbers(&it.strangers),
-        divergence: it.divergence.map(divergence_to_record),
-        refused_frames: it.refused_frames,
+        belongs: status.belongs,
+        waiting: status.waiting.map_or(Bytes::new(), |waiting| waiting.to_string().into()),
+        strangers: numbers(&status.strangers),
+        divergence: status.divergence.map(divergence_to_record),
+        refused_frames: status.refused_frames,
         rejected_messages: rejected.collect(),
-        pending: it.pending as u64,
-        watches: it.watches as u64,
-        sessions: it.sessions as u64,
-        znodes: it.znodes as u64,
-        ephemerals: it.ephemerals,
-        tree_bytes: it.tree_bytes,
-        digest: it.digest,
-        synced: numbers(&it.synced),
-        log_bytes: it.disk.log_bytes,
-        snapshot_bytes: it.disk.snapshot_bytes,
-        disk_full: it.disk.is_full,
-        log_room_bytes: it.disk.log_room_bytes,
-        free_bytes: it.disk.free_bytes,
-        full_disks: numbers(&it.full_disks),
+        pending: status.pending as u64,
+        watches: status.watches as u64,
+        sessions: status.sessions as u64,
+        znodes: status.znodes as u64,
+        ephemerals: status.ephemerals,
+        tree_bytes: status.tree_bytes,
+        digest: status.digest,
+        synced: numbers(&status.synced),
+        log_bytes: status.disk.log_bytes,
+        snapshot_bytes: status.disk.snapshot_bytes,
+        disk_full: status.disk.is_full,
+        log_room_bytes: status.disk.log_room_bytes,
+        free_bytes: status.disk.free_bytes,
+        full_disks: numbers(&status.full_disks),
         limits: None,
-        release: it.release.to_u32(),
-        upgrade: it.upgrade.as_ref().map_or(0, |it| it.to.to_u32()),
-        held_back_by: it.upgrade.map_or(Vec::new(), |it| numbers(&it.held_back_by)),
+        release: status.release.to_u32(),
+        upgrade: status.upgrade.as_ref().map_or(0, |upgrade| upgrade.to.to_u32()),
+        held_back_by: status.upgrade.map_or(Vec::new(), |upgrade| numbers(&upgrade.held_back_by)),
         peers: peers.collect(),
-        lag_entries: it.lag.map(|lag| lag.entries),
-        stalled_bytes: it.lag.and_then(|lag| lag.stalled_bytes),
-        id_modulus: it.id_modulus.map_or(0, std::num::NonZeroU64::get),
-        elections: it.elections.into_iter().map(election_to_record).collect(),
-        lag_limit_ms: it.lag.map_or(0, |lag| as_micros(lag.limit) / 1_000),
+        lag_entries: status.lag.map(|lag| lag.entries),
+        stalled_bytes: status.lag.and_then(|lag| lag.stalled_bytes),
+        id_modulus: status.id_modulus.map_or(0, std::num::NonZeroU64::get),
+        elections: status.elections.into_iter().map(election_to_record).collect(),
+        lag_limit_ms: status.lag.map_or(0, |lag| as_micros(lag.limit) / 1_000),
     }
 }
 
-fn from_record(it: proto::StatusRecord) -> Option<Status> {
-    let members = it.members.into_iter().map(|it| {
-        let store = store(&it.store);
-        Some((NodeId::new(it.id)?, MemberEntry::new(it.voter, store)))
+fn from_record(record: proto::StatusRecord) -> Option<Status> {
+    let members = record.members.into_iter().map(|member| {
+        let store = store(&member.store);
+        Some((NodeId::new(member.id)?, MemberEntry::new(member.voter, store)))
     });
     let words = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let peers = it.peers.into_iter();
-    let peers =
-        peers.map(|it| Some((NodeId::new(it.id)?, Peer::new(words(&it.address), it.connected))));
-    let boot = Boot { counter: it.boot, nonce: it.nonce };
-    let rejected = it.rejected_messages.iter().map(|it| (words(&it.why), it.count));
-    let limits = it.limits.map(Parameters::from_record).map(|it| it.limits(&Limits::default()));
+    let peers = record.peers.into_iter();
+    let peers = peers
+        .map(|peer| Some((NodeId::new(peer.id)?, Peer::new(words(&peer.address), peer.connected))));
+    let boot = Boot { counter: record.boot, nonce: record.nonce };
+    let rejected =
+        record.rejected_messages.iter().map(|rejected| (words(&rejected.why), rejected.count));
+    let limits = record
+        .limits
+        .map(Parameters::from_record)
+        .map(|parameters| parameters.limits(&Limits::default()));
     Some(Status {
-        id: NodeId::new(it.id)?,
-        incarnation: Incarnation { store: store(&it.store)?, boot },
-        role: match it.role {
+        id: NodeId::new(record.id)?,
+        incarnation: Incarnation { store: store(&record.store)?, boot },
+        role: match record.role {
             1 => Role::Follower,
             2 => Role::PreCandidate,
             3 => Role::Candidate,
@@ -151,61 +155,61 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
             5 => Role::Learner,
             _ => return None,
         },
-        term: it.term,
-        leader: NodeId::new(it.leader),
-        commit: it.commit,
-        applied: it.applied,
-        last_index: it.last_index,
-        last_term: it.last_term,
-        zxid: Zxid::new(it.zxid),
-        lineage: Lineage::from_bytes(it.lineage[..].try_into().ok()?),
-        predecessors: Lineage::decode_list(&it.predecessors)?,
-        configured: nodes(&it.configured),
-        applicants: nodes(&it.applicants),
-        warnings: it.warnings.clone(),
+        term: record.term,
+        leader: NodeId::new(record.leader),
+        commit: record.commit,
+        applied: record.applied,
+        last_index: record.last_index,
+        last_term: record.last_term,
+        zxid: Zxid::new(record.zxid),
+        lineage: Lineage::from_bytes(record.lineage[..].try_into().ok()?),
+        predecessors: Lineage::decode_list(&record.predecessors)?,
+        configured: nodes(&record.configured),
+        applicants: nodes(&record.applicants),
+        warnings: record.warnings.clone(),
         mistakes: Vec::new(),
         certificate_warnings: Vec::new(),
-        elections: it.elections.into_iter().filter_map(election_from_record).collect(),
+        elections: record.elections.into_iter().filter_map(election_from_record).collect(),
         promotable: BTreeSet::new(),
         awaits_promotion: false,
         removed_applicants: BTreeSet::new(),
         is_late_founder: false,
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,
-        belongs: it.belongs,
-        waiting: (!it.waiting.is_empty()).then(|| Waiting::Told(words(&it.waiting))),
-        strangers: nodes(&it.strangers),
+        belongs: record.belongs,
+        waiting: (!record.waiting.is_empty()).then(|| Waiting::Told(words(&record.waiting))),
+        strangers: nodes(&record.strangers),
         // A stopped member does not serve remote clients.
         ended: None,
-        divergence: it.divergence.and_then(divergence_from_record),
-        refused_frames: it.refused_frames,
+        divergence: record.divergence.and_then(divergence_from_record),
+        refused_frames: record.refused_frames,
         rejected_messages: rejected.collect(),
-        pending: usize::try_from(it.pending).ok()?,
-        watches: usize::try_from(it.watches).ok()?,
-        sessions: usize::try_from(it.sessions).ok()?,
-        znodes: usize::try_from(it.znodes).ok()?,
-        ephemerals: it.ephemerals,
-        tree_bytes: it.tree_bytes,
-        digest: it.digest,
-        synced: nodes(&it.synced),
+        pending: usize::try_from(record.pending).ok()?,
+        watches: usize::try_from(record.watches).ok()?,
+        sessions: usize::try_from(record.sessions).ok()?,
+        znodes: usize::try_from(record.znodes).ok()?,
+        ephemerals: record.ephemerals,
+        tree_bytes: record.tree_bytes,
+        digest: record.digest,
+        synced: nodes(&record.synced),
         disk: DiskUse {
-            log_bytes: it.log_bytes,
-            snapshot_bytes: it.snapshot_bytes,
-            is_full: it.disk_full,
-            log_room_bytes: it.log_room_bytes,
-            free_bytes: it.free_bytes,
+            log_bytes: record.log_bytes,
+            snapshot_bytes: record.snapshot_bytes,
+            is_full: record.disk_full,
+            log_room_bytes: record.log_room_bytes,
+            free_bytes: record.free_bytes,
         },
-        full_disks: nodes(&it.full_disks),
+        full_disks: nodes(&record.full_disks),
         limits: limits.unwrap_or_default(),
-        release: Release::from_u32(it.release)?,
-        upgrade: Release::from_u32(it.upgrade)
-            .map(|to| Upgrade { to, held_back_by: nodes(&it.held_back_by) }),
-        lag: it.lag_entries.map(|entries| Lag {
+        release: Release::from_u32(record.release)?,
+        upgrade: Release::from_u32(record.upgrade)
+            .map(|to| Upgrade { to, held_back_by: nodes(&record.held_back_by) }),
+        lag: record.lag_entries.map(|entries| Lag {
             entries,
-            limit: Duration::from_millis(it.lag_limit_ms),
-            stalled_bytes: it.stalled_bytes,
+            limit: Duration::from_millis(record.lag_limit_ms),
+            stalled_bytes: record.stalled_bytes,
         }),
-        id_modulus: std::num::NonZeroU64::new(it.id_modulus),
+        id_modulus: std::num::NonZeroU64::new(record.id_modulus),
     })
 }
 
@@ -233,21 +237,25 @@ fn election_from_record(record: proto::ElectionRecord) -> Option<Election> {
     })
 }
 
-fn divergence_to_record(it: Divergence) -> proto::DivergenceRecord {
-    let of = |kind, it: Mismatch| proto::DivergenceRecord {
+fn divergence_to_record(divergence: Divergence) -> proto::DivergenceRecord {
+    let of = |kind, mismatch: Mismatch| proto::DivergenceRecord {
         kind,
-        index: it.index,
-        last_good: it.last_good.map(Zxid::as_u64),
-        first_bad: it.first_bad.map(Zxid::as_u64),
+        index: mismatch.index,
+        last_good: mismatch.last_good.map(Zxid::as_u64),
+        first_bad: mismatch.first_bad.map(Zxid::as_u64),
         ..proto::DivergenceRecord::default()
     };
-    match it {
+    match divergence {
         Divergence::Unresolved { index, digests } => {
             let digests = digests.iter();
             let digests = digests.map(|(node, digest)| (node.as_u64(), *digest));
             let digests = digests.map(|(node, digest)| proto::NodeDigest { node, digest });
-            let (kind, digests) = (1, digests.collect());
-            proto::DivergenceRecord { kind, index, digests, ..proto::DivergenceRecord::default() }
+            proto::DivergenceRecord {
+                kind: 1,
+                index,
+                digests: digests.collect(),
+                ..proto::DivergenceRecord::default()
+            }
         }
         Divergence::Quarantined(mismatch) => of(2, mismatch),
         Divergence::Replaced { mismatch, index } => {
@@ -256,20 +264,22 @@ fn divergence_to_record(it: Divergence) -> proto::DivergenceRecord {
     }
 }
 
-fn divergence_from_record(it: proto::DivergenceRecord) -> Option<Divergence> {
+fn divergence_from_record(record: proto::DivergenceRecord) -> Option<Divergence> {
     let mismatch = Mismatch {
-        index: it.index,
-        last_good: it.last_good.map(Zxid::new),
-        first_bad: it.first_bad.map(Zxid::new),
+        index: record.index,
+        last_good: record.last_good.map(Zxid::new),
+        first_bad: record.first_bad.map(Zxid::new),
     };
-    Some(match it.kind {
+    Some(match record.kind {
         1 => {
-            let digests =
-                it.digests.iter().filter_map(|it| Some((NodeId::new(it.node)?, it.digest)));
-            Divergence::Unresolved { index: it.index, digests: digests.collect() }
+            let digests = record
+                .digests
+                .iter()
+                .filter_map(|vote| Some((NodeId::new(vote.node)?, vote.digest)));
+            Divergence::Unresolved { index: record.index, digests: digests.collect() }
         }
         2 => Divergence::Quarantined(mismatch),
-        3 => Divergence::Replaced { mismatch, index: it.replaced_at },
+        3 => Divergence::Replaced { mismatch, index: record.replaced_at },
         _ => return None,
     })
 }
@@ -279,7 +289,7 @@ fn store(bytes: &[u8]) -> Option<StoreId> {
 }
 
 fn numbers(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
-    nodes.iter().map(|it| it.as_u64()).collect()
+    nodes.iter().map(|node| node.as_u64()).collect()
 }
 
 fn nodes(numbers: &[u64]) -> BTreeSet<NodeId> {

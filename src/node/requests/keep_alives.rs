@@ -155,7 +155,8 @@ impl KeepAlives {
     pub(crate) fn resend_uncommitted(&mut self, acked: impl Fn(SessionId) -> u64) {
         for (&(session, lease), renewals) in &self.renewals {
             if let Some(&(number, _)) = renewals.sent.back() {
-                let (epoch, acked) = (renewals.epoch, acked(session));
+                let epoch = renewals.epoch;
+                let acked = acked(session);
                 let short_ttl_us = renewals.short_ttl_us.filter(|_| self.allows_short_sessions);
                 let keep_alive = KeepAlive { session, lease, epoch, number, acked, short_ttl_us };
                 self.outbox.insert((session, lease), keep_alive);

@@ -221,7 +221,7 @@ impl PendingCommands {
         acked: u64,
         now: Duration,
     ) -> Result<(), SubmitError> {
-        let attached = self.sessions.get_mut(&session).filter(|it| it.epoch == epoch);
+        let attached = self.sessions.get_mut(&session).filter(|queue| queue.epoch == epoch);
         let queue = attached.ok_or(SubmitError::NotAttached { session, epoch })?;
         queue.acknowledge(acked);
         self.keep_alives.ask(session, None, queue.acked(), now);
@@ -238,7 +238,7 @@ impl PendingCommands {
         ttl_us: u64,
         now: Duration,
     ) -> Result<(), SubmitError> {
-        if self.sessions.get(&session).is_none_or(|it| it.epoch != epoch) {
+        if self.sessions.get(&session).is_none_or(|queue| queue.epoch != epoch) {
             return Err(SubmitError::NotAttached { session, epoch });
         }
         self.keep_alives.begin(session, Some(lease), epoch, ttl_us);
@@ -249,13 +249,14 @@ impl PendingCommands {
     /// Forgets a lease that has ended. Returns the epoch if its session is attached to this member.
     pub(crate) fn end_lease(&mut self, session: SessionId, lease: LeaseId) -> Option<u64> {
         self.keep_alives.end_lease(session, lease);
-        self.sessions.get(&session).map(|it| it.epoch)
+        self.sessions.get(&session).map(|queue| queue.epoch)
     }
 
     /// Returns the leases that have been kept alive through this member, with their sessions.
     pub(crate) fn leases(&self) -> Vec<(SessionId, LeaseId)> {
-        let of =
-            |&session: &SessionId| self.keep_alives.leases_of(session).map(move |it| (session, it));
+        let of = |&session: &SessionId| {
+            self.keep_alives.leases_of(session).map(move |lease| (session, lease))
+        };
         self.sessions.keys().flat_map(of).collect()
     }
 
@@ -289,12 +290,14 @@ impl PendingCommands {
                 out.push(Output::Reply { ticket, zxid, result });
             }
         }
-        let late = self.plain.iter().filter(|(_, it)| tick - it.tick >= give_up_ticks);
-        let late: Vec<(u64, bool)> = late.map(|(&key, it)| (key, it.sent.is_some())).collect();
+        let late = self.plain.iter().filter(|(_, plain)| tick - plain.tick >= give_up_ticks);
+        let late: Vec<(u64, bool)> =
+            late.map(|(&key, plain)| (key, plain.sent.is_some())).collect();
         for (ticket, sent) in late {
-            let error = match sent {
-                true => RequestError::Unknown(Unknown::TimedOut),
-                false => RequestError::NoLeader,
+            let error = if sent {
+                RequestError::Unknown(Unknown::TimedOut)
+            } else {
+                RequestError::NoLeader
             };
             self.fail_plain(ticket, error, zxid, out);
         }
@@ -325,9 +328,10 @@ impl PendingCommands {
             self.count -= 1;
             self.bytes -= pending.command.len();
             if let Some(ticket) = pending.ticket {
-                let result = Err(match Mutant::EndedNotDone.active() {
-                    true => RequestError::Op(OpError::SessionEnded { session }),
-                    false => RequestError::Unknown(unknown),
+                let result = Err(if Mutant::EndedNotDone.active() {
+                    RequestError::Op(OpError::SessionEnded { session })
+                } else {
+                    RequestError::Unknown(unknown)
                 });
                 out.push(Output::Reply { ticket, zxid, result });
             }
@@ -345,7 +349,7 @@ impl PendingCommands {
         zxid: Zxid,
         result: Result<Outcome, RequestError>,
     ) -> Option<Output> {
-        let queue = self.sessions.get_mut(&session).filter(|it| it.epoch == epoch)?;
+        let queue = self.sessions.get_mut(&session).filter(|queue| queue.epoch == epoch)?;
         let pending = queue.answer(seq, self.tick)?;
         if !queue.is_waiting() {
             self.waiting.remove(&session);
@@ -385,7 +389,7 @@ impl PendingCommands {
     /// Returns each attached session with its epoch and its unanswered sequence numbers.
     pub(crate) fn unanswered(&self) -> Vec<(SessionId, u64, Vec<u64>)> {
         let sessions = self.sessions.iter();
-        sessions.map(|(&session, it)| (session, it.epoch, it.unanswered())).collect()
+        sessions.map(|(&session, queue)| (session, queue.epoch, queue.unanswered())).collect()
     }
 
     /// Records that a snapshot was installed, which may include any command submitted so far.
@@ -399,8 +403,9 @@ impl PendingCommands {
         let Some(last) = self.installed_at.take() else {
             return;
         };
-        let sent = self.plain.range(..=last).filter(|(_, it)| it.sent.is_some());
-        let sent: Vec<(u64, bool)> = sent.map(|(&key, it)| (key, it.session.is_some())).collect();
+        let sent = self.plain.range(..=last).filter(|(_, plain)| plain.sent.is_some());
+        let sent: Vec<(u64, bool)> =
+            sent.map(|(&key, plain)| (key, plain.session.is_some())).collect();
         for (ticket, is_session) in sent {
             // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
             // attaching").
@@ -489,10 +494,10 @@ pub(in crate::node) fn refuse_if(
     what: &'static str,
     max: usize,
 ) -> Result<(), SubmitError> {
-    match is_full {
-        true => Err(SubmitError::Overloaded { what, max: max as u64 }),
-        false => Ok(()),
+    if is_full {
+        return Err(SubmitError::Overloaded { what, max: max as u64 });
     }
+    Ok(())
 }
 
 #[cfg(test)]

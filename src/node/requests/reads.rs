@@ -266,10 +266,12 @@ impl Reads {
     ) -> Option<PendingRead> {
         let early = Mutant::ReadBeforeApplied.active();
         let due = |index: u64| index <= applied || early;
-        while let Some(first) = self.at_index.first_entry().filter(|it| due(*it.key())) {
+        while let Some(first) = self.at_index.first_entry().filter(|entry| due(*entry.key())) {
             self.ready.extend(first.remove());
         }
-        while let Some(first) = self.at_zxid.first_entry().filter(|it| *it.key() <= zxid.as_u64()) {
+        while let Some(first) =
+            self.at_zxid.first_entry().filter(|entry| *entry.key() <= zxid.as_u64())
+        {
             self.ready.extend(first.remove());
         }
         let next = loop {

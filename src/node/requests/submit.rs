@@ -90,13 +90,15 @@ impl Node {
                 return Err(SubmitError::DiskFull);
             }
             Request::OpenSession { secret, ttl, identities } => {
-                let (origin, secret) = (self.origin_id(ticket), secret.hash());
+                let origin = self.origin_id(ticket);
+                let secret = secret.hash();
                 let ttl_us = as_micros(ttl);
                 let command = Command::OpenSession { origin, secret, ttl_us, identities };
                 self.submit_plain(ticket, Flow::Openings(self.source), Duration::ZERO, &command)?;
             }
             Request::Attach { session, secret, epoch, identities } => {
-                let (origin, secret) = (self.origin_id(ticket), secret.hash());
+                let origin = self.origin_id(ticket);
+                let secret = secret.hash();
                 let command = Command::AttachSession { origin, session, secret, epoch, identities };
                 self.submit_plain(ticket, Flow::Session(session), Duration::ZERO, &command)?;
             }
@@ -104,7 +106,7 @@ impl Node {
                 self.pending.keep_alive(session, epoch, acked, self.clock.now.mono)?;
             }
             Request::KeepLeaseAlive { session, epoch, lease } => {
-                let granted = self.namespace.lease(lease).filter(|it| it.0 == session);
+                let granted = self.namespace.lease(lease).filter(|&(holder, _)| holder == session);
                 let (_, ttl_us) = granted.ok_or(SubmitError::NoLease { session, lease })?;
                 let now = self.clock.now.mono;
                 self.pending.keep_lease_alive(session, epoch, lease, ttl_us, now)?;
@@ -141,8 +143,8 @@ impl Node {
     /// was a duplicate.
     fn answer_again(&mut self, ticket: Ticket, place: &Seq) -> bool {
         let &Seq { session, epoch, seq, .. } = place;
-        let queue = self.pending.session(session).filter(|it| it.epoch == epoch);
-        if queue.is_none_or(|it| seq > it.position().answered) {
+        let queue = self.pending.session(session).filter(|queue| queue.epoch == epoch);
+        if queue.is_none_or(|queue| seq > queue.position().answered) {
             return false;
         }
         let (zxid, result) = match self.namespace.cached_reply(session, seq) {
@@ -177,7 +179,7 @@ impl Node {
         command: impl FnOnce(&Seq) -> Command,
     ) -> Result<(), SubmitError> {
         let Seq { session, epoch, .. } = seq;
-        let queue = self.pending.session(session).filter(|it| it.epoch == epoch);
+        let queue = self.pending.session(session).filter(|queue| queue.epoch == epoch);
         let queue = queue.ok_or(SubmitError::NotAttached { session, epoch })?;
         let window = self.namespace.parameters().window_count_max;
         let has_all_replies = !self.mistakes.is_hosted && self.drain.outputs.is_empty();
@@ -300,9 +302,11 @@ fn grows(op: &Op) -> bool {
 }
 
 fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
-    let (limit, is_above) = (LimitName::TxnBytes, value > max);
-    let (value, max) = (value as u64, max as u64);
-    if is_above { Err(SubmitError::Limit { limit, value, max }) } else { Ok(()) }
+    if value > max {
+        let limit = LimitName::TxnBytes;
+        return Err(SubmitError::Limit { limit, value: value as u64, max: max as u64 });
+    }
+    Ok(())
 }
 
 /// Encodes a command into `block`. Every member must be able to decode the result.

@@ -375,7 +375,7 @@ impl Watches {
     /// Returns the first watch that is behind, and cannot catch up for lack of credit.
     pub(crate) fn first_without_credit(&self) -> Option<WatchId> {
         let mut cursors = self.cursors.iter();
-        cursors.find(|(_, it)| it.lags && it.watch.credit == 0).map(|(id, _)| *id)
+        cursors.find(|(_, cursor)| cursor.lags && cursor.watch.credit == 0).map(|(id, _)| *id)
     }
 
     pub(crate) fn wants_catch_up(&self) -> bool {
@@ -454,7 +454,8 @@ impl Cursor {
         }
         self.progress_requested = false;
         self.last = self.last.max(zxid);
-        (self.notified, self.notified_tick) = (zxid, tick);
+        self.notified = zxid;
+        self.notified_tick = tick;
         self.watch.credit -= 1;
         out.push(Output::Progress { watch: id, zxid });
     }

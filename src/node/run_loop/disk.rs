@@ -161,10 +161,10 @@ impl Disk {
         if self.is_token_dropped() {
             return Err(Misuse::TokenDropped);
         }
-        match self.is_blocked(tick) {
-            true => Err(Misuse::WriteOut),
-            false => Ok(()),
+        if self.is_blocked(tick) {
+            return Err(Misuse::WriteOut);
         }
+        Ok(())
     }
 
     /// Checks that another write may be issued behind those in flight.

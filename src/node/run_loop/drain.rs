@@ -287,7 +287,9 @@ impl Node {
             self.offer_snapshot(to, &meta);
         }
         if let Some(ahead) = ahead.filter(|_| !batch.committed.is_empty() && self.may_go_ahead()) {
-            self.collect_write(batch.write.take_if(|it| !it.barrier && it.install.is_none()));
+            self.collect_write(
+                batch.write.take_if(|write| !write.barrier && write.install.is_none()),
+            );
             let messages = mem::take(&mut self.drain.messages);
             ahead(Ready {
                 messages,
@@ -332,9 +334,15 @@ impl Node {
         let record = self.identity.take_record();
         let local_record = record.is_some();
         write.local = record.or(write.local);
-        let (raft_waits, install) = (raft.is_some(), None);
-        let mut effects =
-            Effects { barrier, own_snapshot, raft: raft_waits, local_record, staged, install };
+        let raft_waits = raft.is_some();
+        let mut effects = Effects {
+            barrier,
+            own_snapshot,
+            raft: raft_waits,
+            local_record,
+            staged,
+            install: None,
+        };
         if let Some(raft) = raft {
             effects.barrier |= raft.barrier || raft.install.is_some();
             self.log.schedule.growth.add(&raft.entries);

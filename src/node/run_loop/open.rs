@@ -150,7 +150,8 @@ impl Node {
             return Err(OpenError::StoreLimit { max: restored.record_bytes_max, needed });
         }
         let own = Incarnation { store: restored.store, boot: restored.boot };
-        let (backup, was_used) = (config.backup.take(), restored.local.is_some());
+        let backup = config.backup.take();
+        let was_used = restored.local.is_some();
         let of_backup = backup.as_ref().map(|backup| backup.crc);
         let begin = |founders| {
             let namespace = match backup.as_ref().filter(|_| !was_used) {
@@ -160,7 +161,7 @@ impl Node {
             Ok::<_, OpenError>(Founding::new(&config, founders, namespace))
         };
         let founding = config.founders.as_ref().map(begin).transpose()?;
-        let bootstrap = founding.as_ref().map_or(0, |it| it.crc);
+        let bootstrap = founding.as_ref().map_or(0, |founding| founding.crc);
         let founders = config.founders.clone();
         let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders);
         if let Some(record) = restored.local.clone() {
@@ -191,7 +192,7 @@ impl Node {
         let next_write = Write { hard_state, ..next_write };
         identity.forget(&membership.removed);
         let snapshot = match (&restored.snapshot, &config.founders) {
-            (Some(it), _) => SnapshotId { index: it.index, term: it.term },
+            (Some(snapshot), _) => SnapshotId { index: snapshot.index, term: snapshot.term },
             (None, Some(_)) => FOUNDING,
             (None, None) => SnapshotId { index: 0, term: 0 },
         };
@@ -320,7 +321,8 @@ fn initial_state(
     }
     let is_new = restored.entries.is_empty() && !identity.takes_part();
     let unfounded = founding.filter(|_| is_new);
-    let Some(present) = unfounded.filter(|it| !it.is_stored(identity, &namespace, &membership))
+    let Some(present) =
+        unfounded.filter(|founding| !founding.is_stored(identity, &namespace, &membership))
     else {
         return Ok((namespace, membership, Write::default()));
     };
@@ -337,10 +339,12 @@ fn initial_state(
 /// Every bootstrap snapshot has the same index and term, so Raft would mistake it for that of the
 /// leader. It stays on disk until the leader's snapshot replaces it.
 fn ignore_unused_bootstrap(restored: &mut Restored) {
-    let is_bootstrap = restored.snapshot.as_ref().is_some_and(|it| it.index == FOUNDING.index);
+    let is_bootstrap =
+        restored.snapshot.as_ref().is_some_and(|snapshot| snapshot.index == FOUNDING.index);
     if is_bootstrap && restored.entries.is_empty() {
         restored.snapshot = None;
-        restored.hard_state = restored.hard_state.map(|it| HardState::new(it.term, it.vote, 0));
+        restored.hard_state =
+            restored.hard_state.map(|state| HardState::new(state.term, state.vote, 0));
     }
 }
 
@@ -359,8 +363,9 @@ fn accept_cut_tail(
     );
     identity.set_recovering(false);
     // If the term saturates, `Consensus::open` rejects the hard state like any invalid stored one.
-    let raised =
-        |it: HardState| HardState::new(it.term.saturating_add(TERMS_SKIPPED), 0, it.commit);
+    let raised = |state: HardState| {
+        HardState::new(state.term.saturating_add(TERMS_SKIPPED), 0, state.commit)
+    };
     restored.hard_state = restored.hard_state.map(raised);
     restored.hard_state
 }
@@ -390,7 +395,8 @@ impl Founding {
 
     fn new(config: &Config, founders: &BTreeSet<crate::NodeId>, namespace: Namespace) -> Self {
         let membership = Membership::founding(founders);
-        let (frozen, cluster) = (namespace.freeze(), config.cluster);
+        let frozen = namespace.freeze();
+        let cluster = config.cluster;
         let source = Source { frozen, cluster, membership: membership.clone() };
         let SnapshotId { index, term } = FOUNDING;
         let mut local = Local::new(FOUNDING, &source, 1 << 20);

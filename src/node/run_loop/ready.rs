@@ -92,7 +92,7 @@ impl Write {
     /// snapshot that is not in use yet.
     pub(crate) fn only_stages(&self) -> bool {
         let stages =
-            |it: &_| matches!(it, SnapshotWrite::Begin { .. } | SnapshotWrite::Chunk { .. });
+            |step: &_| matches!(step, SnapshotWrite::Begin { .. } | SnapshotWrite::Chunk { .. });
         self.local.is_none() && self.compact_to.is_none() && self.snapshot.iter().all(stages)
     }
 
@@ -112,8 +112,9 @@ impl Write {
     /// consecutive, and their total size must fit in one write. This write may also stage snapshot
     /// bytes.
     pub fn takes(&self, next: &Self) -> bool {
-        let plain = |it: &Self| it.only_stages() && !it.entries.is_empty();
-        let bytes = |it: &Self| it.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        let plain = |write: &Self| write.only_stages() && !write.entries.is_empty();
+        let bytes =
+            |write: &Self| write.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         let follows = match (self.entries.last(), next.entries.first()) {
             (Some(last), Some(first)) => last.index.checked_add(1) == Some(first.index),
             _ => false,
@@ -258,7 +259,10 @@ impl Restored {
     /// Call this before opening the node with [`Config::joining`](crate::Config::joining), if it
     /// has reported [`Waiting::RestoredPeer`](crate::node::Waiting::RestoredPeer).
     pub fn abandon_bootstrap(&mut self) {
-        let Some(mut record) = self.record().filter(|it| it.founder && !it.founded) else { return };
+        let Some(mut record) = self.record().filter(|record| record.founder && !record.founded)
+        else {
+            return;
+        };
         let Ok(pins) = Pin::decode_all(record.pins.clone()) else { return };
         // Keep only this store's pin: peers may know its earlier boots, but their stores may have
         // been replaced.
@@ -281,7 +285,7 @@ impl Restored {
     /// Returns whether this is a founder's store, or `None` if no node has used it yet.
     #[cfg(feature = "tcp")]
     pub(crate) fn is_founders(&self) -> Option<bool> {
-        self.record().map(|it| it.founder)
+        self.record().map(|record| record.founder)
     }
 
     /// Returns `true` if the store holds cluster state. Otherwise it can be discarded without loss.

@@ -17,10 +17,11 @@ use crate::{
 impl Node {
     /// Switches to the state of a snapshot, once the manifest refers to it.
     pub(in crate::node) fn install(&mut self, meta: &SnapshotMeta) {
-        let mut incoming = self.transfers.incoming.take().filter(|it| it.id.index == meta.index);
-        let bytes = incoming.as_ref().map_or(0, |it| it.offset);
+        let mut incoming =
+            self.transfers.incoming.take().filter(|incoming| incoming.id.index == meta.index);
+        let bytes = incoming.as_ref().map_or(0, |incoming| incoming.offset);
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let staged = incoming.as_mut().and_then(|it| it.staged.take());
+        let staged = incoming.as_mut().and_then(|incoming| incoming.staged.take());
         let Some((namespace, membership)) = staged.map(|staged| *staged) else {
             let why = format!("snapshot {} was installed without having been received", meta.index);
             return self.end(Ended::Consensus { why });

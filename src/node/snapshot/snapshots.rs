@@ -30,10 +30,13 @@ impl Node {
         if resumes {
             self.tick_outgoing();
         }
-        let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
+        let tick = self.clock.tick;
+        let election = u64::from(self.config.election_ticks);
         match &mut self.transfers.incoming {
             // This member has caught up through the log in the meantime.
-            Some(it) if it.id.index <= self.consensus.applied_index() => self.drop_incoming(),
+            Some(incoming) if incoming.id.index <= self.consensus.applied_index() => {
+                self.drop_incoming()
+            }
             Some(incoming)
                 if incoming.staged.is_none() && incoming.is_silent(tick, election) && resumes =>
             {
@@ -57,17 +60,19 @@ impl Node {
     /// ones.
     fn tick_outgoing(&mut self) {
         let stalled = u64::from(self.config.limits.transfer_ticks_max);
-        let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
-        let (mut done, mut unanswered) = (Vec::new(), Vec::new());
+        let tick = self.clock.tick;
+        let election = u64::from(self.config.election_ticks);
+        let mut done = Vec::new();
+        let mut unanswered = Vec::new();
         for (&to, outgoing) in &mut self.transfers.outgoing {
             let progress = self.leadership.as_ref().and_then(|_| self.consensus.progress(to));
-            if progress.is_some_and(|it| it.matched >= outgoing.id.index) {
+            if progress.is_some_and(|progress| progress.matched >= outgoing.id.index) {
                 done.push(to);
             } else if outgoing.awaited && outgoing.stalls(tick, stalled) {
                 outgoing.awaited = false;
                 self.consensus.report_snapshot(to, false);
             } else if outgoing.is_unanswered(tick, election)
-                && progress.is_some_and(|it| it.replication == Replication::Snapshot)
+                && progress.is_some_and(|progress| progress.replication == Replication::Snapshot)
             {
                 outgoing.resume(tick);
                 unanswered.push((to, outgoing.id));
@@ -89,11 +94,13 @@ impl Node {
         if self.leadership.is_none() {
             return;
         }
-        let (consensus, outgoing) = (&mut self.consensus, &self.transfers.outgoing);
+        let consensus = &mut self.consensus;
+        let outgoing = &self.transfers.outgoing;
         for &to in self.membership.members.keys() {
-            let waits =
-                consensus.progress(to).is_some_and(|it| it.replication == Replication::Snapshot);
-            if waits && !outgoing.get(&to).is_some_and(|it| it.awaited) {
+            let waits = consensus
+                .progress(to)
+                .is_some_and(|progress| progress.replication == Replication::Snapshot);
+            if waits && !outgoing.get(&to).is_some_and(|transfer| transfer.awaited) {
                 consensus.report_snapshot(to, false);
             }
         }
@@ -160,11 +167,12 @@ impl Node {
     /// Handles Raft's request to send a snapshot. The data is transferred first, and Raft's message
     /// is sent once the peer has it.
     pub(in crate::node) fn offer_snapshot(&mut self, to: NodeId, meta: &SnapshotMeta) {
-        let (first, tick) = (self.consensus.first_index(), self.clock.tick);
-        let matched = self.consensus.progress(to).map_or(0, |it| it.matched);
+        let first = self.consensus.first_index();
+        let tick = self.clock.tick;
+        let matched = self.consensus.progress(to).map_or(0, |progress| progress.matched);
         let helps = |index: u64| index + 1 >= first && index > matched;
         let is_within_entry = self.is_within_entry();
-        let kept = self.transfers.outgoing.get_mut(&to).filter(|it| helps(it.id.index));
+        let kept = self.transfers.outgoing.get_mut(&to).filter(|outgoing| helps(outgoing.id.index));
         let SnapshotId { index, term } = match kept {
             Some(outgoing) => {
                 outgoing.resume(tick);
@@ -214,7 +222,8 @@ impl Node {
             // The leader repeats the offer, and there may be free space by then.
             return;
         }
-        let (tick, asker) = (self.clock.tick, (from, self.consensus.term()));
+        let tick = self.clock.tick;
+        let asker = (from, self.consensus.term());
         let stall_ticks = u64::from(self.config.election_ticks) * STALL_ELECTIONS;
         if let Some(incoming) = &mut self.transfers.incoming {
             let same = incoming.id == id;
@@ -298,7 +307,8 @@ impl Node {
 
     /// Discards the snapshot that is being received or written, in memory and on disk.
     pub(in crate::node) fn drop_staging(&mut self) {
-        let (incoming, local) = (self.transfers.incoming.take(), self.transfers.local.take());
+        let incoming = self.transfers.incoming.take();
+        let local = self.transfers.local.take();
         if incoming.is_none() && local.is_none() {
             return;
         }
@@ -325,7 +335,8 @@ impl Node {
             return self.end(Ended::OtherParameters(other));
         }
         incoming.durable = true;
-        let (sender, body) = (incoming.from, incoming.staged_body());
+        let sender = incoming.from;
+        let body = incoming.staged_body();
         let SnapshotId { index, term } = incoming.id;
         self.consensus.expect_snapshot(Some((index, term)));
         self.send(self.consensus.leader().unwrap_or(sender), body);

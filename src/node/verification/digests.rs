@@ -86,7 +86,8 @@ impl Digests {
     pub(crate) fn restart(&mut self, at: EntryDigest) {
         let reports = std::mem::take(&mut self.reports);
         let asked = std::mem::take(&mut self.asked);
-        let (entries, compared) = (VecDeque::from([at]), at.index);
+        let entries = VecDeque::from([at]);
+        let compared = at.index;
         *self = Self { entries, reports, asked, compared, ..Self::default() };
     }
 
@@ -127,7 +128,7 @@ impl Digests {
 
     /// Returns the digest at `index`, if it is still retained.
     pub(crate) fn after(&self, index: u64) -> Option<u64> {
-        self.at(index).map(|it| it.digest)
+        self.at(index).map(|entry| entry.digest)
     }
 
     /// Starts a comparison at an earlier index, as requested by the log. Returns this member's
@@ -161,7 +162,7 @@ impl Digests {
     /// Records a member's digest, replacing any earlier report for the same index.
     pub(crate) fn take_report(&mut self, from: NodeId, index: u64, digest: u64) {
         let reports = self.reports.entry(from).or_default();
-        reports.retain(|it| it.0 != index);
+        reports.retain(|&(reported, _)| reported != index);
         reports.push_back((index, digest));
         if reports.len() > REPORTS_MAX {
             reports.pop_front();
@@ -183,7 +184,7 @@ impl Digests {
             let Some(digest) = majority(&votes, comparison.voters.len()) else {
                 let distinct: BTreeSet<u64> = votes.values().copied().collect();
                 let missing = comparison.voters.len() - votes.len();
-                let most = distinct.iter().map(|it| count(&votes, *it)).max().unwrap_or(0);
+                let most = distinct.iter().map(|digest| count(&votes, *digest)).max().unwrap_or(0);
                 let hopeless = most + missing <= comparison.voters.len() / 2;
                 if distinct.len() > 1 && (hopeless || tick - comparison.tick >= timeout_ticks) {
                     self.unresolved = Some((comparison.at.index, votes));
@@ -195,14 +196,15 @@ impl Digests {
                 agreed = Some((index, zxid));
                 continue;
             }
-            let voters = votes.iter().filter(|it| *it.1 == digest).map(|it| *it.0).collect();
-            let last_good = agreed.map(|it| it.1).or(self.agreed.1);
+            let voters =
+                votes.iter().filter(|&(_, &vote)| vote == digest).map(|(&id, _)| id).collect();
+            let last_good = agreed.map(|(_, zxid)| zxid).or(self.agreed.1);
             return Some(Minority { index, zxid, own, digest, voters, last_good });
         }
         if let Some((index, zxid)) = agreed {
             self.agreed = (index, Some(zxid));
             self.comparisons.retain(|comparison| comparison.at.index > index);
-            self.unresolved.take_if(|it| it.0 <= index);
+            self.unresolved.take_if(|(unresolved, _)| *unresolved <= index);
         }
         None
     }
@@ -220,7 +222,8 @@ impl Digests {
             if tick - comparison.asked_tick < every || comparison.tries == TRIES_MAX {
                 continue;
             }
-            (comparison.asked_tick, comparison.tries) = (tick, comparison.tries + 1);
+            comparison.asked_tick = tick;
+            comparison.tries += 1;
             let index = comparison.at.index;
             let told = |id: &NodeId| {
                 let its = reports.get(id);
@@ -243,7 +246,8 @@ impl Digests {
             Some(last) if !self.asked.is_empty() => last.index,
             _ => return Vec::new(),
         };
-        let due: Vec<_> = self.asked.iter().filter(|it| *it.1 <= last).map(|it| *it.0).collect();
+        let due: Vec<_> =
+            self.asked.iter().filter(|&(_, &index)| index <= last).map(|(&id, _)| id).collect();
         let answer = |id: NodeId| {
             let index = self.asked.remove(&id)?;
             Some((id, index, self.at(index)?.digest))
@@ -290,7 +294,7 @@ pub(crate) fn majority(votes: &BTreeMap<NodeId, u64>, voters: usize) -> Option<u
 }
 
 fn count(votes: &BTreeMap<NodeId, u64>, digest: u64) -> usize {
-    votes.values().filter(|it| **it == digest).count()
+    votes.values().filter(|vote| **vote == digest).count()
 }
 
 /// The number of entry digests retained. Exceeds the number of entries between two comparisons.

@@ -50,16 +50,18 @@ impl Node {
         if !due || self.membership.members.len() < 2 || !self.consensus.committed_in_term() {
             return;
         }
-        if let (Some(leadership), Some(last)) = (&mut self.leadership, digests.last()) {
-            let EntryDigest { index, digest, .. } = last;
-            let report = DigestReport { index, version: Digest::VERSION, digest };
-            leadership.compare(digests.compared, report);
+        if let Some(leadership) = &mut self.leadership {
+            if let Some(EntryDigest { index, digest, .. }) = digests.last() {
+                let report = DigestReport { index, version: Digest::VERSION, digest };
+                leadership.compare(digests.compared, report);
+            }
         }
     }
 
     /// Starts a comparison requested by the log, and sends this member's digest to all peers.
     pub(in crate::node) fn compare_states(&mut self, report: DigestReport) {
-        let (own, voters) = (self.config.id, self.membership.voters());
+        let own = self.config.id;
+        let voters = self.membership.voters();
         let digests = &mut self.integrity.digests;
         let Some(digest) = digests.start_comparison(report.index, own, voters, self.clock.tick)
         else {
@@ -104,10 +106,11 @@ impl Node {
 
     /// Retries requests that have timed out, and drops stalled state transfers.
     pub(in crate::node) fn tick_divergence(&mut self) {
-        let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
+        let tick = self.clock.tick;
+        let election = u64::from(self.config.election_ticks);
         if self.is_out() {
             let quarantine = self.integrity.quarantine.as_mut();
-            match quarantine.and_then(|it| it.should_retry(tick, election)) {
+            match quarantine.and_then(|quarantine| quarantine.should_retry(tick, election)) {
                 Some(true) => self.ask(true),
                 Some(false) => self.ask_next(),
                 None => {}
@@ -119,7 +122,7 @@ impl Node {
         }
         self.compare_digests();
         let stalled = u64::from(self.config.limits.transfer_ticks_max);
-        let over = take_if(&mut self.transfers.states, |it| it.stalls(tick, stalled));
+        let over = take_if(&mut self.transfers.states, |transfer| transfer.stalls(tick, stalled));
         self.drain.garbage.add(over);
     }
 
@@ -164,7 +167,8 @@ impl Node {
                 self.ask(false);
             }
             (Phase::Ask, Body::StateOffer { index, term }) if asked && index >= begun => {
-                let (id, cluster) = (SnapshotId { index, term }, self.config.cluster);
+                let id = SnapshotId { index, term };
+                let cluster = self.config.cluster;
                 let incoming = Incoming::new(from, id, Decoder::new(cluster), self.clock.tick);
                 quarantine.phase = Phase::Fetch(Box::new(incoming));
                 quarantine.votes.clear();
@@ -198,10 +202,11 @@ impl Node {
     /// Returns the peers that a quarantined member may query. Its own membership is not enough:
     /// those members may all have left, and others may have joined.
     fn known_members(&self) -> BTreeSet<NodeId> {
-        let staged = self.integrity.quarantine.as_ref().and_then(|it| match &it.phase {
-            Phase::Verify(staged) => Some(staged.voters.iter().copied()),
-            _ => None,
-        });
+        let staged =
+            self.integrity.quarantine.as_ref().and_then(|quarantine| match &quarantine.phase {
+                Phase::Verify(staged) => Some(staged.voters.iter().copied()),
+                _ => None,
+            });
         let mut all: BTreeSet<NodeId> =
             self.identity.pins.keys().copied().chain(self.others()).collect();
         all.extend(staged.into_iter().flatten());
@@ -263,7 +268,7 @@ impl Node {
             return;
         }
         let id = SnapshotId { index, term };
-        if self.transfers.states.get(&to).is_none_or(|it| it.id != id) {
+        if self.transfers.states.get(&to).is_none_or(|transfer| transfer.id != id) {
             let outgoing = Outgoing::new(id, self.source(), &self.config, self.clock.tick);
             self.drain.garbage.add(self.transfers.states.insert(to, outgoing));
         }
@@ -283,7 +288,8 @@ impl Node {
             Received::More => self.ask(false),
             Received::Finished => {
                 let index = incoming.id.index;
-                if let Some((namespace, membership)) = incoming.staged.take().map(|it| *it) {
+                if let Some((namespace, membership)) = incoming.staged.take().map(|staged| *staged)
+                {
                     quarantine.stage(index, namespace, &membership);
                     // The received membership may include voters that have not been queried yet.
                     self.ask(false);
@@ -331,7 +337,8 @@ impl Node {
         self.log.demand_snapshot();
         self.resume_after_switch(before);
         // If this member is still the Raft leader, it reinitializes its leader state.
-        (self.following.leader, self.following.term) = (None, 0);
+        self.following.leader = None;
+        self.following.term = 0;
     }
 }
 

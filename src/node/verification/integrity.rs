@@ -185,7 +185,8 @@ impl Quarantine {
         namespace: Namespace,
         membership: &Membership,
     ) {
-        let (digest, voters) = (namespace.digest().value, membership.voters());
+        let digest = namespace.digest().value;
+        let voters = membership.voters();
         self.phase = Phase::Verify(Box::new(Staged { index, digest, namespace, voters }));
     }
 

@@ -23,7 +23,8 @@ impl Wal {
                 self.discard();
                 let serial = self.manifest.next_serial;
                 self.manifest.next_serial += 1;
-                let (fs, store) = (&*self.fs, self.manifest.store);
+                let fs = &*self.fs;
+                let store = self.manifest.store;
                 let staging = Staging::begin(fs, &self.dir, store, *index, *term, serial)?;
                 self.staging = Some(staging);
                 Ok(())
@@ -38,7 +39,8 @@ impl Wal {
             SnapshotWrite::Finish { length, crc } => match &mut self.staging {
                 Some(staging) => {
                     self.staged = Some(staging.finish(&*self.fs, &self.dir, *length, *crc)?);
-                    (self.staging, self.snapshot_wanted) = (None, 0);
+                    self.staging = None;
+                    self.snapshot_wanted = 0;
                     Ok(())
                 }
                 None => Err(WalError::misuse("a snapshot `Finish` must follow a `Begin`")),
@@ -94,7 +96,8 @@ impl Wal {
             snapshot::verify(&*self.fs, &self.dir, self.manifest.store, &newest)?;
             self.forget_older_snapshots();
         }
-        let (mut before, last_index) = (self.manifest.clone(), self.last_index);
+        let mut before = self.manifest.clone();
+        let last_index = self.last_index;
         if reset_log {
             // The first batch of the new log carries over the hard state and the local record.
             let body = segment::body_bytes(&Write::default(), &self.carried);
@@ -109,12 +112,15 @@ impl Wal {
         }
         self.manifest.snapshots.insert(0, staged);
         if let Err(error) = self.write_manifest() {
-            (self.manifest, self.last_index) = (before, last_index);
+            self.manifest = before;
+            self.last_index = last_index;
             // If only the directory sync failed, the new manifest is already in place.
             self.staged_named |= error.is_of(&self.dir);
             return Err(error);
         }
-        (self.staged, self.staged_named, self.verified) = (None, false, false);
+        self.staged = None;
+        self.staged_named = false;
+        self.verified = false;
         if reset_log {
             self.compact_to = 0;
             self.drop_segments();
@@ -132,7 +138,8 @@ impl Wal {
 
     /// Drops the snapshots and segments that the current snapshot makes obsolete.
     fn shorten(&mut self) -> Result<(), WalError> {
-        let (before, forgotten) = (self.manifest.clone(), self.forgotten.len());
+        let before = self.manifest.clone();
+        let forgotten = self.forgotten.len();
         self.forget_older_snapshots();
         self.raise_first_segment();
         if self.manifest == before {
@@ -144,7 +151,8 @@ impl Wal {
                 // Roll back, and retry after the snapshot has been verified again.
                 self.manifest = before;
                 self.forgotten.truncate(forgotten);
-                (self.verified, self.rests) = (false, true);
+                self.verified = false;
+                self.rests = true;
             }
             Err(error) => return Err(error),
         }
@@ -195,7 +203,8 @@ impl Wal {
             let name = segment_name(segment.sequence);
             let wanted = self.sizing().wants_spare(segment.length, self.spares.len());
             let spare = self.spare_name();
-            let (from, to) = (self.dir.join(&name), self.dir.join(&spare));
+            let from = self.dir.join(&name);
+            let to = self.dir.join(&spare);
             // The rename need not be durable: recovery ignores segments before the first one.
             if wanted && self.fs.rename(&from, &to).is_ok() {
                 self.spares.push(Spare { name: spare, length: segment.length });

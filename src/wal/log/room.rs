@@ -33,7 +33,7 @@ impl Wal {
     pub(super) fn resume(&mut self, write: &Write) -> Result<Progress, WalError> {
         match self.interrupted.take() {
             None => Ok(Progress::default()),
-            Some(it) if it.write == *write => Ok(it.progress),
+            Some(interrupted) if interrupted.write == *write => Ok(interrupted.progress),
             Some(_) => {
                 Err(WalError::misuse("an interrupted write must be retried before any other write"))
             }
@@ -49,7 +49,7 @@ impl Wal {
     /// Returns `true` if a write is waiting for disk space. The file system may still report free
     /// space then, for example if a quota is exhausted.
     fn waits_for_space(&self) -> bool {
-        self.interrupted.as_ref().is_some_and(|it| it.lacks_space)
+        self.interrupted.as_ref().is_some_and(|interrupted| interrupted.lacks_space)
     }
 
     /// Reserves space for the next manifest, without which a spare segment is unusable on a full
@@ -85,7 +85,8 @@ impl Wal {
         if left.is_empty() || left.iter().any(needed) {
             return false;
         }
-        (progress.steps, progress.without_snapshot) = (write.snapshot.len(), true);
+        progress.steps = write.snapshot.len();
+        progress.without_snapshot = true;
         self.discard();
         true
     }

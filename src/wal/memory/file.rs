@@ -106,11 +106,12 @@ impl Node {
     /// Evicts clean pages, so that reads return only durable or dirty data.
     pub(super) fn drop_cached(&mut self) {
         let dirty: BTreeSet<u64> =
-            self.undo.iter().flat_map(|it| it.sector..it.sector + it.sectors).collect();
+            self.undo.iter().flat_map(|undo| undo.sector..undo.sector + undo.sectors).collect();
         for (sector, before) in std::mem::take(&mut self.lost) {
-            match dirty.contains(&sector) {
-                true => drop(self.lost.insert(sector, before)),
-                false => self.write_blocks(&before, sector * SECTOR),
+            if dirty.contains(&sector) {
+                self.lost.insert(sector, before);
+            } else {
+                self.write_blocks(&before, sector * SECTOR);
             }
         }
     }

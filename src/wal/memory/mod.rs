@@ -411,7 +411,7 @@ impl FsFile for MemoryFile {
 
 impl Drop for MemoryFile {
     fn drop(&mut self) {
-        if let (Some(path), Ok(mut disk)) = (self.lock.take(), self.disk()) {
+        if let Some((path, mut disk)) = self.lock.take().zip(self.disk().ok()) {
             disk.locked.remove(&path);
         }
     }

@@ -102,8 +102,8 @@ impl Identity {
     /// pinned each other, so they define the cluster. Waiting for the other founders could block
     /// forever, because they may have left since.
     fn adopt_pins(&mut self, told: &BTreeMap<NodeId, Incarnation>) {
-        for (&id, &told) in told.iter().filter(|it| *it.0 != self.id) {
-            let known = self.pins.get(&id).filter(|it| it.store == told.store);
+        for (&id, &told) in told.iter().filter(|&(&id, _)| id != self.id) {
+            let known = self.pins.get(&id).filter(|pin| pin.store == told.store);
             if known.is_none_or(|known| is_newer_or_same(*known, told)) {
                 self.pins.insert(id, told);
             }
@@ -205,7 +205,8 @@ impl Identity {
     /// Records the time at which the store joined its cluster, unless it is already set.
     pub(crate) fn set_member_since_ms(&mut self, wall_ms: u64) {
         if self.member_since_ms.is_none() && wall_ms > 0 {
-            (self.member_since_ms, self.changed) = (Some(wall_ms), true);
+            self.member_since_ms = Some(wall_ms);
+            self.changed = true;
         }
     }
 

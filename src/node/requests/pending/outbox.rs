@@ -285,7 +285,7 @@ impl PendingCommands {
     /// Records the frame in which sessionless commands were sent.
     pub(crate) fn sent_in(&mut self, frame: u64, plain: &[(usize, u64)]) {
         for (_, ticket) in plain {
-            if let Some(sent) = self.plain.get_mut(ticket).and_then(|it| it.sent.as_mut()) {
+            if let Some(sent) = self.plain.get_mut(ticket).and_then(|plain| plain.sent.as_mut()) {
                 sent.frame = frame;
             }
         }
@@ -303,7 +303,7 @@ impl PendingCommands {
     /// received.
     pub(crate) fn resend_all(&mut self) {
         self.resend.extend(&self.waiting);
-        let sent = self.plain.iter().filter(|(_, it)| it.sent.is_some());
+        let sent = self.plain.iter().filter(|(_, plain)| plain.sent.is_some());
         self.retransmits.extend(sent.map(|(&ticket, _)| ticket));
     }
 
@@ -315,8 +315,11 @@ impl PendingCommands {
             let Some(plain) = self.plain.get_mut(&ticket) else {
                 continue;
             };
-            if let Some(sent) = plain.sent.as_mut().filter(|it| it.term == term && it.frame > 0) {
-                (sent.tick, sent.repeats) = (self.tick, sent.repeats + 1);
+            if let Some(sent) =
+                plain.sent.as_mut().filter(|sent| sent.term == term && sent.frame > 0)
+            {
+                sent.tick = self.tick;
+                sent.repeats += 1;
                 frames.entry(sent.frame).or_default().push(plain.command.clone());
             }
         }

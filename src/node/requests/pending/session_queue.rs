@@ -92,8 +92,7 @@ impl SessionQueue {
 
     /// Returns the position for a read submitted now.
     pub(crate) fn position(&self) -> SessionPosition {
-        let (epoch, after_seq, answered) = (self.epoch, self.next_seq - 1, self.answered);
-        SessionPosition { epoch, after_seq, answered }
+        SessionPosition { epoch: self.epoch, after_seq: self.next_seq - 1, answered: self.answered }
     }
 
     /// Checks that a command has the next sequence number and fits into the reply window.
@@ -143,8 +142,12 @@ impl SessionQueue {
         }
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         let retry_after = config.tick_interval.saturating_mul(ticks);
-        let (what, max) = ("operations a second", rate.per_second.into());
-        Err(SubmitError::RateLimited { session, what, max, retry_after })
+        Err(SubmitError::RateLimited {
+            session,
+            what: "operations a second",
+            max: rate.per_second.into(),
+            retry_after,
+        })
     }
 
     /// Appends a validated command.
@@ -246,8 +249,8 @@ impl SessionQueue {
     /// Returns the tickets of the commands that have timed out, each once. The commands themselves
     /// stay in the sequence.
     pub(super) fn give_up(&mut self, tick: u64, ticks: u64) -> impl Iterator<Item = Ticket> + '_ {
-        let late = self.pending.iter_mut().take_while(move |it| tick - it.tick >= ticks);
-        late.filter(|it| it.times_out).filter_map(|it| it.ticket.take())
+        let late = self.pending.iter_mut().take_while(move |request| tick - request.tick >= ticks);
+        late.filter(|request| request.times_out).filter_map(|request| request.ticket.take())
     }
 
     /// Records a resend, and returns the commands in flight in order.
@@ -310,7 +313,7 @@ impl SessionQueue {
 
     /// Returns whether the last resend started at the oldest pending command.
     pub(super) fn is_repeated(&self) -> bool {
-        self.pending.front().is_none_or(|it| it.seq == self.repeated_from)
+        self.pending.front().is_none_or(|request| request.seq == self.repeated_from)
     }
 
     /// Records that the client has received all replies up to `acked`.
@@ -329,7 +332,7 @@ impl SessionQueue {
 
     /// Returns the sequence numbers of the pending commands.
     pub(super) fn unanswered(&self) -> Vec<u64> {
-        self.pending.iter().map(|it| it.seq).collect()
+        self.pending.iter().map(|request| request.seq).collect()
     }
 
     pub(super) fn into_commands(self) -> VecDeque<SessionCommand> {
