@@ -124,10 +124,10 @@ enum Output<'a> {
 impl<'a> Output<'a> {
     fn open(path: &'a Path) -> Result<Self, Failure> {
         if path == Path::new("-") {
-            return match io::stdout().is_terminal() {
-                true => Err(Failure::usage("a backup is binary: redirect it, or name a file")),
-                false => Ok(Self::Stdout),
-            };
+            if io::stdout().is_terminal() {
+                return Err(Failure::usage("a backup is binary: redirect it, or name a file"));
+            }
+            return Ok(Self::Stdout);
         }
         if path.symlink_metadata().is_ok() {
             return Err(Failure::failed(format!(
@@ -184,7 +184,7 @@ fn copy(image: &Image, out: &mut impl Write) -> io::Result<usize> {
 }
 
 fn directory_of(file: &Path) -> &Path {
-    file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// This is long enough for an election.

@@ -64,7 +64,11 @@ impl Cluster {
 
     /// Returns the addresses in `--connect`.
     pub(crate) fn addresses(&self) -> Vec<&str> {
-        self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect()
+        self.connect
+            .iter()
+            .map(|address| address.trim())
+            .filter(|address| !address.is_empty())
+            .collect()
     }
 
     /// Returns the builder of a client that connects to `addresses` with these credentials.
@@ -105,7 +109,8 @@ impl Cluster {
             let certificates = Certificates::from_files(certificate, key, authorities);
             let certificates = certificates.map_err(Failure::usage)?;
             let certificates = MemberCertificates::new(certificates, cluster);
-            let certificates = certificates.map(|it| it.accept_hosts(&self.member_hosts));
+            let certificates =
+                certificates.map(|certificates| certificates.accept_hosts(&self.member_hosts));
             connect = connect.tls(certificates.map_err(Failure::usage)?);
         }
         #[cfg(not(feature = "tls"))]

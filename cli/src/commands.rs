@@ -63,8 +63,8 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<ExitCode, Failure> {
         match self {
-            Self::Status(it) => it.run(cluster)?,
-            Self::Health(it) => it.run(cluster)?,
+            Self::Status(command) => command.run(cluster)?,
+            Self::Health(command) => command.run(cluster)?,
             Self::Jobs(command) => command.run(cluster)?,
             Self::Ui(command) => command.run(cluster)?,
             Self::Du(command) => command.run(cluster)?,
@@ -73,19 +73,19 @@ impl Command {
             Self::Drain(command) => command.run(cluster)?,
             Self::Undrain(command) => command.run(cluster)?,
             Self::Schedule(command) => command.run(cluster)?,
-            Self::Members(it) => it.run(cluster)?,
-            Self::TransferLeader(it) => it.run(cluster)?,
-            Self::Get(it) => it.run(cluster)?,
-            Self::Set(it) => it.run(cluster)?,
-            Self::Ls(it) => it.run(cluster)?,
-            Self::Rm(it) => it.run(cluster)?,
-            Self::Watch(it) => it.run(cluster)?,
+            Self::Members(command) => command.run(cluster)?,
+            Self::TransferLeader(command) => command.run(cluster)?,
+            Self::Get(command) => command.run(cluster)?,
+            Self::Set(command) => command.run(cluster)?,
+            Self::Ls(command) => command.run(cluster)?,
+            Self::Rm(command) => command.run(cluster)?,
+            Self::Watch(command) => command.run(cluster)?,
             Self::Job(command) => return command.run(cluster),
-            Self::Inspect(it) => it.run(cluster)?,
-            Self::Backup(it) => it.run(cluster)?,
-            Self::Restore(it) => it.run()?,
-            Self::Rescue(it) => it.run()?,
-            Self::Completions(it) => it.run()?,
+            Self::Inspect(command) => command.run(cluster)?,
+            Self::Backup(command) => command.run(cluster)?,
+            Self::Restore(command) => command.run()?,
+            Self::Rescue(command) => command.run()?,
+            Self::Completions(command) => command.run()?,
         }
         Ok(ExitCode::SUCCESS)
     }

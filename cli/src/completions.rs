@@ -18,7 +18,7 @@ impl Completions {
         let mut visible = clap::Command::new("quorate")
             .version(env!("CARGO_PKG_VERSION"))
             .args(all.get_arguments().cloned())
-            .subcommands(all.get_subcommands().filter(|it| !it.is_hide_set()).cloned());
+            .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()).cloned());
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut visible, "quorate", &mut script);
         print::data(&script)

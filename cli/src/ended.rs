@@ -70,9 +70,9 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match &error {
-            it if it.outcome_unknown() => 4,
+            error if error.outcome_unknown() => 4,
             Error::Submit(SubmitError::Unreachable { .. }) => 5,
-            it if matches!(it.op(), Some(OpError::NoNode { .. })) => 3,
+            error if matches!(error.op(), Some(OpError::NoNode { .. })) => 3,
             _ => 1,
         };
         Self { code, why: error.to_string() }

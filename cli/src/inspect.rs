@@ -54,7 +54,9 @@ impl Inspect {
             return Ok(());
         }
         for entry in &restored.entries {
-            let (index, term, bytes) = (entry.index, entry.term, entry.data.len());
+            let index = entry.index;
+            let term = entry.term;
+            let bytes = entry.data.len();
             print::say(&if cluster.json {
                 print::json(&json!({ "index": index, "term": term, "bytes": bytes }))
             } else {
@@ -112,8 +114,10 @@ fn lock(dir: &Path) -> Result<Option<File>, Failure> {
 
 /// Opens an in-memory copy of the store, because opening a store writes to it.
 fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
-    let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("1 is a valid id"));
-    let (files, copy) = (read(dir)?, Path::new("/store"));
+    let mut cluster = ClusterId::named("");
+    let mut node = NodeId::new(1).expect("1 is a valid id");
+    let files = read(dir)?;
+    let copy = Path::new("/store");
     loop {
         let fs = MemoryFs::new();
         fs.create_dir(copy).map_err(Failure::failed)?;
@@ -133,10 +137,11 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
 fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     // The lock file contains the watermark, which is needed to detect a destroyed tail.
     let is_needed = |name: &&str| is_store_file(name) || *name == LOCK;
-    let (mut files, mut is_store) = (Vec::new(), false);
+    let mut files = Vec::new();
+    let mut is_store = false;
     for entry in std::fs::read_dir(dir).map_err(|error| Failure::io(dir, error))? {
         let path = entry.map_err(|error| Failure::io(dir, error))?.path();
-        if let Some(name) = path.file_name().and_then(|it| it.to_str()).filter(is_needed) {
+        if let Some(name) = path.file_name().and_then(|name| name.to_str()).filter(is_needed) {
             is_store |= name == MANIFEST;
             let bytes = platform::file::when_unused(|| std::fs::read(&path))
                 .map_err(|error| Failure::io(&path, error))?;
@@ -146,10 +151,12 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     if is_store {
         return Ok(files);
     }
-    let (dir, below) = (dir.display(), dir.join("quorate"));
-    Err(Failure::failed(match below.join(MANIFEST).exists() {
-        true => format!("{dir}: no store found, but there is one in {}", below.display()),
-        false => format!("{dir}: no store found ({MANIFEST} is missing)"),
+    let below = dir.join("quorate");
+    let dir = dir.display();
+    Err(Failure::failed(if below.join(MANIFEST).exists() {
+        format!("{dir}: no store found, but there is one in {}", below.display())
+    } else {
+        format!("{dir}: no store found ({MANIFEST} is missing)")
     }))
 }
 
@@ -187,13 +194,15 @@ fn facts(
         facts.push(("committed", state.commit.to_string()));
     }
     if let Some(snapshot) = &restored.snapshot {
-        let bytes: usize = snapshot.chunks.iter().map(|it| it.len()).sum();
-        let (index, term) = (snapshot.index, snapshot.term);
+        let bytes: usize = snapshot.chunks.iter().map(|chunk| chunk.len()).sum();
+        let index = snapshot.index;
+        let term = snapshot.term;
         facts.push(("snapshot", format!("{bytes} bytes, up to entry {index} of term {term}")));
     }
-    let verdict = match restored.tail_cut {
-        true => "the last batch is damaged: the member catches up before it votes",
-        false => WHOLE,
+    let verdict = if restored.tail_cut {
+        "the last batch is damaged: the member catches up before it votes"
+    } else {
+        WHOLE
     };
     facts.push(("state", verdict.to_owned()));
     facts

@@ -78,9 +78,9 @@ fn main() -> ExitCode {
 fn run() -> Result<ExitCode, Failure> {
     let Arguments { cluster, command } = parse()?;
     match command {
-        Command::Common(it) => return it.run(&cluster),
-        Command::Serve(it) => it.run(&cluster)?,
-        Command::Import(it) => it.run(&cluster)?,
+        Command::Common(command) => return command.run(&cluster),
+        Command::Serve(serve) => serve.run(&cluster)?,
+        Command::Import(import) => import.run(&cluster)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -89,8 +89,8 @@ fn run() -> Result<ExitCode, Failure> {
 fn parse() -> Result<Arguments, Failure> {
     let mut words: Vec<OsString> = env::args_os().collect();
     let mut arguments = parse_words(&words);
-    if matches!(&arguments.command, Command::Serve(it) if !it.after_separator.is_empty()) {
-        words.retain(|it| it != "--");
+    if matches!(&arguments.command, Command::Serve(serve) if !serve.after_separator.is_empty()) {
+        words.retain(|word| word != "--");
         arguments = parse_words(&words);
     }
     let Some(file) = arguments.cluster.config.as_deref() else { return Ok(arguments) };
@@ -100,7 +100,7 @@ fn parse() -> Result<Arguments, Failure> {
     }
     let mut command = Arguments::command();
     for (name, value) in properties::read(file)? {
-        let known = command.get_arguments().any(|it| it.get_long() == Some(&name));
+        let known = command.get_arguments().any(|argument| argument.get_long() == Some(&name));
         if !known || name == "config" {
             return Err(Failure::in_file(file, format!("unknown option `{name}`")));
         }

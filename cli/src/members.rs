@@ -83,9 +83,9 @@ impl Members {
         let client = cluster.client()?;
         match &self.change {
             None => list(&client, cluster),
-            Some(Change::Add(it)) => it.run(&client),
-            Some(Change::Promote(it)) => it.run(&client),
-            Some(Change::Remove(it)) => it.run(&client),
+            Some(Change::Add(add)) => add.run(&client),
+            Some(Change::Promote(promote)) => promote.run(&client),
+            Some(Change::Remove(remove)) => remove.run(&client),
         }
     }
 }
@@ -137,7 +137,7 @@ impl Add {
     fn run(&self, client: &Client) -> Result<(), Failure> {
         let id = self.id;
         let member = status::current(client, TIMEOUT)?.members.get(&id).copied();
-        if member.is_some_and(|it| it.voter) {
+        if member.is_some_and(|member| member.voter) {
             // A restored cluster adds and promotes its configured servers by itself.
             if self.address.is_none() {
                 print::note(format_args!("member {id} is already a voter"));
@@ -183,7 +183,9 @@ impl Add {
         let own = format!("server.{}=", self.id);
         let old = String::from_utf8_lossy(&data);
         let mut text = String::new();
-        for line in old.lines().filter(|it| it.starts_with("server.") && !it.starts_with(&own)) {
+        for line in
+            old.lines().filter(|line| line.starts_with("server.") && !line.starts_with(&own))
+        {
             if line.contains(&format!("={address}:")) {
                 return Err(Failure::failed(format!(
                     "{address} is the address of another member ({line}): remove that one first"
@@ -191,7 +193,8 @@ impl Add {
             }
             text += &format!("{line}\n");
         }
-        let client_address = self.client.as_ref().map(|it| format!(";{it}")).unwrap_or_default();
+        let client_address =
+            self.client.as_ref().map(|address| format!(";{address}")).unwrap_or_default();
         let version = client.status().wait()?.zxid.as_u64();
         text += &format!("{own}{address}:0:observer{client_address}\nversion={version:x}");
         Ok(Some((text, stat.version)))
@@ -217,7 +220,9 @@ impl Remove {
         let id = self.id;
         let status = status::current(client, TIMEOUT)?;
         is_voter(&status, id)?;
-        if status.leader == Some(id) && status.members.values().filter(|it| it.voter).count() > 1 {
+        if status.leader == Some(id)
+            && status.members.values().filter(|member| member.voter).count() > 1
+        {
             transfer(client, successor(&status)?)?;
         }
         let remove = || if self.force { client.force_remove(id) } else { client.remove(id) }.wait();
@@ -314,11 +319,11 @@ fn change_failure(error: Error) -> Failure {
 /// Parses an address that is valid in a line of `/zookeeper/config`.
 fn address(text: &str) -> Result<String, String> {
     let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
-        let bracketed = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let symbols = if bracketed.is_some() { "-_.:%" } else { "-_." };
         let name = bracketed.unwrap_or(host);
         !name.is_empty()
-            && name.chars().all(|it| it.is_ascii_alphanumeric() || symbols.contains(it))
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
             && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
     is_valid

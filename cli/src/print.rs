@@ -71,10 +71,10 @@ fn check_write(result: io::Result<()>) -> Result<(), Failure> {
 
 /// Prints a table with aligned columns. The last column is not padded.
 pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
-    let heads: Vec<String> = heads.iter().map(|it| (*it).to_owned()).collect();
+    let heads: Vec<String> = heads.iter().map(|head| (*head).to_owned()).collect();
     let widths = (0..heads.len()).map(|column| {
         let cells = rows.iter().chain([&heads]).filter_map(|row| row.get(column));
-        cells.map(|it| it.chars().count()).max().unwrap_or(0)
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     });
     let widths: Vec<usize> = widths.collect();
     for row in [&heads].into_iter().chain(rows) {

@@ -30,10 +30,10 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
     let is_comment = |number: usize| comments.get(number.saturating_sub(1)) == Some(&true);
     let mut found = Vec::new();
     for line in PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8) {
-        match line.map(|it| it.consume_content()) {
+        match line.map(|line| line.consume_content()) {
             Ok(LineContent::KVPair(name, value)) => {
                 let value = value.trim();
-                let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+                let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
                 found.push((name.trim().to_owned(), quoted.unwrap_or(value).to_owned()));
             }
             Ok(LineContent::Comment(_)) => {}

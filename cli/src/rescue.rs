@@ -28,7 +28,7 @@ impl Rescue {
     /// Submits the request, and waits for its outcome.
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let dir = directory(&self.data)?;
-        let words = self.lost.iter().flat_map(|it| it.split_whitespace());
+        let words = self.lost.iter().flat_map(|list| list.split_whitespace());
         let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
         let request = lost.into_iter().collect::<Vec<_>>().join(" ");
         let result = dir.join("RESCUE.result");

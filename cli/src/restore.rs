@@ -66,7 +66,7 @@ impl Restore {
 
     fn check_directory(&self) -> Result<(), Failure> {
         let dir = self.data.display();
-        if ["myid", "version-2", STORE_DIR].iter().any(|it| self.data.join(it).exists()) {
+        if ["myid", "version-2", STORE_DIR].iter().any(|name| self.data.join(name).exists()) {
             return Err(Failure::failed(format!(
                 "{dir} is not empty: if it is the dataDir of a zoo.cfg, use --data {}",
                 self.data.join(STORE_DIR).display()

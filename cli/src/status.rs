@@ -31,7 +31,7 @@ impl Status {
             );
         }
         let troubles = troubles(status);
-        let voters = status.members.values().filter(|it| it.voter).count();
+        let voters = status.members.values().filter(|member| member.voter).count();
         let predecessors: Vec<_> = status.predecessors.iter().map(ToString::to_string).collect();
         if cluster.json {
             let configured: Vec<_> = status.configured.iter().map(ToString::to_string).collect();
@@ -47,7 +47,7 @@ impl Status {
                 "zxid_text": status.zxid.as_u64().to_string(),
                 "lineage": status.lineage.to_string(),
                 "predecessors": predecessors,
-                "configured": status.configured.iter().map(|it| it.as_u64()).collect::<Vec<_>>(),
+                "configured": status.configured.iter().map(|id| id.as_u64()).collect::<Vec<_>>(),
                 "configured_text": configured,
                 "release": status.release.to_string(),
                 "members": status.members.len(),
@@ -91,9 +91,9 @@ impl Status {
                 print::say(&format!("{:<14}{}", "", print::line(&reason)))?;
             }
         }
-        troubles
-            .iter()
-            .try_for_each(|it| print::say(&format!("{:<12}{}", "trouble", print::line(it))))
+        troubles.iter().try_for_each(|trouble| {
+            print::say(&format!("{:<12}{}", "trouble", print::line(trouble)))
+        })
     }
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
 /// Returns the problems that need an operator's attention.
 pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     let mut troubles = Vec::new();
-    troubles.extend(status.waiting.as_ref().map(|it| it.to_string()));
+    troubles.extend(status.waiting.as_ref().map(|waiting| waiting.to_string()));
     if status.leader.is_none() {
         troubles.push("no leader: nothing can be written".to_owned());
     }
@@ -138,16 +138,18 @@ pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     {
         troubles.push(cause.to_string());
     }
-    let silent = status.peers.iter().filter(|(id, it)| {
+    let silent = status.peers.iter().filter(|(id, peer)| {
         let is_member = status.members.contains_key(id);
-        is_member && !it.connected
+        is_member && !peer.connected
     });
-    troubles
-        .extend(silent.map(|(id, it)| format!("member {id} does not answer at {}", it.address)));
+    troubles.extend(
+        silent.map(|(id, peer)| format!("member {id} does not answer at {}", peer.address)),
+    );
     let voters = status.members.iter().filter(|(_, member)| member.voter);
     let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
     if status.belongs && !status.configured.is_empty() && status.configured != voters {
-        let (voters, configured) = (list(&voters), list(&status.configured));
+        let voters = list(&voters);
+        let configured = list(&status.configured);
         troubles.push(format!(
             "the voters ({voters}) differ from the configured ones ({configured}): correct the \
              configuration, or change the membership"
@@ -161,18 +163,21 @@ pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     if !status.full_disks.is_empty() {
         troubles.push(format!("the disks of these members are full: {}", list(&status.full_disks)));
     }
-    if let Some(it) = &status.divergence {
-        troubles.push(format!("the states of members differed: {it:?}"));
+    if let Some(divergence) = &status.divergence {
+        troubles.push(format!("the states of members differed: {divergence:?}"));
     }
-    if let Some(upgrade) = status.upgrade.as_ref().filter(|it| !it.held_back_by.is_empty()) {
-        let (to, by) = (upgrade.to, list(&upgrade.held_back_by));
+    if let Some(upgrade) =
+        status.upgrade.as_ref().filter(|upgrade| !upgrade.held_back_by.is_empty())
+    {
+        let to = upgrade.to;
+        let by = list(&upgrade.held_back_by);
         troubles.push(format!("release {to} waits for these members to run it: {by}"));
     }
     troubles
 }
 
 pub(crate) fn list(members: &BTreeSet<NodeId>) -> String {
-    members.iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
+    members.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// `--json` has all that the members remember.

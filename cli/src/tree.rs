@@ -35,7 +35,8 @@ impl Get {
         if !cluster.json {
             return print::data(&data);
         }
-        let (path, value) = (self.path.as_str(), print::json_data(&data));
+        let path = self.path.as_str();
+        let value = print::json_data(&data);
         let line = json!({ "path": path, "data": value, "stat": print::json_stat(&stat) });
         print::say(&print::json(&line))
     }
@@ -134,9 +135,10 @@ impl List {
                 None => break,
             }
         }
-        match self.long && !cluster.json {
-            true => print::table(&["VERSION", "BYTES", "CHILDREN", "KIND", "NAME"], &rows),
-            false => Ok(()),
+        if self.long && !cluster.json {
+            print::table(&["VERSION", "BYTES", "CHILDREN", "KIND", "NAME"], &rows)
+        } else {
+            Ok(())
         }
     }
 }

@@ -30,9 +30,10 @@ impl Watch {
     /// Prints every change until the process is stopped, and warns if any were missed.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
-        let filter = match self.recursive {
-            true => Filter::Subtree(self.path.clone()),
-            false => Filter::Node(self.path.clone()),
+        let filter = if self.recursive {
+            Filter::Subtree(self.path.clone())
+        } else {
+            Filter::Node(self.path.clone())
         };
         let mut watch = node::Watch::of(filter, BUFFER);
         watch.detail = Detail::After;
@@ -59,7 +60,7 @@ impl Watch {
 
 fn print_changes(changes: &Changes, json: bool) -> Result<(), Failure> {
     for event in &changes.events {
-        let data = event.after.as_deref().map(|it| &it.data[..]);
+        let data = event.after.as_deref().map(|content| &content.data[..]);
         let kind = kind(event.kind);
         print::say(&if json {
             print::json(&json!({

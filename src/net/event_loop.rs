@@ -256,10 +256,14 @@ impl LoopHandle {
         };
         let service = make(registration)?;
         pending.taken |= 1 << number;
-        let (is_due, due_at) = (true, Instant::now());
         pending.waiting.push((
             slot,
-            ServiceEntry { service, service_waker: service_waker.clone(), is_due, due_at },
+            ServiceEntry {
+                service,
+                service_waker: service_waker.clone(),
+                is_due: true,
+                due_at: Instant::now(),
+            },
         ));
         drop(pending);
         self.wake();

@@ -228,7 +228,8 @@ impl Builder {
         mut holds: impl FnMut(&Cluster) -> Result<(), String> + 'static,
     ) -> Self {
         let name = name.to_owned();
-        let holds = Box::new(move |it: &Cluster| holds(it).map_err(|why| (name.clone(), why)));
+        let holds =
+            Box::new(move |cluster: &Cluster| holds(cluster).map_err(|why| (name.clone(), why)));
         self.invariants.push(Invariant { holds });
         self
     }
@@ -239,7 +240,7 @@ impl Builder {
         mut hold: impl FnMut(&Cluster) -> Result<(), (&'static str, String)> + 'static,
     ) -> Self {
         let named = |(name, why): (&str, String)| (name.to_owned(), why);
-        let holds = Box::new(move |it: &Cluster| hold(it).map_err(named));
+        let holds = Box::new(move |cluster: &Cluster| hold(cluster).map_err(named));
         self.invariants.push(Invariant { holds });
         self
     }

@@ -79,16 +79,16 @@ impl Cluster {
         if steps.is_empty() {
             return false;
         }
-        let (until, next) = (self.now + JOB_MAX, self.now);
         let rng = Rng::new(draw);
-        self.operator.job = Some(Job { steps, rng, until, next, asked: None });
+        self.operator.job =
+            Some(Job { steps, rng, until: self.now + JOB_MAX, next: self.now, asked: None });
         true
     }
 
     /// Chooses a member to remove, such that the non-victims remain a majority.
     fn leaver(&self, status: &Status, draw: u64) -> Option<NodeId> {
         let voters: Vec<NodeId> =
-            status.members.iter().filter(|(_, it)| it.voter).map(|(id, _)| *id).collect();
+            status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id).collect();
         let dead = voters.iter().find(|id| self.is_dead(**id).is_some());
         let drawn = voters.get((draw % voters.len().max(1) as u64) as usize);
         let leaver = *dead.or(drawn)?;
@@ -174,7 +174,8 @@ impl Step {
             Self::Add(id) => client.add_learner(id),
             Self::Promote(id) => client.promote(id),
             Self::Remove(id) | Self::Demote(id) if id == status.id => {
-                let others = status.members.iter().filter(|(other, it)| **other != id && it.voter);
+                let others =
+                    status.members.iter().filter(|(other, member)| **other != id && member.voter);
                 match others.map(|(other, _)| *other).next_back() {
                     Some(other) => client.transfer_leader(other),
                     None => client.remove(id),

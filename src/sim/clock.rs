@@ -26,15 +26,22 @@ pub(super) struct LocalClock {
 impl LocalClock {
     /// Creates a clock that starts at zero.
     pub(super) fn start(now: Duration) -> Self {
-        let (set_at, set_to) = (now, Duration::ZERO);
         let shown_wall_ms = Arc::new(AtomicU64::new(WALL_MS as u64 + now.as_millis() as u64));
-        Self { shown: Arc::default(), shown_wall_ms, set_at, set_to, drift_ppm: 0, wall_skew_ms: 0 }
+        Self {
+            shown: Arc::default(),
+            shown_wall_ms,
+            set_at: now,
+            set_to: Duration::ZERO,
+            drift_ppm: 0,
+            wall_skew_ms: 0,
+        }
     }
 
     /// Resets the monotonic clock to zero, as on a restart.
     pub(super) fn restart(&mut self, now: Duration) {
         self.shown = Arc::default();
-        (self.set_at, self.set_to) = (now, Duration::ZERO);
+        self.set_at = now;
+        self.set_to = Duration::ZERO;
     }
 
     pub(super) fn handle(&self) -> Clock {
@@ -83,12 +90,16 @@ impl LocalClock {
     }
 
     pub(super) fn set_drift(&mut self, now: Duration, ppm: i64) {
-        (self.set_at, self.set_to) = (now, self.at(now));
+        // `at` reads `set_at`, so that changes last.
+        self.set_to = self.at(now);
+        self.set_at = now;
         self.drift_ppm = ppm;
     }
 
     pub(super) fn jump(&mut self, now: Duration, by: Duration) {
-        (self.set_at, self.set_to) = (now, self.at(now) + by);
+        // `at` reads `set_at`, so that changes last.
+        self.set_to = self.at(now) + by;
+        self.set_at = now;
     }
 
     pub(super) fn set_wall_skew(&mut self, ms: i64) {

@@ -21,15 +21,16 @@ pub(super) struct Connections {
 impl Connections {
     /// Handles the start or end of a process, and closes its previous connections.
     pub(super) fn restarted(&mut self, now: Duration, node: NodeId, runs: bool) {
-        match runs {
-            true => self.listening.insert(node),
-            false => self.listening.remove(&node),
-        };
+        if runs {
+            self.listening.insert(node);
+        } else {
+            self.listening.remove(&node);
+        }
         let ended = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
         let broken: Vec<_> = self.open.iter().copied().filter(ended).collect();
         self.open.retain(|link| !ended(link));
         self.redialed.retain(|(from, _), _| *from != node);
-        broken.into_iter().filter(|(from, _)| *from != node).for_each(|it| self.broke(now, it));
+        broken.into_iter().filter(|(from, _)| *from != node).for_each(|link| self.broke(now, link));
     }
 
     /// Closes a connection, and schedules a reconnect.

@@ -161,7 +161,8 @@ impl Disk {
     /// Sets the latency of reads and writes, and of syncs. Zero means a healthy disk.
     pub(super) fn slow_down(&self, io_time: Duration, sync_time: Duration) {
         let mut control = self.control.lock();
-        (control.io_time, control.sync_time) = (io_time, sync_time);
+        control.io_time = io_time;
+        control.sync_time = sync_time;
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -181,7 +182,9 @@ impl Disk {
         }
         let mut control = self.control.lock();
         control.armed.retain(|event| goes_on(event.id.kind));
-        (control.fuse, control.dark, control.busy) = (0, None, Duration::ZERO);
+        control.fuse = 0;
+        control.dark = None;
+        control.busy = Duration::ZERO;
     }
 
     /// Ends all faults.
@@ -203,7 +206,8 @@ impl Disk {
             if length == 0 {
                 return Ok(false);
             }
-            let (at, mut byte) = (rng.below(length), [0]);
+            let at = rng.below(length);
+            let mut byte = [0];
             file.read_at(&mut byte, at)?;
             byte[0] ^= 1 << rng.below(8);
             file.write_at(&byte, at)?;

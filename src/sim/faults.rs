@@ -265,8 +265,8 @@ impl Faults {
         let mut rng = Rng::stream(seed, SWARM);
         let share = 100_000 + rng.below(700_000) as u32;
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
-            let (taken, mean) =
-                (rng.chance(share), rng.between(Duration::from_secs(4), Duration::from_secs(60)));
+            let taken = rng.chance(share);
+            let mean = rng.between(Duration::from_secs(4), Duration::from_secs(60));
             // Destructive faults are rare, or they would dominate the runs.
             let taken = taken && (!kind.is_destructive() || rng.chance(300_000));
             if taken && !drawn.means.contains_key(&kind) {
@@ -388,7 +388,8 @@ impl Schedule {
         if stream.next.at > now {
             return None;
         }
-        let (at, number) = (stream.next.at, stream.next.id.number + 1);
+        let at = stream.next.at;
+        let number = stream.next.id.number + 1;
         let measures = (stream.mean, self.outage_max);
         let next = draw(stream.kind, number, at, measures, &mut stream.rng);
         Some(std::mem::replace(&mut stream.next, next))

@@ -43,7 +43,8 @@ impl Cluster {
         let Some(since) = self.now.checked_sub(self.grace) else {
             return;
         };
-        while let Some(event) = self.schedule.as_mut().and_then(|it: &mut Schedule| it.take(since))
+        while let Some(event) =
+            self.schedule.as_mut().and_then(|schedule: &mut Schedule| schedule.take(since))
         {
             if self.plan.takes(event.id) && !(self.is_confined && affects_all(event.id.kind)) {
                 let event = FaultEvent { at: self.now, ..event };
@@ -138,7 +139,8 @@ impl Cluster {
 
     /// Arms a fault that triggers on a later disk operation.
     fn disturb_disk(&mut self, event: &FaultEvent, at: usize, rng: &mut Rng) {
-        let (id, disk) = (self.machines[at].id, &self.machines[at].disk);
+        let id = self.machines[at].id;
+        let disk = &self.machines[at].disk;
         match event.id.kind {
             FaultKind::PowerLoss => return disk.burn(event, 1 + rng.below(60)),
             FaultKind::SlowDisk => {
@@ -243,7 +245,8 @@ impl Cluster {
                 let image = machine.disk.image();
                 match machine.image.replace(image) {
                     Some(earlier) => {
-                        (machine.destroyed, machine.wiped) = (true, false);
+                        machine.destroyed = true;
+                        machine.wiped = false;
                         machine.replace_disk(earlier);
                     }
                     None => {
@@ -262,7 +265,8 @@ impl Cluster {
         let Some(opened) = self.node(id) else {
             return false;
         };
-        let alive = |it: &&Machine| it.id != id && !matches!(it.state, State::Dead(_));
+        let alive =
+            |machine: &&Machine| machine.id != id && !matches!(machine.state, State::Dead(_));
         let mut others = self.machines.iter().filter(alive);
         others.all(|other| other.node().is_some_and(|other| other.has_pinned(opened)))
     }
@@ -273,12 +277,9 @@ impl Cluster {
             return false;
         };
         let beyond = rng.below(2);
-        let address = self.machine(from).and_then(Machine::address);
-        let (Some(sender), Some(receiver), Some(address)) =
-            (self.node(from), self.node(to), address)
-        else {
-            return false;
-        };
+        let Some(address) = self.machine(from).and_then(Machine::address) else { return false };
+        let Some(sender) = self.node(from) else { return false };
+        let Some(receiver) = self.node(to) else { return false };
         let forged = sender.forge(receiver.id(), receiver.basic_status().last_index + beyond);
         let now = self.now;
         let process = self.machine_mut(to).and_then(Machine::process_mut).expect("it has a node");
@@ -289,7 +290,8 @@ impl Cluster {
 
     /// Corrupts a member's memory, once per run, and only if two other members can outvote it.
     fn rot_memory(&mut self, rng: &mut Rng) -> bool {
-        let (few, victim) = (self.machines.len() < 3, rng.pick(&self.victims));
+        let few = self.machines.len() < 3;
+        let victim = rng.pick(&self.victims);
         let destroyed = victim.is_none_or(|id| self.is_destroyed(id));
         if few || destroyed || self.counts.contains_key(&FaultKind::MemoryRot) {
             return false;
@@ -313,7 +315,9 @@ impl Cluster {
             Undo::Machine(node) => self.repair(fault, node),
             Undo::Image(event, node, image) => {
                 let until = self.now + PUT_BACK;
-                if let Some(machine) = self.machine_mut(node).filter(|it| it.process().is_some()) {
+                if let Some(machine) =
+                    self.machine_mut(node).filter(|machine| machine.process().is_some())
+                {
                     machine.destroyed = true;
                     machine.state = State::Down(until);
                     machine.disk.crash(None);
@@ -335,7 +339,8 @@ impl Cluster {
     }
 
     fn repair(&mut self, fault: FaultId, node: NodeId) {
-        let (now, goes_on) = (self.now, self.goes_on(fault.kind, Some(node)));
+        let now = self.now;
+        let goes_on = self.goes_on(fault.kind, Some(node));
         let Some(machine) = self.machine_mut(node) else {
             return;
         };
@@ -363,7 +368,8 @@ impl Cluster {
 
     /// Handles a power failure in the middle of a turn.
     pub(super) fn power_off(&mut self, at: usize) {
-        let (now, machine) = (self.now, &mut self.machines[at]);
+        let now = self.now;
+        let machine = &mut self.machines[at];
         let Some(event) = machine.disk.power_loss() else {
             return;
         };
@@ -379,7 +385,8 @@ impl Cluster {
     }
 
     fn worsen(&mut self, kind: FaultKind, rng: &mut Rng) {
-        let (conditions, strengths) = (&mut self.network.conditions, &self.strengths);
+        let conditions = &mut self.network.conditions;
+        let strengths = &self.strengths;
         let mut ppm = |range: &RangeInclusive<u32>| {
             range.start() + rng.below(u64::from(range.end() - range.start())) as u32
         };
@@ -436,7 +443,8 @@ impl Cluster {
 
     fn link(&self, rng: &mut Rng) -> Option<(NodeId, NodeId)> {
         let ids = self.present();
-        let (from, to) = (rng.pick(&ids)?, rng.pick(&ids)?);
+        let from = rng.pick(&ids)?;
+        let to = rng.pick(&ids)?;
         (from != to && (self.is_target(from) || self.is_target(to))).then_some((from, to))
     }
 

@@ -62,7 +62,8 @@ impl Cluster {
 
     pub(super) fn stop(&mut self, node: NodeId, power: Option<Keep>, down: Duration) {
         let until = self.now + down;
-        if let Some(machine) = self.machine_mut(node).filter(|it| it.process().is_some()) {
+        if let Some(machine) = self.machine_mut(node).filter(|machine| machine.process().is_some())
+        {
             machine.state = State::Down(until);
             machine.lost_power = power.is_some();
             machine.is_torn |= power.is_some();
@@ -111,7 +112,8 @@ impl Cluster {
 
     pub(super) fn suspend(&mut self, node: NodeId, time: Duration) {
         let until = self.now + time;
-        if let Some(machine) = self.machine_mut(node).filter(|it| it.process().is_some()) {
+        if let Some(machine) = self.machine_mut(node).filter(|machine| machine.process().is_some())
+        {
             machine.paused_until = until.max(machine.paused_until);
         }
     }

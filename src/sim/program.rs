@@ -98,7 +98,8 @@ impl fmt::Debug for Program {
 /// This is intended for a [`Program`], which is polled continually. On another executor it
 /// busy-waits.
 pub fn sleep(client: &Client, time: Duration) -> impl Future<Output = ()> + use<> {
-    let (clock, until) = (client.clone(), client.now().saturating_add(time));
+    let clock = client.clone();
+    let until = client.now().saturating_add(time);
     std::future::poll_fn(move |cx| {
         if clock.now() >= until {
             return Poll::Ready(());

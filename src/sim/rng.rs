@@ -55,7 +55,8 @@ impl Rng {
 
     /// Returns a number with a magnitude in `range` and a random sign.
     pub(super) fn either_way(&mut self, range: &RangeInclusive<u64>) -> i64 {
-        let (least, span) = (*range.start() as i64, range.end().saturating_sub(*range.start()));
+        let least = *range.start() as i64;
+        let span = range.end().saturating_sub(*range.start());
         match self.below(2 * span + 1) as i64 - span as i64 {
             0 if self.chance(500_000) => -least,
             beyond @ 0.. => least + beyond,

@@ -194,9 +194,10 @@ pub fn shrink(
     mut run: impl FnMut(&Plan) -> Result<(), Violation>,
 ) -> Violation {
     let mut smallest = violation;
-    let (mut parts, mut runs) = (2, 0);
+    let mut parts = 2;
+    let mut runs = 0;
     loop {
-        let faults: Vec<FaultId> = smallest.faults.iter().map(|it| it.id).collect();
+        let faults: Vec<FaultId> = smallest.faults.iter().map(|fault| fault.id).collect();
         let size = faults.len().div_ceil(parts).max(1);
         let mut found = None;
         for start in (0..faults.len()).step_by(size) {
@@ -207,7 +208,7 @@ pub fn shrink(
             let end = (start + size).min(faults.len());
             let left = faults[..start].iter().chain(&faults[end..]).copied();
             let again = breaks(&mut run, &smallest.plan.only(left), &smallest.check);
-            found = again.filter(|it| it.faults.len() < faults.len());
+            found = again.filter(|failure| failure.faults.len() < faults.len());
             if found.is_some() {
                 break;
             }
@@ -231,7 +232,7 @@ fn breaks(
     check: &str,
 ) -> Option<Violation> {
     let result = panic::catch_unwind(AssertUnwindSafe(|| attempt(run, plan)));
-    result.ok()?.err().filter(|it| it.check == check)
+    result.ok()?.err().filter(|failure| failure.check == check)
 }
 
 /// Runs `plan`, and prints it if the run panics.

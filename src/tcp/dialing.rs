@@ -71,7 +71,8 @@ impl OutboundHandshake {
                 return Ok(None);
             }
             if let Some(&challenge) = answer.first_chunk() {
-                let (hello, proof) = (self.hello, secret.prove(&self.hello, &challenge)?);
+                let hello = self.hello;
+                let proof = secret.prove(&self.hello, &challenge)?;
                 stream.write_all(&proof)?;
                 self.transcript = Some(Transcript { hello, challenge, proof });
             }

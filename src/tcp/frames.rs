@@ -160,7 +160,8 @@ impl FrameBatch {
                 Part::Scratch(range) => &self.scratch[range.clone()],
                 Part::Large(at) => &self.large[*at][..],
             };
-            let mut slices: Vec<_> = self.parts.iter().map(|it| IoSlice::new(slice(it))).collect();
+            let mut slices: Vec<_> =
+                self.parts.iter().map(|part| IoSlice::new(slice(part))).collect();
             let mut rest = &mut slices[..];
             IoSlice::advance_slices(&mut rest, self.written);
             match stream.write_vectored(rest) {
@@ -177,7 +178,10 @@ impl FrameBatch {
         self.scratch.clear();
         self.large.clear();
         self.parts.clear();
-        (self.bytes, self.count, self.frames, self.written) = (0, 0, 0, 0);
+        self.bytes = 0;
+        self.count = 0;
+        self.frames = 0;
+        self.written = 0;
     }
 }
 

@@ -225,7 +225,7 @@ impl Handshakes {
         if !self.ready.is_empty() {
             return Duration::ZERO;
         }
-        let deadline = self.next_deadline(options).map_or(Duration::MAX, |(_, it)| it);
+        let deadline = self.next_deadline(options).map_or(Duration::MAX, |(_, deadline)| deadline);
         deadline.min(self.next_accept(options)).min(self.refused.next_deadline())
     }
 
@@ -265,8 +265,9 @@ impl Handshakes {
         if !self.is_full(options) {
             return self.accepts_at;
         }
-        let silent = self.stage(Stage::Silent).first().and_then(|it| self.pending.get(it));
-        let evicts_at = silent.map_or(Duration::MAX, |it| it.accepted_at.saturating_add(GRACE));
+        let silent = self.stage(Stage::Silent).first().and_then(|number| self.pending.get(number));
+        let evicts_at =
+            silent.map_or(Duration::MAX, |handshake| handshake.accepted_at.saturating_add(GRACE));
         self.accepts_at.max(evicts_at)
     }
 

@@ -40,7 +40,7 @@ impl Hello {
         out.put_slice(HELLO_MAGIC);
         out.put_u16_le(STREAM_VERSION);
         let flags = [self.hears, self.proves, !self.serves];
-        out.put_u16_le(flags.iter().rev().fold(0, |sum, it| sum << 1 | u16::from(*it)));
+        out.put_u16_le(flags.iter().rev().fold(0, |sum, flag| sum << 1 | u16::from(*flag)));
         out.put_slice(self.cluster.as_bytes());
         out.put_u64_le(self.from.as_u64());
         out.put_u64_le(self.to.as_u64());

@@ -213,7 +213,8 @@ impl Inbound {
         now: Duration,
     ) {
         let Authenticated { number, stream, address, hello, welcome } = new;
-        let (options, from) = (&local.options, hello.from);
+        let options = &local.options;
+        let from = hello.from;
         let is_request = Some(hello.to) == local.discovery_receiver();
         let has_room = if hello.serves {
             is_request
@@ -237,7 +238,7 @@ impl Inbound {
         } else {
             let older = self.members.insert(from, number);
             let older = older.and_then(|number| self.connections.remove(&number));
-            let has_moved = older.is_some_and(|it| it.address.ip() != address.ip());
+            let has_moved = older.is_some_and(|older| older.address.ip() != address.ip());
             self.contacts.push(Contact { peer: from, has_moved });
             info!(options.logger, "a peer has connected"; "peer" => from.as_u64(),
                 "address" => %address);
@@ -259,8 +260,10 @@ impl Inbound {
         if self.connections.len() - self.members.len() < REQUESTS_MAX {
             return;
         }
-        let oldest =
-            self.connections.iter().find(|(_, it)| matches!(it.phase, Phase::Discovery(_)));
+        let oldest = self
+            .connections
+            .iter()
+            .find(|(_, connection)| matches!(connection.phase, Phase::Discovery(_)));
         if let Some((&oldest, _)) = oldest {
             self.connections.remove(&oldest);
         }

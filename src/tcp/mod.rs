@@ -191,9 +191,9 @@ pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, TcpError> {
     let wrong = |part: &str| TcpError::Peers { peers: part.to_owned() };
     // Spaces around `=` are not separators.
     let joined = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
-    let parts = joined.split(|it: char| ",;".contains(it) || it.is_whitespace());
+    let parts = joined.split(|c: char| ",;".contains(c) || c.is_whitespace());
     let mut peers = BTreeMap::new();
-    for part in parts.filter(|it| !it.is_empty()) {
+    for part in parts.filter(|part| !part.is_empty()) {
         let (id, address) = part.split_once('=').ok_or_else(|| wrong(part))?;
         let id = id.parse().ok().and_then(NodeId::new).ok_or_else(|| wrong(part))?;
         if !is_address(address) || peers.insert(id, address.to_owned()).is_some() {
@@ -209,10 +209,11 @@ pub(crate) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
     };
-    let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
-    let is_v6 = |it: &str| it.split('%').next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    let is_v6 =
+        |text: &str| text.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
     let is_name =
-        !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it));
+        !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
     port.parse::<u16>().is_ok() && (is_name || is_v6(bare))
 }
 

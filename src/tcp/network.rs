@@ -110,8 +110,8 @@ impl Network {
             discovery_handler: None,
         };
         #[cfg(feature = "tls-no-provider")]
-        let renewal = local.options.certificates.as_ref().map(|it| {
-            crate::tls::Renewal::new(it.certificates().clone(), local.options.logger.clone())
+        let renewal = local.options.certificates.as_ref().map(|member| {
+            crate::tls::Renewal::new(member.certificates().clone(), local.options.logger.clone())
                 .of_port("member", &local.inbox.mailbox)
         });
         Ok(Self {
@@ -148,7 +148,7 @@ impl Network {
             peer.redirect(address, &self.local, self.local.clock.now());
         } else {
             let max = self.local.options.peers_max;
-            let is_free = |number: &usize| self.peers.values().all(|it| it.number() != *number);
+            let is_free = |number: &usize| self.peers.values().all(|peer| peer.number() != *number);
             let number = (1..=max).find(is_free).ok_or(TcpError::TooManyPeers { max })?;
             self.peers.insert(id, Peer::new(id, address, number));
         }
@@ -235,7 +235,7 @@ impl Network {
             #[cfg(feature = "tls-no-provider")]
             certificate_ends: {
                 let certificates = self.local.options.certificates.as_ref();
-                certificates.and_then(|it| it.certificates().ends_at())
+                certificates.and_then(|member| member.certificates().ends_at())
             },
         }
     }
@@ -288,7 +288,7 @@ impl Network {
         let socket = SocketNumber::new(number);
         match { dialed }.find(|peer| peer.number() == socket.dial) {
             Some(peer) => peer.notice(socket, event),
-            None => self.inbound.iter_mut().for_each(|it| it.notice(number, event)),
+            None => self.inbound.iter_mut().for_each(|inbound| inbound.notice(number, event)),
         }
     }
 

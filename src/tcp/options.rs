@@ -184,7 +184,8 @@ impl TcpOptions {
         if has_others && self.secret.is_none() {
             return Err(TcpError::NoMemberSecret);
         }
-        let is_of_members = |it| self.member_secrets().any(|secret| secret.is_same(it));
+        let is_of_members =
+            |candidate| self.member_secrets().any(|secret| secret.is_same(candidate));
         if self.client_secrets.iter().any(is_of_members) {
             return Err(TcpError::SharedClientSecret);
         }

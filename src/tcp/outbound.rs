@@ -137,7 +137,7 @@ impl Peer {
         now: Duration,
     ) -> Option<Result<Answer, ProbeError>> {
         if let Some(bytes) = self.answer.take() {
-            let local_ip = self.state.stream().and_then(|it| it.local_ip());
+            let local_ip = self.state.stream().and_then(|stream| stream.local_ip());
             return Some(Ok(Answer { bytes: bytes.into(), local_ip }));
         }
         // With `accept_unproven`, try both with and without TLS.
@@ -155,7 +155,8 @@ impl Peer {
 
     /// Queues a frame if there is room.
     pub(super) fn offer(&mut self, frame: Bytes, options: &TcpOptions) {
-        let (bytes, status) = (frame.len(), &mut self.status);
+        let bytes = frame.len();
+        let status = &mut self.status;
         let room = status.queued_frames < options.queue_count_max
             && status.queued_bytes + bytes <= options.queue_bytes_max;
         if bytes > options.frame_bytes_max || bytes == 0 {
@@ -211,7 +212,8 @@ impl Peer {
     /// Abandons the connection or attempt, and starts the next attempt without a pause.
     fn restart(&mut self, local: &LocalContext, now: Duration) {
         self.fail(&DialFault::Closed, local, now);
-        (self.state, self.attempt) = (State::Due, 0);
+        self.state = State::Due;
+        self.attempt = 0;
     }
 
     /// Handles a readiness event for the socket.
@@ -335,9 +337,15 @@ impl Peer {
         local: &LocalContext,
         now: Duration,
     ) -> Result<(), DialFault> {
-        let (cluster, from, to) = (local.cluster, local.id, self.status.peer);
         let proves = local.options.secret.is_some();
-        let hello = Hello { cluster, from, to, hears: true, proves, serves: true };
+        let hello = Hello {
+            cluster: local.cluster,
+            from: local.id,
+            to: self.status.peer,
+            hears: true,
+            proves,
+            serves: true,
+        };
         let handshake = OutboundHandshake::new(stream, &hello, &local.options, self.in_clear, now)?;
         self.state = State::OutboundHandshake(Box::new(handshake));
         Ok(())
@@ -392,7 +400,8 @@ impl Peer {
         let is_other = matches!(fault, DialFault::Refused(TcpRefusal::OtherReceiver));
         status.answered_by = self.answerer.filter(|_| is_other);
         status.dropped_unreachable += status.queued_frames as u64;
-        (status.queued_frames, status.queued_bytes) = (0, 0);
+        status.queued_frames = 0;
+        status.queued_bytes = 0;
         self.queue = VecDeque::new();
         // A long-lived connection resets the backoff, regardless of which side closed it.
         if now.saturating_sub(self.began) > options.backoff_max + options.connect_timeout {
@@ -439,7 +448,8 @@ impl Connection {
             if self.batch.is_empty() || !self.batch.write_to(&mut self.stream)? {
                 return Ok(());
             }
-            let (frames, bytes) = (self.batch.frames(), self.batch.bytes());
+            let frames = self.batch.frames();
+            let bytes = self.batch.bytes();
             status.sent_frames += frames as u64;
             status.sent_bytes += bytes as u64;
             status.queued_frames = status.queued_frames.saturating_sub(frames);
@@ -494,9 +504,10 @@ impl Connection {
 
 /// Returns the next complete returned frame. All other bytes are probe responses.
 fn next_answer(returned: &mut BytesMut) -> Option<Bytes> {
-    let start = returned.iter().position(|it| *it == ANSWER).unwrap_or(returned.len());
+    let start = returned.iter().position(|byte| *byte == ANSWER).unwrap_or(returned.len());
     returned.advance(start);
-    let length = returned.get(1..5)?.iter().rev().fold(0, |sum, it| sum << 8 | usize::from(*it));
+    let length =
+        returned.get(1..5)?.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
     if length > PROBE_BYTES_MAX {
         returned.clear();
         return None;

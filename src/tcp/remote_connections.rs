@@ -151,7 +151,8 @@ impl RemoteConnections {
         {
             let Some(connection) = self.connections.get_mut(&number) else { continue };
             connection.touched = false;
-            let (buffer, connection_events) = (&mut self.buffer, &mut self.connection_events);
+            let buffer = &mut self.buffer;
+            let connection_events = &mut self.connection_events;
             let served = connection
                 .write(WRITES_PER_TURN)
                 .and_then(|()| connection.read(number, buffer, connection_events, local, now));
@@ -293,11 +294,11 @@ impl RemoteConnection {
         self.last_received = now;
         while let Some(frame) = self.next_frame(local.options.frame_bytes_max)? {
             for message in ClientMessage::all(frame) {
-                let message = message.map_err(|it| {
+                let message = message.map_err(|error| {
                     warn!(local.options.logger, "closing a client connection: its message is \
                         malformed or from a newer release";
-                        "address" => %self.address, "why" => %it);
-                    io::Error::new(io::ErrorKind::InvalidData, it)
+                        "address" => %self.address, "why" => %error);
+                    io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;
                 if let ClientPayload::Login { user, password } = &message.what {
                     self.who
@@ -324,7 +325,7 @@ impl RemoteConnection {
     fn next_frame(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let Some(prefix) = self.rest.first_chunk() else { return Ok(None) };
         let length = length_of(*prefix, bytes_max)
-            .map_err(|it| io::Error::new(io::ErrorKind::InvalidData, it))?;
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         if self.rest.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
@@ -389,7 +390,7 @@ fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
 
 /// Adds the superuser identity if one of `who` is a superuser.
 fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
-    if who.iter().any(|it| local.options.superusers.contains(it)) {
+    if who.iter().any(|identity| local.options.superusers.contains(identity)) {
         who.push(Identity::Super);
     }
     Identities::new(who).unwrap_or_default()

@@ -56,7 +56,7 @@ impl Responder {
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &local.options.certificates {
             let shown = stream.certificate();
-            let is_member = || shown.is_some_and(|it| certificates.is_member(it));
+            let is_member = || shown.is_some_and(|certificate| certificates.is_member(certificate));
             if stream.is_sealed() && hello.serves && !is_member() {
                 let subject = shown.and_then(crate::tls::subject).unwrap_or_default();
                 let claimed = format!("{hello}, as {subject}");
@@ -93,10 +93,8 @@ impl Responder {
             }
         };
         fill(stream, &mut self.proof, PROOF_BYTES)?;
-        let (Some(&bytes), Some(&proof)) = (self.hello.first_chunk(), self.proof.first_chunk())
-        else {
-            return Ok(None);
-        };
+        let Some(&bytes) = self.hello.first_chunk() else { return Ok(None) };
+        let Some(&proof) = self.proof.first_chunk() else { return Ok(None) };
         let mut refusal = TcpRefusal::Unproven;
         // The proof covers the hello, so the proof of a client cannot be reused for a member.
         for secret in options.secrets_for(hello) {

@@ -94,21 +94,22 @@ impl ClusterSecret {
         proof: &[u8; PROOF_BYTES],
     ) -> Result<(), TcpRefusal> {
         unframed(proof, PROOF_MAGIC)?;
-        let (head, sum) = (&proof[..HEAD_BYTES], &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES]);
+        let head = &proof[..HEAD_BYTES];
+        let sum = &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES];
         let expected = self.sum(&[b"quorate dials", hello, challenge, head]);
-        let is_right = expected.is_some_and(|it| it.verify_slice(sum).is_ok());
+        let is_right = expected.is_some_and(|mac| mac.verify_slice(sum).is_ok());
         if is_right { Ok(()) } else { Err(TcpRefusal::Unproven) }
     }
 
     /// Returns the HMAC that follows a welcome.
     pub(super) fn seal(&self, transcript: &Transcript, welcome: &[u8; WELCOME_BYTES]) -> Vec<u8> {
         let sum = self.sum(&transcript.with(welcome));
-        sum.map(|it| it.finalize().into_bytes().to_vec()).unwrap_or_default()
+        sum.map(|mac| mac.finalize().into_bytes().to_vec()).unwrap_or_default()
     }
 
     /// Verifies the HMAC that follows a welcome.
     pub(super) fn is_sealed(&self, transcript: &Transcript, welcome: &[u8], sum: &[u8]) -> bool {
-        self.sum(&transcript.with(welcome)).is_some_and(|it| it.verify_slice(sum).is_ok())
+        self.sum(&transcript.with(welcome)).is_some_and(|mac| mac.verify_slice(sum).is_ok())
     }
 }
 
@@ -169,7 +170,8 @@ pub(crate) fn read_handshake(data: &[u8]) {
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) fn handshake_seeds() -> Option<Vec<u8>> {
     let secret = ClusterSecret(vec![8; SECRET_BYTES_MIN]);
-    let (hello, challenge) = ([7; HELLO_BYTES], challenge().ok()?);
+    let hello = [7; HELLO_BYTES];
+    let challenge = challenge().ok()?;
     let proof = secret.prove(&hello, &challenge).ok()?;
     Some([&hello[..], &challenge, &proof].concat())
 }

@@ -62,7 +62,7 @@ impl TcpStatus {
     /// Returns the address and reachability of each peer, for the member's status.
     pub(super) fn reached(self) -> BTreeMap<NodeId, Peer> {
         let peers = self.peers.into_iter();
-        peers.map(|it| (it.peer, Peer::new(it.address, it.connected))).collect()
+        peers.map(|status| (status.peer, Peer::new(status.address, status.connected))).collect()
     }
 }
 
@@ -121,7 +121,8 @@ impl TcpStatus {
         let mut traffic = Traffic::default();
         for peer in &self.peers {
             let link = traffic.peers.entry(peer.peer).or_default();
-            (link.connected, link.failures) = (peer.connected, peer.failures);
+            link.connected = peer.connected;
+            link.failures = peer.failures;
             link.sent_bytes = peer.sent_bytes;
             link.dropped_frames =
                 peer.dropped_full + peer.dropped_unreachable + peer.dropped_oversize;
@@ -129,7 +130,9 @@ impl TcpStatus {
         traffic.received_bytes = self.inbound.received_bytes;
         // Include zero counts, because a series that starts at 1 shows no increase.
         traffic.refused = REFUSALS.iter().map(|refusal| (word(*refusal), 0)).collect();
-        traffic.refused.extend(self.inbound.refused.iter().map(|(it, count)| (word(*it), *count)));
+        traffic
+            .refused
+            .extend(self.inbound.refused.iter().map(|(reason, count)| (word(*reason), *count)));
         traffic
     }
 }

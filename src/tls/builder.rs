@@ -68,7 +68,7 @@ impl CertificatesBuilder {
     /// Enables only the cipher suites with these IANA names, such as `TLS_AES_256_GCM_SHA384`.
     /// Names that the crypto provider lacks are skipped. Default: all suites of the provider.
     pub fn cipher_suites<T: ToString>(mut self, names: impl IntoIterator<Item = T>) -> Self {
-        self.cipher_suites = Some(names.into_iter().map(|it| it.to_string()).collect());
+        self.cipher_suites = Some(names.into_iter().map(|name| name.to_string()).collect());
         self
     }
 

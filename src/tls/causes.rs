@@ -16,7 +16,7 @@ pub(crate) fn explain(error: impl Display) -> String {
 
 /// Returns the reason why the crypto provider has rejected `key`.
 pub(super) fn explain_key(key: &PrivateKeyDer<'_>, error: impl Display) -> String {
-    let names = |oid: &[u8]| key.secret_der().windows(oid.len()).any(|it| it == oid);
+    let names = |oid: &[u8]| key.secret_der().windows(oid.len()).any(|window| window == oid);
     let cause = match CURVES.iter().find(|(oid, _)| names(oid)) {
         Some((_, curve)) => format!("the curve {curve} is not supported"),
         None if SUPPORTED_CURVES.into_iter().any(names) => {

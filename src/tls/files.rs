@@ -45,7 +45,7 @@ impl PemFiles {
     /// Reads the files again. Fails if peers would refuse the new certificate, but not `old`.
     pub(super) fn read_successor(&self, old: &Current) -> Result<Current, TlsError> {
         let names = self.member_names.lock().clone();
-        let defect = |it: &Current| it.chain.as_ref()?.check(names.as_ref()).err();
+        let defect = |current: &Current| current.chain.as_ref()?.check(names.as_ref()).err();
         self.read_if(|new| match defect(new) {
             Some(why) if defect(old).is_none() => Err(self.unusable(format!("it {why}"))),
             _ => Ok(()),
@@ -79,8 +79,11 @@ impl PemFiles {
         let certificates = pem::certificates(&self.source.certificate)?;
         let key = pem::key(&self.source.key)?;
         if let Err(error) = provider.key_provider.load_private_key(key.clone_key()) {
-            let (path, why) = (self.source.key.clone(), explain_key(&key, error));
-            return Err(TlsError::File { path, what: "private key", why });
+            return Err(TlsError::File {
+                path: self.source.key.clone(),
+                what: "private key",
+                why: explain_key(&key, error),
+            });
         }
         let authorities = Arc::new(self.authorities()?);
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -143,13 +146,13 @@ impl PemFiles {
             Some(_) => TlsVersion::Tls13,
             None => TlsVersion::Tls12,
         };
-        provider.cipher_suites.retain(|it| self.source.versions.contains(&version(it)));
+        provider.cipher_suites.retain(|suite| self.source.versions.contains(&version(suite)));
         let supported = provider.cipher_suites.iter().map(iana_name).collect();
         if let Some(names) = &self.source.cipher_suites {
-            provider.cipher_suites.retain(|it| names.contains(&iana_name(it)));
+            provider.cipher_suites.retain(|suite| names.contains(&iana_name(suite)));
         }
         let has_suite = |version: &&SupportedProtocolVersion| {
-            provider.cipher_suites.iter().any(|it| it.version() == *version)
+            provider.cipher_suites.iter().any(|suite| suite.version() == *version)
         };
         let versions: Vec<_> = rustls::ALL_VERSIONS.iter().copied().filter(has_suite).collect();
         if versions.is_empty() {

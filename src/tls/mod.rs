@@ -172,7 +172,7 @@ impl Eq for Certificates {}
 impl fmt::Debug for Current {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Current")
-            .field("ends_at", &self.chain.as_ref().and_then(|it| it.ends_at()))
+            .field("ends_at", &self.chain.as_ref().and_then(|chain| chain.ends_at()))
             .finish_non_exhaustive()
     }
 }

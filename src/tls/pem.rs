@@ -23,7 +23,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let wrong = |why: String| TlsError::File { path: path.to_owned(), what: "private key", why };
     let text = read(path).map_err(wrong)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        let is_encrypted = ENCRYPTION_MARKERS.iter().any(|it| text.contains(it));
+        let is_encrypted = ENCRYPTION_MARKERS.iter().any(|marker| text.contains(marker));
         wrong(if is_encrypted { ENCRYPTED.to_owned() } else { error.to_string() })
     })
 }

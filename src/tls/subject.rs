@@ -58,7 +58,7 @@ fn validity_and_subject<'a>(certificate: &'a CertificateDer<'_>) -> Option<[AnyR
 fn parts(value: AnyRef<'_>) -> impl Iterator<Item = Option<AnyRef<'_>>> {
     let mut reader = SliceReader::new(value.value()).ok();
     std::iter::from_fn(move || {
-        let part = reader.as_mut().filter(|it| !it.is_finished()).map(AnyRef::decode)?;
+        let part = reader.as_mut().filter(|reader| !reader.is_finished()).map(AnyRef::decode)?;
         reader = reader.take().filter(|_| part.is_ok());
         Some(part.ok())
     })
@@ -66,7 +66,8 @@ fn parts(value: AnyRef<'_>) -> impl Iterator<Item = Option<AnyRef<'_>>> {
 
 fn attribute(attribute: AnyRef<'_>) -> Option<String> {
     let mut parts = parts(attribute);
-    let (oid, value) = (parts.next()??, parts.next()??);
+    let oid = parts.next()??;
+    let value = parts.next()??;
     let oid = oid.decode_as::<ObjectIdentifier>().ok()?.to_string();
     let known = KEYWORDS.iter().find(|(known, _)| *known == oid);
     let text = match value.tag() {
@@ -75,7 +76,8 @@ fn attribute(attribute: AnyRef<'_>) -> Option<String> {
         }
         Tag::TeletexString => Some(value.value().iter().copied().map(char::from).collect()),
         Tag::BmpString => {
-            let units = value.value().chunks_exact(2).map(|it| u16::from_be_bytes([it[0], it[1]]));
+            let units =
+                value.value().chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
             char::decode_utf16(units).collect::<Result<_, _>>().ok()
         }
         _ => None,

@@ -45,7 +45,7 @@ pub(super) struct Chain {
 
 impl Chain {
     pub(super) fn ends_at(&self) -> Option<SystemTime> {
-        validity(&self.certificates[0]).map(|it| *it.end())
+        validity(&self.certificates[0]).map(|period| *period.end())
     }
 
     /// Checks that peers would accept this chain now, as that of a member if `names` is given.
@@ -53,7 +53,8 @@ impl Chain {
     /// Only members are known to trust the same CAs as this process. For other peers, only the
     /// validity period is checked. The error completes a sentence about the certificate.
     pub(super) fn check(&self, names: Option<&MemberNames>) -> Result<(), String> {
-        let (leaf, intermediates) = (&self.certificates[0], &self.certificates[1..]);
+        let leaf = &self.certificates[0];
+        let intermediates = &self.certificates[1..];
         let now = UnixTime::now();
         let wall = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(now.as_secs());
         match validity(leaf) {
@@ -70,8 +71,9 @@ impl Chain {
         if names.matches(leaf) {
             return Ok(());
         }
-        let hosts = names.hosts.iter().map(|it| format!(" or {}", it.to_str()));
-        let (cluster, hosts) = (names.cluster.to_str(), hosts.collect::<String>());
+        let hosts = names.hosts.iter().map(|host| format!(" or {}", host.to_str()));
+        let cluster = names.cluster.to_str();
+        let hosts = hosts.collect::<String>();
         Err(format!("must contain the DNS name {cluster}{hosts}"))
     }
 
@@ -81,7 +83,8 @@ impl Chain {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let (leaf, roots) = (ParsedCertificate::try_from(leaf)?, &self.authorities);
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        let roots = &self.authorities;
         verify_server_cert_signed_by_trust_anchor(
             &leaf,
             roots,
@@ -110,10 +113,10 @@ impl ServerCertVerifier for MemberVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.chain.verify_server(leaf, intermediates, now)?;
-        match self.names.matches(leaf) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::NotValidForName.into()),
+        if !self.names.matches(leaf) {
+            return Err(CertificateError::NotValidForName.into());
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

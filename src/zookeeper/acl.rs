@@ -46,7 +46,8 @@ fn principal(id: &Id<'_>) -> Option<Principal> {
             Some(Principal::Digest(DigestId::new(user, hash).ok()?))
         }
         "ip" => {
-            let (addr, bits) = id.id.split_once('/').map_or((id.id, None), |it| (it.0, Some(it.1)));
+            let (addr, bits) =
+                id.id.split_once('/').map_or((id.id, None), |(addr, bits)| (addr, Some(bits)));
             let addr: std::net::IpAddr = addr.parse().ok()?;
             let all = if addr.is_ipv4() { 32 } else { 128 };
             let bits = bits.map_or(Some(all), |bits| bits.parse().ok())?;

@@ -189,7 +189,8 @@ impl Connection {
             (Phase::Identifying { xid }, GatewayAnswer::Session(Ok(attachment))) => {
                 self.session = Some(attachment);
                 self.phase = Phase::Serving;
-                (self.kept, self.unrenewed) = (now, None);
+                self.kept = now;
+                self.unrenewed = None;
                 self.identified(xid, ErrorCode::Ok);
             }
             (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.over(cause),
@@ -220,7 +221,8 @@ impl Connection {
     /// Advances time: sends keep-alives to the member and enforces timeouts.
     pub fn tick(&mut self, now: Duration) {
         self.now = now;
-        let (silent, timeout) = (now.saturating_sub(self.heard), self.timeout());
+        let silent = now.saturating_sub(self.heard);
+        let timeout = self.timeout();
         match self.phase {
             Phase::Handshake | Phase::Opening { .. } | Phase::Word => {
                 if now.saturating_sub(self.opened) > self.options.handshake_max {
@@ -260,7 +262,8 @@ impl Connection {
 
     /// Discards unprocessed input. Requests already submitted are still answered.
     pub(super) fn stop_listening(&mut self) {
-        (self.input, self.whole) = (BytesMut::new(), 0);
+        self.input = BytesMut::new();
+        self.whole = 0;
     }
 
     /// Restricts a new connection to four-letter words.
@@ -381,7 +384,8 @@ impl Connection {
     pub fn answer_word(&mut self, text: Bytes) {
         if self.phase == Phase::Word {
             // The timeout for reading the response starts now.
-            (self.phase, self.heard) = (Phase::Closing, self.now);
+            self.phase = Phase::Closing;
+            self.heard = self.now;
             self.traffic.sent += 1;
             self.outbox.raw(text);
         }
@@ -462,7 +466,7 @@ impl Connection {
         let length: [u8; 4] = self.input.get(..4)?.try_into().ok()?;
         let length = usize::try_from(i32::from_be_bytes(length)).ok();
         // A negative length is rejected regardless of the limit.
-        let Some(length) = length.filter(|it| *it <= self.options.packet_bytes_max) else {
+        let Some(length) = length.filter(|length| *length <= self.options.packet_bytes_max) else {
             self.abort();
             return None;
         };

@@ -121,9 +121,10 @@ impl Listener {
             let ports = ports.iter().filter(move |port| port.is_secure == is_secure);
             ports.map(|port| port.socket.local_addr()).collect::<io::Result<Vec<_>>>()
         };
-        let (addresses, secure) = (listens(false)?, listens(true)?);
+        let addresses = listens(false)?;
+        let secure = listens(true)?;
         let [plain_port, secure_port] =
-            [&addresses, &secure].map(|it| it.first().map(SocketAddr::port));
+            [&addresses, &secure].map(|bound| bound.first().map(SocketAddr::port));
         let stopping = Arc::new(AtomicBool::new(false));
         let drain_max = options.drain_max;
         let (ends, serves) = crossbeam_channel::bounded(0);
@@ -139,14 +140,16 @@ impl Listener {
             handles = Some((server.system_znodes.servers(), monitor));
             Ok(Box::new(server))
         };
-        let (service_waker, thread) = match client.signal().event_loop().filter(|it| it.is_open()) {
-            Some(driver) => (driver.register(make)?, None),
-            None => {
-                let name = format!("quorate-zookeeper-{}", plain_port.or(secure_port).unwrap_or(0));
-                EventLoop::spawn(name, make)
-                    .map(|(service_waker, thread)| (service_waker, Some(thread)))?
-            }
-        };
+        let (service_waker, thread) =
+            match client.signal().event_loop().filter(|event_loop| event_loop.is_open()) {
+                Some(driver) => (driver.register(make)?, None),
+                None => {
+                    let name =
+                        format!("quorate-zookeeper-{}", plain_port.or(secure_port).unwrap_or(0));
+                    EventLoop::spawn(name, make)
+                        .map(|(service_waker, thread)| (service_waker, Some(thread)))?
+                }
+            };
         let (servers, monitor) = handles.expect("the server has been made");
         Ok(Self {
             addresses,
@@ -285,8 +288,8 @@ impl Server {
         let shared = Arc::new(options.connection.clone());
         let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
-        let renewal = options.secure.as_ref().map(|it| {
-            Renewal::new(it.certificates.clone(), it.logger.clone())
+        let renewal = options.secure.as_ref().map(|secure| {
+            Renewal::new(secure.certificates.clone(), secure.logger.clone())
                 .of_port("zookeeper", &client.shared().mailbox)
         });
         Self {

@@ -36,7 +36,7 @@ impl Outbox {
     pub(super) fn raw(&mut self, bytes: Bytes) {
         self.length += bytes.len();
         let head = std::mem::take(&mut self.tail);
-        let chunks = [Bytes::from(head), bytes].into_iter().filter(|it| !it.is_empty());
+        let chunks = [Bytes::from(head), bytes].into_iter().filter(|chunk| !chunk.is_empty());
         self.chunks.extend(chunks);
     }
 

@@ -37,10 +37,11 @@ fn below(path: &str, name: &str) -> Option<Path> {
 /// Parses limits such as `count=5,bytes=-1;countHardLimit=9`. A negative value means unlimited.
 fn bounds(data: &[u8]) -> Option<Quota> {
     let mut quota = Quota::default();
-    let pairs = std::str::from_utf8(data).ok()?.split([',', ';']).filter(|it| !it.is_empty());
+    let pairs = std::str::from_utf8(data).ok()?.split([',', ';']).filter(|pair| !pair.is_empty());
     for pair in pairs {
         let mut parts = pair.split('=');
-        let (name, value) = (parts.next()?, parts.next()?);
+        let name = parts.next()?;
+        let value = parts.next()?;
         let value: i64 = if value.is_empty() { -1 } else { value.parse().ok()? };
         let bound = u64::try_from(value).ok();
         match name {

@@ -77,9 +77,14 @@ pub(super) enum Reconfigured {
 impl Reconfig {
     pub(super) fn new(asked: &ReconfigRequest<'_>, who: Identities, until: Duration) -> Self {
         let text = |text: &str| text.to_owned();
-        let (joining, leaving) = (text(asked.joining), text(asked.leaving));
-        let (members, config_id) = (text(asked.members), asked.config_id);
-        Self { joining, leaving, members, config_id, who, until }
+        Self {
+            joining: text(asked.joining),
+            leaving: text(asked.leaving),
+            members: text(asked.members),
+            config_id: asked.config_id,
+            who,
+            until,
+        }
     }
 }
 
@@ -90,7 +95,8 @@ impl Reconfigs {
     }
 
     pub(super) fn begin(&mut self, connection: u64, asked: Reconfig) {
-        let (client, busy) = (self.client.clone(), Arc::clone(&self.busy));
+        let client = self.client.clone();
+        let busy = Arc::clone(&self.busy);
         let is_enabled = self.is_enabled;
         let change = Box::pin(async move {
             if !is_enabled {
@@ -107,7 +113,8 @@ impl Reconfigs {
 
     /// Polls all requests, and returns the completed ones with their connection ids.
     pub(super) fn poll(&mut self) -> Vec<(u64, Reconfigured)> {
-        let (mut context, mut done) = (Context::from_waker(&self.waker), Vec::new());
+        let mut context = Context::from_waker(&self.waker);
+        let mut done = Vec::new();
         self.out.retain_mut(|running| match running.change.as_mut().poll(&mut context) {
             Poll::Ready(result) => {
                 done.push((running.connection, result));
@@ -286,7 +293,7 @@ impl Change {
         while let Some(&id) = leaving.first() {
             let refused = self.step(Step::Remove(id), plan).await;
             let silent = std::mem::take(&mut self.silent);
-            let next = leaving.iter().position(|it| silent.contains(it) && first.insert(*it));
+            let next = leaving.iter().position(|id| silent.contains(id) && first.insert(*id));
             match (refused, next) {
                 (Ok(()), _) => drop(leaving.remove(0)),
                 (Err(_), Some(next)) if next > 0 => leaving[..=next].rotate_right(1),
@@ -418,10 +425,8 @@ impl Change {
 /// Waits briefly. It registers no waker, because the listener polls ten times per second.
 async fn pause(client: &Client) {
     let until = client.now().saturating_add(PAUSE);
-    let is_over = |_: &mut Context<'_>| match client.now() >= until {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
-    };
+    let is_over =
+        |_: &mut Context<'_>| if client.now() >= until { Poll::Ready(()) } else { Poll::Pending };
     poll_fn(is_over).await;
 }
 

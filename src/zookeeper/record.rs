@@ -332,7 +332,7 @@ impl<'a> Jute<'a> for ConnectRequest<'a> {
         self.timeout.write(out);
         self.session.write(out);
         self.password.write(out);
-        self.read_only.iter().for_each(|it| it.write(out));
+        self.read_only.iter().for_each(|flag| flag.write(out));
     }
 }
 
@@ -354,6 +354,6 @@ impl<'a> Jute<'a> for ConnectResponse<'a> {
         self.timeout.write(out);
         self.session.write(out);
         self.password.write(out);
-        self.read_only.iter().for_each(|it| it.write(out));
+        self.read_only.iter().for_each(|flag| flag.write(out));
     }
 }

@@ -93,7 +93,8 @@ impl Report<'_> {
             Word::Dirs => self.dirs(),
             Word::Dump => self.dump(),
             Word::Hash => {
-                let (zxid, digest) = (self.status.zxid.as_u64(), self.status.digest);
+                let zxid = self.status.zxid.as_u64();
+                let digest = self.status.digest;
                 format!("{zxid:x}: {}\n", digest as i64)
             }
             Word::Mntr => self.monitor(),
@@ -154,12 +155,13 @@ impl Report<'_> {
     }
 
     fn conf(&self) -> String {
-        let (status, connection) = (self.status, &self.options.connection);
+        let status = self.status;
+        let connection = &self.options.connection;
         let mut out = String::new();
         let mut put = |name: &str, value: String| {
             let _ = writeln!(out, "{name}={value}");
         };
-        let port = |port: Option<u16>| port.map_or("-1".into(), |it| it.to_string());
+        let port = |port: Option<u16>| port.map_or("-1".into(), |port| port.to_string());
         put("clientPort", port(self.plain_port));
         put("secureClientPort", port(self.secure_port));
         if let Some(dir) = &self.options.data_dir {
@@ -178,7 +180,7 @@ impl Report<'_> {
         put("clientPortListenBacklog", "-1".into());
         put("serverId", status.id.to_string());
         if status.members.len() > 1 {
-            let own = self.options.servers.get(&status.id).and_then(|it| it.peer_port());
+            let own = self.options.servers.get(&status.id).and_then(|address| address.peer_port());
             if let Some(port) = own {
                 put("electionPort", "0".into());
                 put("quorumPort", port.to_owned());
@@ -199,7 +201,7 @@ impl Report<'_> {
     /// which they expire, and other members list their timeouts.
     fn dump(&self) -> String {
         let leases = self.leases();
-        let is_session = |it: &&LeaseStat| it.lease == it.session.lease();
+        let is_session = |stat: &&LeaseStat| stat.lease == stat.session.lease();
         let sessions: Vec<&LeaseStat> = leases.iter().filter(is_session).collect();
         let mut out = String::from("SessionTracker dump:\n");
         if self.status.role == Role::Leader {
@@ -207,11 +209,12 @@ impl Report<'_> {
         } else {
             let _ = writeln!(out, "Global Sessions({}):", self.status.sessions);
             for stat in &sessions {
-                let (session, ms) = (stat.session.as_u64(), stat.ttl.as_millis());
+                let session = stat.session.as_u64();
+                let ms = stat.ttl.as_millis();
                 let _ = writeln!(out, "{session:#x}\t{ms}ms");
             }
         }
-        let mut owners = leases.iter().filter(|it| it.nodes > 0).peekable();
+        let mut owners = leases.iter().filter(|stat| stat.nodes > 0).peekable();
         let mut owned = String::new();
         let mut count = 0;
         while let Some(owner) = owners.next_if(|_| owned.len() < WORD_BYTES_MAX) {
@@ -230,7 +233,7 @@ impl Report<'_> {
         let mut all: Vec<LeaseStat> = Vec::new();
         let Some(view) = self.view else { return all };
         while all.len() < DUMPED_LEASES_MAX {
-            let page = view.leases(all.last().map(|it| it.lease)).unwrap_or_default();
+            let page = view.leases(all.last().map(|stat| stat.lease)).unwrap_or_default();
             if page.is_empty() {
                 break;
             }
@@ -272,7 +275,7 @@ impl Report<'_> {
     }
 
     fn session_of(&self, connection: u64) -> Option<SessionId> {
-        self.client_sockets.get(&connection)?.connection.session().map(|it| it.session)
+        self.client_sockets.get(&connection)?.connection.session().map(|attached| attached.session)
     }
 
     fn watches_by_session(&self) -> String {
@@ -309,7 +312,8 @@ impl Report<'_> {
 
     /// Renders `mntr`, with one name and value per line.
     fn monitor(&self) -> String {
-        let (status, traffic) = (self.status, self.traffic);
+        let status = self.status;
+        let traffic = self.traffic;
         let mut out = String::new();
         let mut put = |name: &str, value: &dyn std::fmt::Display| {
             let _ = writeln!(out, "zk_{name}\t{value}");
@@ -354,8 +358,8 @@ impl Report<'_> {
 
     fn monitor_ensemble(&self) -> String {
         let status = self.status;
-        let voters = status.members.values().filter(|it| it.voter).count();
-        let is_voter = |id| status.members.get(id).is_some_and(|it| it.voter);
+        let voters = status.members.values().filter(|member| member.voter).count();
+        let is_voter = |id| status.members.get(id).is_some_and(|member| member.voter);
         let synced = status.synced.iter().filter(|id| is_voter(id)).count();
         let observers = status.synced.len() - synced;
         let does = match status.role {
@@ -393,21 +397,23 @@ fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     // A connection that is waiting for a session or a word is not reported as throttled.
     let free = socket.connection.session().is_none() || socket.connection.wants_input();
     let interest = u8::from(free);
-    let (queued, received, sent) = (socket.connection.pending(), traffic.received, traffic.sent);
+    let queued = socket.connection.pending();
+    let received = traffic.received;
+    let sent = traffic.sent;
     let _ =
         write!(out, " /{}[{interest}](queued={queued},recved={received},sent={sent}", socket.peer);
     if let Some(session) = socket.connection.session().filter(|_| detail == Detail::Whole) {
         let last = traffic.last;
-        let op = last.map_or("NA", |it| it.op);
+        let op = last.map_or("NA", |last| last.op);
         let _ = write!(out, ",sid={:#x},lop={op}", session.session.as_u64());
         let _ = write!(out, ",est={},to={}", socket.since_ms, session.ttl.as_millis());
-        if let Some(xid) = last.and_then(|it| it.xid) {
+        if let Some(xid) = last.and_then(|last| last.xid) {
             let _ = write!(out, ",lcxid={xid:#x}");
         }
-        let zxid = last.map_or(-1, |it| it.zxid);
-        let at_ms = last.map_or(0, |it| it.at.as_millis());
+        let zxid = last.map_or(-1, |last| last.zxid);
+        let at_ms = last.map_or(0, |last| last.at.as_millis());
         let Latency { min_ms, max_ms, count, sum_ms } = traffic.latency;
-        let latency_ms = last.map_or(0, |it| it.latency_ms);
+        let latency_ms = last.map_or(0, |last| last.latency_ms);
         let average_ms = sum_ms.checked_div(count).unwrap_or(0);
         let _ = write!(out, ",lzxid={zxid:#x},lresp={at_ms},llat={latency_ms}");
         let _ = write!(out, ",minlat={min_ms},avglat={average_ms},maxlat={max_ms}");

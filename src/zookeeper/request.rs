@@ -175,19 +175,19 @@ impl<'a> Request<'a> {
 
     fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Create(_, it) => it.write(out),
-            Self::CreateTtl(it) => it.write(out),
-            Self::Delete(it) | Self::Check(it) => it.write(out),
-            Self::Exists(it)
-            | Self::GetData(it)
-            | Self::GetChildren(it)
-            | Self::GetChildren2(it) => it.write(out),
-            Self::SetData(it) => it.write(out),
-            Self::GetAcl(it)
-            | Self::Sync(it)
-            | Self::GetEphemerals(it)
-            | Self::GetAllChildrenNumber(it) => it.write(out),
-            Self::SetAcl(it) => it.write(out),
+            Self::Create(_, create) => create.write(out),
+            Self::CreateTtl(create) => create.write(out),
+            Self::Delete(versioned) | Self::Check(versioned) => versioned.write(out),
+            Self::Exists(read)
+            | Self::GetData(read)
+            | Self::GetChildren(read)
+            | Self::GetChildren2(read) => read.write(out),
+            Self::SetData(set_data) => set_data.write(out),
+            Self::GetAcl(target)
+            | Self::Sync(target)
+            | Self::GetEphemerals(target)
+            | Self::GetAllChildrenNumber(target) => target.write(out),
+            Self::SetAcl(set_acl) => set_acl.write(out),
             Self::Multi(parts) | Self::MultiRead(parts) => {
                 for part in parts {
                     MultiHeader { op: part.op().number(), done: false, err: -1 }.write(out);
@@ -195,12 +195,14 @@ impl<'a> Request<'a> {
                 }
                 MultiHeader { op: OpCode::Error.number(), done: true, err: -1 }.write(out);
             }
-            Self::Reconfig(it) => it.write(out),
-            Self::CheckWatches(it) | Self::RemoveWatches(it) | Self::AddWatch(it) => it.write(out),
-            Self::Auth(it) => it.write(out),
-            Self::SetWatches(it) => it.write(out),
-            Self::SetWatches2(it) => it.write(out),
-            Self::Sasl(it) => it.write(out),
+            Self::Reconfig(reconfig) => reconfig.write(out),
+            Self::CheckWatches(watch) | Self::RemoveWatches(watch) | Self::AddWatch(watch) => {
+                watch.write(out)
+            }
+            Self::Auth(auth) => auth.write(out),
+            Self::SetWatches(watches) => watches.write(out),
+            Self::SetWatches2(watches) => watches.write(out),
+            Self::Sasl(sasl) => sasl.write(out),
             Self::Ping | Self::WhoAmI | Self::CloseSession => {}
         }
     }

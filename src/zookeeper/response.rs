@@ -111,21 +111,21 @@ impl<'a> Response<'a> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Empty => {}
-            Self::Path(it) => it.write(out),
-            Self::Created(it) => it.write(out),
-            Self::Stat(it) => it.write(out),
-            Self::Node(it) => it.write(out),
-            Self::Acl(it) => it.write(out),
-            Self::Names(it) => it.write(out),
-            Self::Children(it) => it.write(out),
-            Self::Number(it) => it.write(out),
+            Self::Path(path) => path.write(out),
+            Self::Created(created) => created.write(out),
+            Self::Stat(stat) => stat.write(out),
+            Self::Node(node) => node.write(out),
+            Self::Acl(acl) => acl.write(out),
+            Self::Names(names) => names.write(out),
+            Self::Children(children) => children.write(out),
+            Self::Number(number) => number.write(out),
             Self::Multi(parts) => {
                 parts.iter().for_each(|part| part.write(out));
                 end_parts(out);
             }
-            Self::Sasl(it) => it.write(out),
-            Self::WhoAmI(it) => it.write(out),
-            Self::Event(it) => it.write(out),
+            Self::Sasl(sasl) => sasl.write(out),
+            Self::WhoAmI(identities) => identities.write(out),
+            Self::Event(event) => event.write(out),
         }
     }
 }

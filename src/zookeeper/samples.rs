@@ -29,7 +29,8 @@ fn acl() -> Vec<AclEntry<'static>> {
 
 /// Returns a request of each kind, and some longer variants.
 pub(crate) fn requests() -> Vec<Request<'static>> {
-    let (path, version) = ("/a/b", -1);
+    let path = "/a/b";
+    let version = -1;
     let create = CreateRequest { path, data: DATA, acl: acl(), flags: 3 };
     let watched = WatchedRequest { path, watch: true };
     let at = PathRecord { path };
@@ -45,7 +46,8 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
     ];
     let reads = vec![Request::GetData(watched.clone()), Request::GetChildren(watched.clone())];
     let paths = || vec!["/x", "/y/z"];
-    let (members, relative_zxid) = ("", 77);
+    let members = "";
+    let relative_zxid = 77;
     let others = vec![
         Request::Exists(watched.clone()),
         Request::GetAcl(at.clone()),
@@ -87,7 +89,8 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
 /// Returns a response of each kind except events, with the operation that it answers.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn responses() -> Vec<(OpCode, Response<'static>)> {
-    let (path, names) = ("/a", vec!["x", "y"]);
+    let path = "/a";
+    let names = vec!["x", "y"];
     let made = Response::Path(PathRecord { path });
     let created = Response::Created(Create2Response { path, stat: stat() });
     let node = Response::Node(GetDataResponse { data: None, stat: stat() });

@@ -53,7 +53,7 @@ impl ServerAddress {
 
     /// Returns whether the host is `0.0.0.0` or `[::]`, at which no other machine finds the member.
     fn is_wildcard(&self) -> bool {
-        self.peer.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified())
+        self.peer.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
     }
 
     /// Returns whether both have the same addresses, ignoring the election port.
@@ -69,13 +69,13 @@ fn is_on_every_host(address: &str) -> bool {
 
 /// Parses the member addresses from the configuration.
 pub(super) fn addresses(text: &str) -> BTreeMap<NodeId, ServerAddress> {
-    text.lines().filter_map(Server::parse).map(|it| (it.id, it.address)).collect()
+    text.lines().filter_map(Server::parse).map(|server| (server.id, server.address)).collect()
 }
 
 /// Parses the version from the configuration. Returns 0 if it has none.
 pub(super) fn version(text: &str) -> i64 {
     let version = text.lines().find_map(|line| line.strip_prefix(VERSION));
-    version.and_then(|it| i64::from_str_radix(it, 16).ok()).unwrap_or(0)
+    version.and_then(|hex| i64::from_str_radix(hex, 16).ok()).unwrap_or(0)
 }
 
 /// Formats the configuration. Its version is the last zxid before it is written.
@@ -98,17 +98,18 @@ pub(super) fn rewritten(
     replaces_wildcards: bool,
 ) -> Option<String> {
     let mut written = addresses(now);
-    let is_routable = |id: &NodeId| known.get(id).is_some_and(|it| !it.is_wildcard());
-    written.retain(|id, it| !(replaces_wildcards && it.is_wildcard() && is_routable(id)));
+    let is_routable = |id: &NodeId| known.get(id).is_some_and(|address| !address.is_wildcard());
+    written.retain(|id, address| !(replaces_wildcards && address.is_wildcard() && is_routable(id)));
     let address = |id| {
-        let (known, written) = (known.get(&id), written.get(&id));
-        let moved = |it: &&ServerAddress| {
-            id == own && !it.is_wildcard() && written.is_none_or(|now| !it.is_at(now))
+        let known = known.get(&id);
+        let written = written.get(&id);
+        let moved = |address: &&ServerAddress| {
+            id == own && !address.is_wildcard() && written.is_none_or(|now| !address.is_at(now))
         };
         known.filter(moved).or(written).or(known).cloned()
     };
-    let before = now.lines().filter(|it| !it.starts_with(VERSION));
-    let before: String = before.map(|it| format!("{it}\n")).collect();
+    let before = now.lines().filter(|line| !line.starts_with(VERSION));
+    let before: String = before.map(|line| format!("{line}\n")).collect();
     (lines(members, address) != before).then(|| text(members, address, zxid))
 }
 
@@ -143,7 +144,7 @@ fn client_of(text: &str) -> Option<String> {
 fn address_of(text: &str) -> Option<String> {
     let (host, number) = text.rsplit_once(':')?;
     let whole = host.starts_with('[') && host.ends_with(']') || !host.contains(':');
-    let readable = host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:[]%".contains(it));
+    let readable = host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:[]%".contains(c));
     (whole && readable && !host.is_empty() && port(number)? > 0).then(|| text.to_owned())
 }
 

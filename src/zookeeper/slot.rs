@@ -143,7 +143,8 @@ pub(super) struct Plan {
 impl Plan {
     /// Builds the transaction. An invalid part is reported only if all earlier parts succeed.
     pub(super) fn of(parts: &[Request<'_>], origin: (&Bytes, &Identities)) -> (Self, Txn) {
-        let (mut plan, mut then) = (Self::default(), Vec::with_capacity(parts.len()));
+        let mut plan = Self::default();
+        let mut then = Vec::with_capacity(parts.len());
         for (at, part) in parts.iter().enumerate() {
             plan.parts.push(answered_as(part.op()));
             match steps_of(part, origin) {
@@ -157,7 +158,7 @@ impl Plan {
                     // Deleting the root always fails, regardless of the state and the client.
                     then.push(Op::Delete { path: Path::root(), version: None }.into());
                     plan.ops.push((at, code));
-                    plan.parts.extend(parts[at + 1..].iter().map(|it| answered_as(it.op())));
+                    plan.parts.extend(parts[at + 1..].iter().map(|part| answered_as(part.op())));
                     break;
                 }
             }
@@ -179,7 +180,7 @@ pub(super) fn txn_of(
     request: &Request<'_>,
     origin: (&Bytes, &Identities),
 ) -> Result<Txn, ErrorCode> {
-    let [first, last] = steps_of(request, origin)?.map(|it| it.map(|(step, _)| step));
+    let [first, last] = steps_of(request, origin)?.map(|planned| planned.map(|(step, _)| step));
     let body = match (first, last) {
         // A `check` needs `Many`, whose errors identify the failed guard by its index.
         (None, Some(step)) if request.op() != OpCode::Check => Body::One(step),
@@ -198,7 +199,8 @@ fn steps_of(
 ) -> Result<[Option<(Step, ErrorCode)>; 2], ErrorCode> {
     let (packet, who) = origin;
     let two = |first: Option<Op>, last| {
-        [first.map(Step::from), Some(last)].map(|it| it.map(|step| (step, ErrorCode::BadVersion)))
+        [first.map(Step::from), Some(last)]
+            .map(|optional| optional.map(|step| (step, ErrorCode::BadVersion)))
     };
     Ok(match request {
         Request::Create(op, request) => {
@@ -216,13 +218,17 @@ fn steps_of(
             two(if stays { quota::change(request.path, data)? } else { None }, step)
         }
         Request::CreateTtl(request) => {
-            let (path, data, acl, flags) =
-                (request.path, request.data, request.acl.clone(), request.flags);
-            let request = (CreateRequest { path, data, acl, flags }, request.ttl);
-            two(None, create(&request.0, Some(request.1), origin)?)
+            let without_ttl = CreateRequest {
+                path: request.path,
+                data: request.data,
+                acl: request.acl.clone(),
+                flags: request.flags,
+            };
+            two(None, create(&without_ttl, Some(request.ttl), origin)?)
         }
         Request::Delete(VersionRequest { path, version }) => {
-            let (quota, path) = (quota::change(path, None)?, checked(path)?);
+            let quota = quota::change(path, None)?;
+            let path = checked(path)?;
             if path.is_root() || reserved::ZOOKEEPER.contains(&path.as_str()) {
                 return Err(ErrorCode::BadArguments);
             }
@@ -230,10 +236,10 @@ fn steps_of(
         }
         Request::SetData(SetDataRequest { path, data, version }) => {
             let quota = quota::change(path, Some(data.unwrap_or_default()))?;
-            let (path, null) = (checked(path)?, data.is_none());
-            let (data, version) =
-                (packet.slice_ref(data.unwrap_or_default()), version_of(*version));
-            two(quota, Step { op: Op::Set { path, data, version }, null })
+            let path = checked(path)?;
+            let null = data.is_none();
+            let data = packet.slice_ref(data.unwrap_or_default());
+            two(quota, Step { op: Op::Set { path, data, version: version_of(*version) }, null })
         }
         Request::SetAcl(SetAclRequest { path, acl, version }) => {
             let path = checked(path)?;
@@ -257,16 +263,17 @@ fn create(
     (packet, who): (&Bytes, &Identities),
 ) -> Result<Step, ErrorCode> {
     let mode = mode_of(request.flags, ttl_ms).ok_or(ErrorCode::BadArguments)?;
-    let path: PathPrefix = match mode.is_sequential() {
-        true => Path::sequential_prefix(request.path).map_err(|_| ErrorCode::BadArguments)?,
-        false => checked(request.path)?.into(),
+    let path: PathPrefix = if mode.is_sequential() {
+        Path::sequential_prefix(request.path).map_err(|_| ErrorCode::BadArguments)?
+    } else {
+        checked(request.path)?.into()
     };
     if request.path == "/" && !mode.is_sequential() {
         return Err(ErrorCode::NodeExists);
     }
     let acl = acl_of(&request.acl, who).ok_or(ErrorCode::InvalidAcl)?;
-    let (data, null) = (packet.slice_ref(request.data.unwrap_or_default()), request.data.is_none());
-    Ok(Step { op: Op::Create { path, data, mode, acl: Some(acl) }, null })
+    let data = packet.slice_ref(request.data.unwrap_or_default());
+    Ok(Step { op: Op::Create { path, data, mode, acl: Some(acl) }, null: request.data.is_none() })
 }
 
 /// Returns the create mode, or `None` if the flags and the TTL are invalid or inconsistent.

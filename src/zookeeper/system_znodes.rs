@@ -119,7 +119,8 @@ impl SystemZnodes {
     /// Handles a change to the znode at `path`.
     pub(super) fn notice(&mut self, path: &Path) {
         if path.as_str() == CONFIG {
-            (self.published, self.unread) = (None, true);
+            self.published = None;
+            self.unread = true;
         }
     }
 
@@ -245,7 +246,8 @@ impl SystemZnodes {
     /// Updates an outdated configuration, on condition that it has not changed since it was read.
     fn compare(&mut self, status: Status, data: &[u8], stat: &Stat) -> Step {
         let cluster = (status.id, status.zxid, &status.members);
-        let (now, inputs) = (String::from_utf8_lossy(data), self.inputs(&status));
+        let now = String::from_utf8_lossy(data);
+        let inputs = self.inputs(&status);
         let rewritten = servers::rewritten(&now, cluster, &inputs.known, inputs.replaces_wildcards);
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {
@@ -267,8 +269,7 @@ impl SystemZnodes {
 fn nodes() -> Vec<Op> {
     let node = |path: &str, acl| {
         let path = Path::new(path).ok()?.into();
-        let (data, mode) = (Bytes::new(), CreateMode::Persistent);
-        Some(Op::Create { path, data, mode, acl: Some(acl) })
+        Some(Op::Create { path, data: Bytes::new(), mode: CreateMode::Persistent, acl: Some(acl) })
     };
     let read = Grant { principal: Principal::World, rights: Rights::READ };
     let readable = Acl::new([read]).unwrap_or_else(|_| Acl::open());

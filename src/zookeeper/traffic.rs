@@ -60,7 +60,7 @@ impl Traffic {
         self.reads.absorb(&later.reads);
         self.updates.absorb(&later.updates);
         if let Some(last) = later.last {
-            let xid = last.xid.or(self.last.and_then(|it| it.xid));
+            let xid = last.xid.or(self.last.and_then(|previous| previous.xid));
             self.last = Some(LastAnswer { xid, ..last });
         }
     }
@@ -81,7 +81,9 @@ impl Traffic {
         self.latency.absorb(&one);
         self.sent += 1;
         // Negative xids are reserved by the protocol.
-        let xid = Some(header.xid).filter(|xid| *xid >= 0).or(self.last.and_then(|it| it.xid));
+        let xid = Some(header.xid)
+            .filter(|xid| *xid >= 0)
+            .or(self.last.and_then(|previous| previous.xid));
         let op = op.map_or("NA", letters);
         self.last = Some(LastAnswer { op, xid, zxid, at: now, latency_ms });
     }

@@ -35,7 +35,8 @@ pub(super) fn look(
     match request {
         Request::GetAcl(request) => {
             let (acl, stat) = view.acl(&named(request.path)?).map_err(code)?;
-            let texts: Vec<_> = acl.grants().iter().map(|it| scheme_of(&it.principal)).collect();
+            let texts: Vec<_> =
+                acl.grants().iter().map(|grant| scheme_of(&grant.principal)).collect();
             let acl = acl.grants().iter().zip(&texts).map(|(grant, (scheme, id))| AclEntry {
                 perms: i32::from(grant.rights.bits()),
                 id: Id { scheme, id },
@@ -70,7 +71,7 @@ pub(super) fn look(
                 watch(Kind::Data, path)?;
             }
         }
-        Request::GetEphemerals(it) => owned(view, session, it.path, out),
+        Request::GetEphemerals(request) => owned(view, session, request.path, out),
         Request::GetAllChildrenNumber(request) => {
             let path = named(request.path)?;
             view.stat(&path).map_err(code)?.ok_or(ErrorCode::NoNode)?;
@@ -138,7 +139,7 @@ pub(super) fn all_watches<'a>(request: &Request<'a>) -> Option<SetWatches2Reques
             persistent: Vec::new(),
             recursive: Vec::new(),
         }),
-        Request::SetWatches2(it) => Some(it.clone()),
+        Request::SetWatches2(watches) => Some(watches.clone()),
         _ => None,
     }
 }
@@ -201,7 +202,8 @@ fn content(view: &View, path: &Path) -> Result<(Option<Bytes>, Stat), ErrorCode>
 
 /// Writes the list of a znode's children, and returns the znode's stat.
 fn children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCode> {
-    let (start, mut count) = (out.len(), 0i32);
+    let start = out.len();
+    let mut count = 0i32;
     count.write(out);
     let mut list = List::of(path.clone());
     loop {
@@ -223,12 +225,13 @@ fn children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCo
 
 /// Writes the paths of the session's ephemeral znodes that start with `prefix`.
 fn owned(view: &View, session: SessionId, prefix: &str, out: &mut Vec<u8>) {
-    let (mut names, mut after): (Vec<Path>, Option<Path>) = (Vec::new(), None);
+    let mut names: Vec<Path> = Vec::new();
+    let mut after: Option<Path> = None;
     // A session may list its own znodes regardless of their ACLs.
     let view = view.clone().seen_by(Identities::superuser());
     // A session that owns nothing has no page.
     while let Ok(page) = view.owned(session.lease(), after.as_ref()) {
-        names.extend(page.paths.into_iter().filter(|it| it.as_str().starts_with(prefix)));
+        names.extend(page.paths.into_iter().filter(|path| path.as_str().starts_with(prefix)));
         after = page.resume;
         if after.is_none() {
             break;

@@ -106,7 +106,8 @@ impl Watches {
         if self.is_empty() {
             return;
         }
-        let (path, kind) = (&event.path, event.kind);
+        let path = &event.path;
+        let kind = event.kind;
         let own = match kind {
             EventKind::Created => EventType::NodeCreated,
             EventKind::DataChanged => EventType::NodeDataChanged,

@@ -54,7 +54,7 @@ impl Import {
             options = ZooCfg::read(file, &[], options)?.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
         }
-        let (Some(id), Some(data)) = (options.id, options.data.as_deref()) else {
+        let Some((id, data)) = options.id.zip(options.data.as_deref()) else {
             return Err(Failure::usage("name the target with --config, --data and --id, or --to"));
         };
         if options.is_observer(id) {
@@ -105,7 +105,8 @@ fn trusts_empty_snapshot(zoo_cfg: &Path) -> Result<bool, Failure> {
 fn check_stopped(options: &server::Options) -> Result<(), String> {
     for port in options.client.iter().chain(&options.secure_client) {
         let is_taken = |address| {
-            TcpListener::bind(address).is_err_and(|it| it.kind() == std::io::ErrorKind::AddrInUse)
+            TcpListener::bind(address)
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
         };
         if look_up(&port.value).unwrap_or_default().into_iter().any(is_taken) {
             return Err(format!(

@@ -35,7 +35,7 @@ pub(super) fn import(
 ) -> Result<(), Failure> {
     if store::exists(data) {
         // This fails while a server runs. One that has waited for the import leaves an empty store.
-        let store = Store::open(data, id).map_err(|it| it.to_string())?;
+        let store = Store::open(data, id).map_err(|error| error.to_string())?;
         if store.restored.has_state() {
             let data = data.display();
             return Err(format!(
@@ -43,7 +43,7 @@ pub(super) fn import(
             )
             .into());
         }
-        store.discard(data).map_err(|it| it.to_string())?;
+        store.discard(data).map_err(|error| error.to_string())?;
     }
     let unwritten = |error| Failure::from(format!("{error}; nothing was written"));
     let source = source().map_err(unwritten)?;

@@ -54,7 +54,8 @@ pub(super) fn spawn(address: &ListenAddress, stop: &AtomicBool) -> Result<Arc<En
 
 /// Binds the addresses that are available. A dual-stack wildcard socket covers the IPv4 one.
 fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
-    let (mut listeners, mut error) = (Vec::new(), io::ErrorKind::AddrNotAvailable.into());
+    let mut listeners = Vec::new();
+    let mut error = io::ErrorKind::AddrNotAvailable.into();
     for address in addresses {
         match http::bind(*address) {
             Ok(listener) => listeners.push(listener),

@@ -46,8 +46,10 @@ impl Serve {
             enforced.map_err(|why| Failure::in_file(file, why))?;
             options = cfg.options;
         }
-        let probes =
-            http.map(|it| endpoints::spawn(&it, &stop)).transpose().map_err(Failure::failed)?;
+        let probes = http
+            .map(|address| endpoints::spawn(&address, &stop))
+            .transpose()
+            .map_err(Failure::failed)?;
         let mut dynamic_config = DynamicConfig::new(&options);
         let mut observe = |seen: Option<server::Observation<'_>>| {
             probes.iter().for_each(|probes| probes.observe(seen));

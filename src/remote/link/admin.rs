@@ -61,7 +61,9 @@ impl Link {
     /// Sends the unsent requests that the connected member can answer.
     pub(super) fn send_admin_requests(&mut self) {
         let mut unsupported = Vec::new();
-        for (&number, request) in self.admin_requests.iter_mut().filter(|(_, it)| !it.sent) {
+        for (&number, request) in
+            self.admin_requests.iter_mut().filter(|(_, request)| !request.sent)
+        {
             request.sent = match self.connection {
                 ConnectionState::Up { .. } => true,
                 ConnectionState::Leaderless { images, .. } => request.needs_no_leader(images),
@@ -88,7 +90,7 @@ impl Link {
 
     /// Returns whether a request is pending that a member without a leader can answer.
     pub(super) fn has_leaderless_request(&self, images: bool) -> bool {
-        self.admin_requests.values().any(|it| it.needs_no_leader(images))
+        self.admin_requests.values().any(|request| request.needs_no_leader(images))
     }
 
     pub(super) fn refuse_admin_request(&mut self, number: u64, error: SubmitError) {
@@ -112,11 +114,12 @@ impl Link {
     }
 
     pub(super) fn time_out_admin_requests(&mut self) {
-        let (now, request_timeout) = (self.now, self.options.request_timeout);
+        let now = self.now;
+        let request_timeout = self.options.request_timeout;
         let late = self
             .admin_requests
             .iter()
-            .filter(|(_, it)| now.saturating_sub(it.last_received) >= request_timeout);
+            .filter(|(_, request)| now.saturating_sub(request.last_received) >= request_timeout);
         for number in late.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.admin_requests.remove(&number);
             let number = Ticket(number);

@@ -90,7 +90,7 @@ impl Endpoint for Link {
     }
 
     fn session_secret(&self, session: SessionId) -> Option<Secret> {
-        self.sessions.get(&session).map(|it| it.secret)
+        self.sessions.get(&session).map(|state| state.secret)
     }
 
     fn has_leader(&self) -> bool {

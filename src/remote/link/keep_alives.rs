@@ -241,7 +241,7 @@ impl Link {
     /// the client was not connected.
     pub(super) fn renewal_refused(&mut self, number: u64, error: &SubmitError) {
         let Some(Renewal { session, lease, .. }) = self.renewals.remove(&number) else { return };
-        if let (Some(lease), SubmitError::NoLease { .. }) = (lease, error) {
+        if let Some(lease) = lease.filter(|_| matches!(error, SubmitError::NoLease { .. })) {
             return self.lease_ended(session, lease);
         }
         let kept = self.sessions.get_mut(&session).and_then(|its| its.leases.get_mut(&lease));

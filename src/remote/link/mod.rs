@@ -590,9 +590,11 @@ impl Link {
         if let ConnectionState::Up { probe, .. } = &mut self.connection {
             *probe = Some((number, self.now));
         }
-        let (caller, op, consistency) =
-            (Caller::world(), ReadOp::Barrier, Consistency::Linearizable);
-        let what = ClientPayload::Read(Read { caller, op, consistency });
+        let what = ClientPayload::Read(Read {
+            caller: Caller::world(),
+            op: ReadOp::Barrier,
+            consistency: Consistency::Linearizable,
+        });
         self.out.push_back(ClientMessage { number, what });
     }
 
@@ -672,8 +674,14 @@ fn check_caller(caller: &Caller) -> Result<(), SubmitError> {
 }
 
 fn check_identities(who: &Identities) -> Result<(), SubmitError> {
-    let (what, instead) = ("identities of its own", "they are determined by its connection");
-    if who.as_slice().is_empty() { Ok(()) } else { Err(SubmitError::NotHere { what, instead }) }
+    if who.as_slice().is_empty() {
+        Ok(())
+    } else {
+        Err(SubmitError::NotHere {
+            what: "identities of its own",
+            instead: "they are determined by its connection",
+        })
+    }
 }
 
 const REST_MIN: Duration = Duration::from_millis(100);

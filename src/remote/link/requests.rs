@@ -111,12 +111,16 @@ impl Link {
                 return self.renew(*session, *epoch, Some(*lease));
             }
             Request::SetLimits(_) => {
-                let (what, instead) = ("way to change the limits", "change them through a member");
-                return Err(SubmitError::NotHere { what, instead });
+                return Err(SubmitError::NotHere {
+                    what: "way to change the limits",
+                    instead: "change them through a member",
+                });
             }
             Request::Demote(_) => {
-                let (what, instead) = ("way to demote a voter", "demote it through a member");
-                return Err(SubmitError::NotHere { what, instead });
+                return Err(SubmitError::NotHere {
+                    what: "way to demote a voter",
+                    instead: "demote it through a member",
+                });
             }
             Request::OpenSession { identities, .. } | Request::Attach { identities, .. } => {
                 check_identities(identities)?;
@@ -239,7 +243,9 @@ impl Link {
     /// Sends a request, unless it must wait for a connection or for its session.
     pub(super) fn send_request(&mut self, number: u64) {
         let may_ask = self.may_send();
-        let Some(pending) = self.pending.get(&number).filter(|it| may_ask && !it.in_flight) else {
+        let Some(pending) =
+            self.pending.get(&number).filter(|pending| may_ask && !pending.in_flight)
+        else {
             return;
         };
         if let Some(session) = pending.what.session() {
@@ -278,7 +284,8 @@ impl Link {
                 if let Request::SessionTxn { seq, .. } | Request::CloseSession { seq } =
                     &mut request
                 {
-                    seq.epoch = self.sessions.get(&seq.session).map_or(seq.epoch, |it| it.epoch);
+                    seq.epoch =
+                        self.sessions.get(&seq.session).map_or(seq.epoch, |state| state.epoch);
                 }
                 ClientPayload::Request(request)
             }
@@ -317,7 +324,7 @@ impl Link {
             .copied()
             .collect::<Vec<_>>()
             .into_iter()
-            .for_each(|it| self.send_request(it));
+            .for_each(|number| self.send_request(number));
     }
 
     /// Sends a session's unanswered requests, in order.
@@ -349,7 +356,8 @@ impl Link {
             pending.is_superseded = false;
             pending.is_delayed = true;
         }
-        let lost = self.pending.iter().filter(|(_, it)| it.sent && !it.is_repeatable());
+        let lost =
+            self.pending.iter().filter(|(_, pending)| pending.sent && !pending.is_repeatable());
         for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.fail(number, RequestError::Unknown(Unknown::ConnectionLost));
         }
@@ -364,24 +372,32 @@ impl Link {
 
     /// Fails the requests that have timed out.
     pub(super) fn give_up(&mut self) {
-        let (now, request_timeout) = (self.now, self.options.request_timeout);
+        let now = self.now;
+        let request_timeout = self.options.request_timeout;
         let late = self.pending.iter();
-        let late =
-            late.take_while(|(_, it)| now.saturating_sub(it.requested_at) >= request_timeout);
-        let late = late.filter(|(_, it)| it.times_out && !it.given_up).map(|(&number, _)| number);
+        let late = late
+            .take_while(|(_, pending)| now.saturating_sub(pending.requested_at) >= request_timeout);
+        let late = late
+            .filter(|(_, pending)| pending.times_out && !pending.given_up)
+            .map(|(&number, _)| number);
         for number in late.collect::<Vec<_>>() {
             let Some(pending) = self.pending.get_mut(&number) else { continue };
             let error = match (&pending.what, pending.sent) {
                 (Operation::Read(_), _) => RequestError::TimedOut,
                 (_, true) => RequestError::Unknown(Unknown::TimedOut),
-                (it, false) if it.place().is_some() => RequestError::Unknown(Unknown::TimedOut),
+                (pending, false) if pending.place().is_some() => {
+                    RequestError::Unknown(Unknown::TimedOut)
+                }
                 (_, false) => RequestError::NoLeader,
             };
             if let Some((session, _)) = pending.what.place() {
                 pending.given_up = true;
                 self.awaited.remove(&(session, number));
-                let (ticket, zxid) = (Ticket(number), self.seen);
-                self.emit(Output::Reply { ticket, zxid, result: Err(error) });
+                self.emit(Output::Reply {
+                    ticket: Ticket(number),
+                    zxid: self.seen,
+                    result: Err(error),
+                });
             } else if let Some(tried) = self.tried_members.clone().filter(|_| !pending.sent) {
                 self.remove(number);
                 let error = SubmitError::Unreachable { tried };
@@ -399,7 +415,8 @@ impl Link {
     /// Fails a request and removes it.
     fn fail(&mut self, number: u64, error: RequestError) {
         let Some(pending) = self.remove(number) else { return };
-        let (ticket, zxid) = (Ticket(number), self.seen);
+        let ticket = Ticket(number);
+        let zxid = self.seen;
         self.emit(match pending.what {
             Operation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
             Operation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
@@ -493,7 +510,7 @@ impl Link {
         self.saw(zxid);
         let Some(pending) = self.remove(number) else { return };
         let Some((session, seq)) = pending.what.place() else { return };
-        if let (Ok(_), Some(its)) = (&result, self.sessions.get_mut(&session)) {
+        if let Some(its) = self.sessions.get_mut(&session).filter(|_| result.is_ok()) {
             its.applied_seq = its.applied_seq.max(seq);
         }
         if let Ok(Some(Outcome::Granted { lease, ttl })) = &result {
@@ -522,8 +539,10 @@ impl Link {
             let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
             self.pages.record(page.children_bytes(), is_later && page.head.resume.is_none());
         }
-        if let (Some(session), ReadOutcome::Lease(stat)) = (read.caller.session(), &outcome) {
-            self.learn_lease(session, stat.lease, stat.ttl);
+        if let ReadOutcome::Lease(stat) = &outcome {
+            if let Some(session) = read.caller.session() {
+                self.learn_lease(session, stat.lease, stat.ttl);
+            }
         }
         self.saw(zxid);
         self.remove(number);
@@ -533,8 +552,11 @@ impl Link {
     /// Fails the requests of an ended session. The outcome of its writes is unknown.
     pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
         for number in self.requests_of(session).map(|(number, _)| number).collect::<Vec<_>>() {
-            let Some(pending) = self.remove(number).filter(|it| !it.given_up) else { continue };
-            let (ticket, zxid) = (Ticket(number), self.seen);
+            let Some(pending) = self.remove(number).filter(|pending| !pending.given_up) else {
+                continue;
+            };
+            let ticket = Ticket(number);
+            let zxid = self.seen;
             let ended = OpError::SessionEnded { session };
             let is_closed = cause != Detach::Moved;
             self.emit(match pending.what {
@@ -556,7 +578,7 @@ impl Link {
 
     /// Returns whether the request has no session.
     pub(super) fn is_plain(&self, number: u64) -> bool {
-        self.pending.get(&number).is_some_and(|it| it.what.session().is_none())
+        self.pending.get(&number).is_some_and(|pending| pending.what.session().is_none())
     }
 
     /// Returns whether a caller is still waiting for a response.
@@ -564,18 +586,23 @@ impl Link {
         // The caller of a request without a timeout keeps a handle for as long as it waits.
         !self.admin_requests.is_empty()
             || !self.arming.is_empty()
-            || self.pending.values().any(|it| it.times_out && !it.given_up)
+            || self.pending.values().any(|pending| pending.times_out && !pending.given_up)
     }
 
     /// Returns whether no session has a request in flight, or no member is connected.
     pub(crate) fn is_flushed(&self) -> bool {
-        !self.is_up() || self.pending.values().all(|it| it.given_up || it.what.session().is_none())
+        !self.is_up()
+            || self
+                .pending
+                .values()
+                .all(|pending| pending.given_up || pending.what.session().is_none())
     }
 
     /// Returns a session's first unanswered write.
     fn first_of(&self, session: SessionId) -> Option<u64> {
         let mut its = self.pending.iter();
-        its.find(|(_, it)| it.what.place().is_some_and(|it| it.0 == session)).map(|(&it, _)| it)
+        its.find(|(_, pending)| pending.what.place().is_some_and(|(owner, _)| owner == session))
+            .map(|(&number, _)| number)
     }
 
     /// Raises a read's consistency so that it never returns an older state than was already seen.
@@ -629,7 +656,8 @@ fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
     if let Some((limit, value, max)) = txn.excess_over(u64::MAX, TXN_OPS_MAX) {
         return Err(SubmitError::Limit { limit, value, max });
     }
-    let (value, max) = (txn.bytes() as u64, PENDING_BYTES_MAX as u64);
+    let value = txn.bytes() as u64;
+    let max = PENDING_BYTES_MAX as u64;
     if value > max {
         return Err(SubmitError::Limit { limit: LimitName::TxnBytes, value, max });
     }

@@ -84,7 +84,8 @@ impl Link {
     /// Attaches a session to the new member.
     pub(super) fn attach_again(&mut self, session: SessionId) {
         let Some(its) = self.sessions.get(&session) else { return };
-        let (secret, epoch) = (its.secret, its.epoch);
+        let secret = its.secret;
+        let epoch = its.epoch;
         let next = self.tried.get(&session).map_or(epoch, |tried| epoch.max(*tried)) + 1;
         if holder(next) != holder(epoch) {
             return self.session_over(session, Detach::Moved);
@@ -100,8 +101,8 @@ impl Link {
             Some(tried) => tried + 1,
             None => {
                 // Another client may be taking it over concurrently.
-                let drawn =
-                    (self.draw)().map_or(0, |it| u32::from_be_bytes([0, it[0], it[1], it[2]]));
+                let drawn = (self.draw)()
+                    .map_or(0, |bytes| u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]));
                 (holder(epoch) + 1 + u64::from(drawn)) << HOLDER_SHIFT
             }
         };
@@ -208,7 +209,7 @@ impl Link {
     }
 
     pub(super) fn detached(&mut self, session: SessionId, epoch: u64, cause: Detach) {
-        let is_newest = self.sessions.get(&session).is_some_and(|it| it.epoch <= epoch);
+        let is_newest = self.sessions.get(&session).is_some_and(|state| state.epoch <= epoch);
         match cause {
             // The session still exists, and can be attached to the next member.
             Detach::NodeEnded => self.leave("its node has stopped"),
@@ -223,8 +224,7 @@ impl Link {
         self.tried.remove(&session);
         self.end_requests_of(session, cause);
         for watch in self.forget_watches_of(session) {
-            let (watch, cause) = (WatchId(watch), WatchEnd::Detached);
-            self.emit(Output::WatchEnded { watch, cause });
+            self.emit(Output::WatchEnded { watch: WatchId(watch), cause: WatchEnd::Detached });
         }
         self.emit(Output::Detached { session, epoch: its.reported_epoch(), cause });
     }

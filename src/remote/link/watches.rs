@@ -152,7 +152,8 @@ impl Link {
     /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
         let is_up = self.is_up() && self.rollback_check.is_none();
-        let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.is_requested) else {
+        let Some(its) = self.watches.get_mut(&number).filter(|state| is_up && !state.is_requested)
+        else {
             return;
         };
         // Requests are held back even while the watch waits for its session.
@@ -178,7 +179,8 @@ impl Link {
         if let Some((zxid, lineage)) =
             its.cursor.filter(|_| !its.needs_content() && !Mutant::WatchedFromNow.active())
         {
-            (watch.from, watch.lineage) = (Some(zxid), Some(lineage));
+            watch.from = Some(zxid);
+            watch.lineage = Some(lineage);
         }
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
@@ -307,7 +309,7 @@ impl Link {
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         its.watch.credit = its.watch.credit.saturating_sub(count);
         its.granted = its.granted.saturating_sub(count);
-        its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
+        its.cursor = Some((zxid, its.cursor.map_or(lineage, |cursor| cursor.1)));
         its.replay_credit = its.replay_credit.saturating_sub(count);
         // A watch that has needed its whole buffer may never catch up with the load.
         let is_full = its.watch.credit == 0 || its.replay_credit == 0;
@@ -327,7 +329,7 @@ impl Link {
     pub(super) fn progressed(&mut self, number: u64, zxid: Zxid) {
         let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
-        its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
+        its.cursor = Some((zxid, its.cursor.map_or(lineage, |cursor| cursor.1)));
         match its.content {
             // This is from the watch that a reload replaces.
             Some(Load::Pending) => return,
@@ -454,7 +456,7 @@ impl Link {
     }
 
     pub(super) fn end_watch(&mut self, watch: WatchId) {
-        if self.remove_watch(watch.0).is_some_and(|it| it.is_requested) {
+        if self.remove_watch(watch.0).is_some_and(|removed| removed.is_requested) {
             self.out.push_back(ClientMessage { number: watch.0, what: ClientPayload::Unwatch });
         }
     }

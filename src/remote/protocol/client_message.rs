@@ -141,9 +141,9 @@ impl ClientPayload {
             Record::Credit(events) => Self::Credit(u32::try_from(events).ok()?),
             Record::Progress(_) => Self::Progress,
             Record::Unwatch(_) => Self::Unwatch,
-            Record::Login(it) => Self::Login {
-                user: String::from_utf8(it.user.to_vec()).ok()?,
-                password: String::from_utf8(it.password.to_vec()).ok()?,
+            Record::Login(login) => Self::Login {
+                user: String::from_utf8(login.user.to_vec()).ok()?,
+                password: String::from_utf8(login.password.to_vec()).ok()?,
             },
             Record::More(_) => Self::More,
             Record::Inquiry(1) => Self::Admin(AdminRequest::Status),
@@ -208,33 +208,37 @@ fn request_from_record(record: ask_record::Kind) -> Option<Request> {
     use ask_record::Kind as Record;
     let identities = Identities::none();
     Some(match record {
-        Record::SessionTxn(it) => Request::SessionTxn {
-            seq: seq((it.session, it.epoch, it.seq, it.acked))?,
-            txn: txn_from_record(it.txn).ok()?,
+        Record::SessionTxn(request) => Request::SessionTxn {
+            seq: seq((request.session, request.epoch, request.seq, request.acked))?,
+            txn: txn_from_record(request.txn).ok()?,
         },
-        Record::Txn(it) => Request::Txn { identities, txn: txn_from_record(Some(it)).ok()? },
-        Record::Close(it) => Request::CloseSession { seq: seq((it.session, it.epoch, it.seq, 0))? },
-        Record::Open(it) => Request::OpenSession {
-            secret: secret_from_bytes(&it.secret)?,
-            ttl: Duration::from_micros(it.ttl_us),
+        Record::Txn(txn) => Request::Txn { identities, txn: txn_from_record(Some(txn)).ok()? },
+        Record::Close(close) => {
+            Request::CloseSession { seq: seq((close.session, close.epoch, close.seq, 0))? }
+        }
+        Record::Open(open) => Request::OpenSession {
+            secret: secret_from_bytes(&open.secret)?,
+            ttl: Duration::from_micros(open.ttl_us),
             identities,
         },
-        Record::Attach(it) => Request::Attach {
-            session: SessionId::new(it.session)?,
-            secret: secret_from_bytes(&it.secret)?,
-            epoch: it.epoch,
+        Record::Attach(attach) => Request::Attach {
+            session: SessionId::new(attach.session)?,
+            secret: secret_from_bytes(&attach.secret)?,
+            epoch: attach.epoch,
             identities,
         },
-        Record::KeepAlive(it) => {
-            let (session, epoch, acked) = (SessionId::new(it.session)?, it.epoch, it.acked);
-            match it.lease {
+        Record::KeepAlive(keep_alive) => {
+            let session = SessionId::new(keep_alive.session)?;
+            let epoch = keep_alive.epoch;
+            let acked = keep_alive.acked;
+            match keep_alive.lease {
                 0 => Request::KeepAlive { session, epoch, acked },
                 lease => Request::KeepLeaseAlive { session, epoch, lease: LeaseId::new(lease)? },
             }
         }
-        Record::Member(it) => {
-            let id = NodeId::new(it.node)?;
-            match it.change {
+        Record::Member(member) => {
+            let id = NodeId::new(member.node)?;
+            match member.change {
                 1 => Request::AddLearner(id),
                 2 => Request::Promote(id),
                 3 => Request::Remove(id),
@@ -264,7 +268,7 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         ReadOp::Lease(lease) => Record::Lease(lease.as_u64()),
         ReadOp::Owned { lease, after } => Record::Owned(proto::OwnedAsk {
             lease: lease.as_u64(),
-            after: after.map(|it| text(it.as_str())),
+            after: after.map(|path| text(path.as_str())),
         }),
         ReadOp::Descendants { path, max } => {
             Record::Descendants(proto::DescendantsAsk { path: text(path.as_str()), max })
@@ -295,11 +299,13 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
         Record::Tree(_) => return None,
         Record::Quota(path) => ReadOp::Quota(self::path(&path)?),
         Record::Lease(lease) => ReadOp::Lease(LeaseId::new(lease)?),
-        Record::Owned(it) => ReadOp::Owned {
-            lease: LeaseId::new(it.lease)?,
-            after: it.after.map_or(Some(None), |after| self::path(&after).map(Some))?,
+        Record::Owned(owned) => ReadOp::Owned {
+            lease: LeaseId::new(owned.lease)?,
+            after: owned.after.map_or(Some(None), |after| self::path(&after).map(Some))?,
         },
-        Record::Descendants(it) => ReadOp::Descendants { path: path(&it.path)?, max: it.max },
+        Record::Descendants(descendants) => {
+            ReadOp::Descendants { path: path(&descendants.path)?, max: descendants.max }
+        }
         Record::Scan(scan) => ReadOp::Scan {
             list: Box::new(list_from_record(scan.list?).ok()?),
             snapshot: match scan.snapshot {
@@ -337,7 +343,9 @@ fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
         once: watch.once,
         progress_ticks: watch.progress_ticks.map_or(0, NonZeroU32::get),
         from: watch.from.map(Zxid::as_u64),
-        lineage: watch.lineage.map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
+        lineage: watch
+            .lineage
+            .map_or(Bytes::new(), |lineage| Bytes::copy_from_slice(lineage.as_bytes())),
         credit: watch.credit,
         ..proto::WatchAsk::default()
     }

@@ -194,7 +194,7 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
 
 /// Returns the static name of a limit, as it appears in the application's configuration.
 fn known(name: &[u8]) -> &'static str {
-    let known = LIMITS.iter().find(|it| it.as_bytes() == name);
+    let known = LIMITS.iter().find(|limit| limit.as_bytes() == name);
     known.copied().unwrap_or("a limit of the member")
 }
 

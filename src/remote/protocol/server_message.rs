@@ -147,11 +147,11 @@ impl ServerPayload {
                 zxid: zxid.as_u64(),
                 kind: Some(found_to_record(outcome)),
             }),
-            Self::Attached(it) => Record::Attached(proto::AttachedRecord {
-                session: it.session.as_u64(),
-                epoch: it.epoch,
-                ttl_us: as_micros(it.ttl),
-                last_seq: it.last_seq,
+            Self::Attached(attachment) => Record::Attached(proto::AttachedRecord {
+                session: attachment.session.as_u64(),
+                epoch: attachment.epoch,
+                ttl_us: as_micros(attachment.ttl),
+                last_seq: attachment.last_seq,
             }),
             Self::Refused(error) => Record::Refused(refused_to_record(error)),
             Self::Renewed => Record::Renewed(true),
@@ -198,9 +198,9 @@ impl ServerPayload {
             }),
             Self::Content { zxid, nodes, last } => Record::Content(proto::ContentRecord {
                 zxid: zxid.as_u64(),
-                nodes: delimited(nodes.iter().map(|it| proto::PlacedRecord {
-                    path: text(it.path.as_str()),
-                    node: Some(content_to_record(&it.content)),
+                nodes: delimited(nodes.iter().map(|placed| proto::PlacedRecord {
+                    path: text(placed.path.as_str()),
+                    node: Some(content_to_record(&placed.content)),
                 })),
                 last: *last,
             }),
@@ -213,7 +213,7 @@ impl ServerPayload {
                 voters: u32::try_from(state.voters).unwrap_or(u32::MAX),
                 cluster: state
                     .cluster
-                    .map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
+                    .map_or(Bytes::new(), |cluster| Bytes::copy_from_slice(cluster.as_bytes())),
                 predecessors: Lineage::encode_list(&state.predecessors).into(),
                 refusal: text(state.refusal.as_deref().unwrap_or_default()),
             }),
@@ -228,35 +228,37 @@ impl ServerPayload {
                 Self::Reply { zxid, result: result.map(Some).map_err(RequestError::Op) }
             }
             Record::Changed(zxid) => Self::Reply { zxid: Zxid::new(zxid), result: Ok(None) },
-            Record::Failed(it) => {
-                Self::Reply { zxid: Zxid::new(it.zxid), result: Err(failed_from_record(&it)?) }
-            }
-            Record::Found(it) => {
-                Self::Found { zxid: Zxid::new(it.zxid), outcome: found_from_record(it.kind?)? }
-            }
-            Record::Attached(it) => Self::Attached(Attachment {
-                session: SessionId::new(it.session)?,
-                epoch: it.epoch,
-                ttl: Duration::from_micros(it.ttl_us),
+            Record::Failed(failed) => Self::Reply {
+                zxid: Zxid::new(failed.zxid),
+                result: Err(failed_from_record(&failed)?),
+            },
+            Record::Found(found) => Self::Found {
+                zxid: Zxid::new(found.zxid),
+                outcome: found_from_record(found.kind?)?,
+            },
+            Record::Attached(attached) => Self::Attached(Attachment {
+                session: SessionId::new(attached.session)?,
+                epoch: attached.epoch,
+                ttl: Duration::from_micros(attached.ttl_us),
                 until: Duration::ZERO,
-                last_seq: it.last_seq,
+                last_seq: attached.last_seq,
                 lineage: Lineage::NONE,
             }),
-            Record::Refused(it) => Self::Refused(refused_from_record(&it)?),
+            Record::Refused(refused) => Self::Refused(refused_from_record(&refused)?),
             Record::Renewed(_) => Self::Renewed,
             Record::RenewedForUs(ttl_us) => Self::RenewedFor(Duration::from_micros(ttl_us)),
             // Copy the bytes, because they outlive the frame.
-            Record::Piece(it) => {
-                Self::Chunk { data: Bytes::copy_from_slice(&it.data), last: it.last }
+            Record::Piece(piece) => {
+                Self::Chunk { data: Bytes::copy_from_slice(&piece.data), last: piece.last }
             }
-            Record::LeaseEnded(it) => Self::LeaseEnded {
-                session: SessionId::new(it.session)?,
-                lease: LeaseId::new(it.lease)?,
+            Record::LeaseEnded(ended) => Self::LeaseEnded {
+                session: SessionId::new(ended.session)?,
+                lease: LeaseId::new(ended.lease)?,
             },
-            Record::Detached(it) => Self::Detached {
-                session: SessionId::new(it.session)?,
-                epoch: it.epoch,
-                cause: match it.cause {
+            Record::Detached(detached) => Self::Detached {
+                session: SessionId::new(detached.session)?,
+                epoch: detached.epoch,
+                cause: match detached.cause {
                     1 => Detach::Closed,
                     2 => Detach::Expired,
                     3 => Detach::Moved,
@@ -264,21 +266,21 @@ impl ServerPayload {
                     _ => return None,
                 },
             },
-            Record::State(it) => Self::State(MemberState {
-                zxid: Zxid::new(it.zxid),
-                lineage: lineage(&it.lineage)?,
-                led: it.led,
-                version: it.version,
-                addresses: std::str::from_utf8(&it.addresses)
+            Record::State(state) => Self::State(MemberState {
+                zxid: Zxid::new(state.zxid),
+                lineage: lineage(&state.lineage)?,
+                led: state.led,
+                version: state.version,
+                addresses: std::str::from_utf8(&state.addresses)
                     .ok()?
                     .lines()
                     .map(str::to_owned)
                     .collect(),
-                voters: usize::try_from(it.voters).ok()?,
-                cluster: it.cluster[..].try_into().ok().map(ClusterId::from_bytes),
-                predecessors: Lineage::decode_list(&it.predecessors)?,
-                refusal: (!it.refusal.is_empty())
-                    .then(|| String::from_utf8_lossy(&it.refusal).into_owned()),
+                voters: usize::try_from(state.voters).ok()?,
+                cluster: state.cluster[..].try_into().ok().map(ClusterId::from_bytes),
+                predecessors: Lineage::decode_list(&state.predecessors)?,
+                refusal: (!state.refusal.is_empty())
+                    .then(|| String::from_utf8_lossy(&state.refusal).into_owned()),
             }),
             of_watch => return Self::of_watch(of_watch),
         })
@@ -287,35 +289,35 @@ impl ServerPayload {
     fn of_watch(record: tell_record::Kind) -> Option<Self> {
         use tell_record::Kind as Record;
         Some(match record {
-            Record::Events(it) => {
-                let zxid = Zxid::new(it.zxid);
-                let events = all(it.events, |event| event_from_record(event, zxid))?.into();
-                if it.more {
+            Record::Events(batch) => {
+                let zxid = Zxid::new(batch.zxid);
+                let events = all(batch.events, |event| event_from_record(event, zxid))?.into();
+                if batch.more {
                     Self::FirstEvents { zxid, events }
                 } else {
                     Self::Events { zxid, events }
                 }
             }
             Record::Progress(zxid) => Self::Progress(Zxid::new(zxid)),
-            Record::WatchEnded(it) => Self::WatchEnded(match it.cause {
-                1 => WatchEnd::Compacted { resume_at: Zxid::new(it.resume_at) },
+            Record::WatchEnded(ended) => Self::WatchEnded(match ended.cause {
+                1 => WatchEnd::Compacted { resume_at: Zxid::new(ended.resume_at) },
                 2 => WatchEnd::Fired,
                 3 => WatchEnd::Detached,
                 4 => WatchEnd::NodeEnded,
                 _ => return None,
             }),
-            Record::Armed(it) => {
-                Self::Armed { zxid: Zxid::new(it.zxid), lineage: lineage(&it.lineage)? }
+            Record::Armed(armed) => {
+                Self::Armed { zxid: Zxid::new(armed.zxid), lineage: lineage(&armed.lineage)? }
             }
-            Record::Content(it) => Self::Content {
-                zxid: Zxid::new(it.zxid),
-                nodes: all(it.nodes, |it: proto::PlacedRecord| {
+            Record::Content(content) => Self::Content {
+                zxid: Zxid::new(content.zxid),
+                nodes: all(content.nodes, |placed: proto::PlacedRecord| {
                     Some(ZnodeEntry {
-                        path: path(&it.path)?,
-                        content: content_from_record(it.node?)?,
+                        path: path(&placed.path)?,
+                        content: content_from_record(placed.node?)?,
                     })
                 })?,
-                last: it.last,
+                last: content.last,
             },
             _ => return None,
         })
@@ -348,18 +350,18 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
             },
             None => proto::QuotaFound::default(),
         }),
-        ReadOutcome::Lease(it) => Record::Lease(proto::LeaseFound {
-            lease: it.lease.as_u64(),
-            session: it.session.as_u64(),
-            ttl_us: as_micros(it.ttl),
-            remaining_us: as_micros(it.remaining),
-            nodes: it.nodes,
+        ReadOutcome::Lease(stat) => Record::Lease(proto::LeaseFound {
+            lease: stat.lease.as_u64(),
+            session: stat.session.as_u64(),
+            ttl_us: as_micros(stat.ttl),
+            remaining_us: as_micros(stat.remaining),
+            nodes: stat.nodes,
         }),
-        ReadOutcome::Owned(it) => {
-            let paths: Vec<&str> = it.paths.iter().map(Path::as_str).collect();
+        ReadOutcome::Owned(page) => {
+            let paths: Vec<&str> = page.paths.iter().map(Path::as_str).collect();
             Record::Owned(proto::OwnedFound {
                 paths: text(&paths.join("\0")),
-                resume: it.resume.as_ref().map(|path| text(path.as_str())),
+                resume: page.resume.as_ref().map(|path| text(path.as_str())),
             })
         }
         ReadOutcome::Descendants { nodes, more } => {
@@ -376,26 +378,26 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
 fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
     use found_record::Kind as Record;
     Some(match record {
-        Record::Quota(it) => {
-            ReadOutcome::Quota(it.quota.map(|quota| {
-                (quota_from_record(&quota), Usage { nodes: it.nodes, bytes: it.bytes })
-            }))
-        }
-        Record::Lease(it) => ReadOutcome::Lease(LeaseStat {
-            lease: LeaseId::new(it.lease)?,
-            session: SessionId::new(it.session)?,
-            ttl: Duration::from_micros(it.ttl_us),
-            remaining: Duration::from_micros(it.remaining_us),
-            nodes: it.nodes,
+        Record::Quota(found) => ReadOutcome::Quota(found.quota.map(|quota| {
+            (quota_from_record(&quota), Usage { nodes: found.nodes, bytes: found.bytes })
+        })),
+        Record::Lease(found) => ReadOutcome::Lease(LeaseStat {
+            lease: LeaseId::new(found.lease)?,
+            session: SessionId::new(found.session)?,
+            ttl: Duration::from_micros(found.ttl_us),
+            remaining: Duration::from_micros(found.remaining_us),
+            nodes: found.nodes,
         }),
-        Record::Owned(it) => {
-            let paths = it.paths.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+        Record::Owned(page) => {
+            let paths = page.paths.split(|byte| *byte == 0).filter(|path| !path.is_empty());
             ReadOutcome::Owned(Owned {
                 paths: paths.map(path).collect::<Option<_>>()?,
-                resume: it.resume.map_or(Some(None), |resume| path(&resume).map(Some))?,
+                resume: page.resume.map_or(Some(None), |resume| path(&resume).map(Some))?,
             })
         }
-        Record::Descendants(it) => ReadOutcome::Descendants { nodes: it.nodes, more: it.more },
+        Record::Descendants(count) => {
+            ReadOutcome::Descendants { nodes: count.nodes, more: count.more }
+        }
         Record::Scan(scan) => ReadOutcome::Scanned {
             page: ScanPage::from_record(scan.page?)?,
             snapshot: snapshot_from_record(&scan.snapshot?)?,
@@ -415,8 +417,8 @@ fn event_to_record(event: &Event) -> proto::EventRecord {
 }
 
 fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
-    let content = |it: Option<proto::NodeOutcome>| match it {
-        Some(it) => content_from_record(it).map(|content| Some(Box::new(content))),
+    let content = |node: Option<proto::NodeOutcome>| match node {
+        Some(node) => content_from_record(node).map(|content| Some(Box::new(content))),
         None => Some(None),
     };
     Some(Event {

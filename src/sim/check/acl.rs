@@ -48,12 +48,12 @@ impl Leaks {
     pub fn told(&mut self, who: &str, node: &str, version: u64) -> Result<(), String> {
         self.told += 1;
         let readers = self.readers.get(&(node.to_owned(), version));
-        match readers.is_some_and(|readers| readers.contains(who)) {
-            true => Ok(()),
-            false => Err(format!(
+        if !readers.is_some_and(|readers| readers.contains(who)) {
+            return Err(format!(
                 "{who} saw {node} at version {version}, which only {readers:?} may read"
-            )),
+            ));
         }
+        Ok(())
     }
 
     /// Returns the number of recorded disclosures.

@@ -42,7 +42,8 @@ impl Locks {
         }
         if token > self.highest || self.acquired == 0 {
             self.acquired += 1;
-            (self.highest, self.highest_of) = (token, who.to_owned());
+            self.highest = token;
+            self.highest_of = who.to_owned();
         }
         if let Some((other, theirs)) = self.holders.iter().find(|(other, _)| *other != who) {
             return Err(format!("{who} (token {token}) and {other} ({theirs}) both hold the lock"));

@@ -69,12 +69,12 @@ impl Matching {
         let known = self.entries.entry((index, term)).or_insert(content);
         known.before = known.before.or(content.before);
         let same = Content { before: content.before.or(known.before), ..content };
-        match *known == same {
-            true => Ok(()),
-            false => Err(format!(
+        if *known != same {
+            return Err(format!(
                 "entry {index} of term {term} is {known:?} in one log, {content:?} in that of {id}"
-            )),
+            ));
         }
+        Ok(())
     }
 }
 

@@ -36,13 +36,18 @@ impl Monotone {
         let Some((before_life, before)) = self.last.insert(id, (life, *seen)) else {
             return Ok(());
         };
-        let back = |what, before: u64, now: u64| match now < before {
-            true => Err(format!("the {what} of member {id} decreased from {before} to {now}")),
-            false => Ok(()),
+        let back = |what, before: u64, now: u64| {
+            if now < before {
+                Err(format!("the {what} of member {id} decreased from {before} to {now}"))
+            } else {
+                Ok(())
+            }
         };
         back("term", before.term, seen.term)?;
         if seen.term == before.term && before.vote != 0 && seen.vote != before.vote {
-            let (term, then, now) = (seen.term, before.vote, seen.vote);
+            let term = seen.term;
+            let then = before.vote;
+            let now = seen.vote;
             return Err(format!(
                 "member {id} changed its vote in term {term} from {then} to {now}"
             ));
@@ -77,7 +82,8 @@ impl Monotone {
             return;
         };
         if message.term > last.term {
-            (last.term, last.vote) = (message.term, 0);
+            last.term = message.term;
+            last.vote = 0;
         }
         if message.kind == VOTE_ANSWER && message.term == last.term && !message.reject {
             last.vote = to.as_u64();

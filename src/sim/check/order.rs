@@ -70,9 +70,10 @@ impl<'a> Search<'a> {
         for (_, operation, begins) in moments {
             let at = places.len();
             places.push(Event { operation, begins, end: None, next: at + 1, before: at - 1 });
-            match begins {
-                true => began[operation] = at,
-                false => places[began[operation]].end = Some(at),
+            if begins {
+                began[operation] = at;
+            } else {
+                places[began[operation]].end = Some(at);
             }
         }
         let ends = spans.iter().filter(|span| span.ended.is_some()).count();
@@ -84,11 +85,13 @@ impl<'a> Search<'a> {
         start: S,
         after: impl Fn(usize, &S) -> Option<S>,
     ) -> Order {
-        let (all, mut state) = (self.ends, start);
+        let all = self.ends;
+        let mut state = start;
         let mut placed = vec![0u64; self.spans.len().div_ceil(64)];
         let mut known = HashSet::new();
         let mut order: Vec<(usize, S)> = Vec::new();
-        let (mut at, mut lost) = (self.places[0].next, false);
+        let mut at = self.places[0].next;
+        let mut lost = false;
         while self.ends > 0 {
             if known.len() > KNOWN_MAX {
                 // An undecided history is not a violation.
@@ -103,7 +106,8 @@ impl<'a> Search<'a> {
                         order.push((at, std::mem::replace(&mut state, next)));
                         self.take_out(at);
                         self.best = self.best.max(all - self.ends);
-                        (at, lost) = (self.places[0].next, false);
+                        at = self.places[0].next;
+                        lost = false;
                         continue;
                     }
                     placed[place.operation / 64] ^= 1 << (place.operation % 64);
@@ -114,7 +118,8 @@ impl<'a> Search<'a> {
             // A response whose request is not linearized yet. Either an operation with an unknown
             // outcome came before it, or the last choice was wrong.
             if !lost {
-                (at, lost) = (self.places[0].next, true);
+                at = self.places[0].next;
+                lost = true;
                 continue;
             }
             let Some((last, before)) = order.pop() else {
@@ -124,7 +129,8 @@ impl<'a> Search<'a> {
             let operation = self.places[last].operation;
             placed[operation / 64] ^= 1 << (operation % 64);
             self.put_back(last);
-            (at, lost) = (self.places[last].next, self.places[last].end.is_none());
+            at = self.places[last].next;
+            lost = self.places[last].end.is_none();
         }
         Order::Found
     }

@@ -20,10 +20,12 @@ impl Pins {
     ) -> Result<(), String> {
         for (of, now) in pins {
             let before = self.known.insert((id, of), now);
-            let Some(before) = before.filter(|it| it.store == now.store && *it != now) else {
+            let Some(before) = before.filter(|before| before.store == now.store && *before != now)
+            else {
                 continue;
             };
-            let (then, now) = (before.boot.counter, now.boot.counter);
+            let then = before.boot.counter;
+            let now = now.boot.counter;
             if now <= then {
                 return Err(format!("{id} saw boot {then} of member {of}, but accepts {now}"));
             }

@@ -123,8 +123,10 @@ impl Transactions {
     /// Fails if the history is not linearizable, and describes where the best order fails.
     pub fn check(&self) -> Result<bool, String> {
         let entries: Vec<&Entry> = self.entries.iter().filter(|entry| !entry.void).collect();
-        let span =
-            |it: &&Entry| Span { began: it.began, ended: it.ended.as_ref().map(|(at, _)| *at) };
+        let span = |entry: &&Entry| Span {
+            began: entry.began,
+            ended: entry.ended.as_ref().map(|(at, _)| *at),
+        };
         let spans: Vec<Span> = entries.iter().map(span).collect();
         let nodes = entries.iter().map(|entry| entry.transaction.nodes()).max().unwrap_or(0);
         let after = |at: usize, state: &Vec<State>| {
@@ -154,21 +156,22 @@ impl Transaction {
     /// Returns the highest znode number plus one.
     fn nodes(&self) -> usize {
         let branches = self.then.iter().chain(self.otherwise.iter().flatten());
-        let all = self.guards.iter().map(|it| it.0).chain(branches.map(|it| it.0));
+        let all = self.guards.iter().map(|(node, _)| *node).chain(branches.map(|(node, _)| *node));
         all.max().map_or(0, |highest| highest + 1)
     }
 
     fn apply(&self, state: &[State]) -> (Vec<State>, Told) {
         let held = self.guards.iter().all(|(node, test)| match (*test, state[*node].0) {
             (Test::Exists(exists), node) => node.is_some() == exists,
-            (Test::Version(version), node) => node.is_some_and(|it| it.1 == version),
+            (Test::Version(version), node) => node.is_some_and(|node| node.1 == version),
         });
         let branch = match (&self.otherwise, held) {
             (_, true) => &self.then,
             (Some(otherwise), false) => otherwise,
             (None, false) => return (state.to_vec(), Told::GuardFailed),
         };
-        let (mut next, mut seen) = (state.to_vec(), Vec::new());
+        let mut next = state.to_vec();
+        let mut seen = Vec::new();
         for (at, (node, operation)) in branch.iter().enumerate() {
             let (after, answer) = next[*node].apply(*operation);
             if matches!(answer, Seen::NoNode | Seen::NodeExists | Seen::BadVersion) {

@@ -51,7 +51,8 @@ impl Watches {
         let Some(stream) = self.streams.get_mut(name) else {
             return Err(format!("{name} delivered before it was registered"));
         };
-        let (zxid, last) = (changes.zxid, stream.last);
+        let zxid = changes.zxid;
+        let last = stream.last;
         if changes.events.is_empty() && zxid >= last {
             // `check` finds omissions up to this point, and `told` finds late deliveries.
             stream.last = zxid;
@@ -64,10 +65,10 @@ impl Watches {
         stream.last = zxid;
         stream.told.push(zxid);
         let known = self.known.entry(zxid).or_insert_with(|| changes.events.clone());
-        match *known == changes.events {
-            true => Ok(()),
-            false => Err(format!("{name} delivered {:?} at {zxid}, not {known:?}", changes.events)),
+        if *known != changes.events {
+            return Err(format!("{name} delivered {:?} at {zxid}, not {known:?}", changes.events));
         }
+        Ok(())
     }
 
     /// Checks that the watch has delivered transaction `zxid`, which a response from the same
@@ -98,7 +99,7 @@ impl Watches {
 
     /// Returns whether a watch has delivered everything from its start up to `zxid`.
     pub fn has_told(&self, name: &str, zxid: Zxid) -> bool {
-        self.streams.get(name).is_some_and(|it| it.last >= zxid)
+        self.streams.get(name).is_some_and(|stream| stream.last >= zxid)
     }
 
     /// Returns the number of progress notifications of all watches.

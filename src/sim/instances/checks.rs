@@ -47,7 +47,7 @@ struct PendingWrite {
 impl Checks {
     /// Permits the loss of the writes that were acknowledged after `time`.
     pub(super) fn forget_writes_after(&mut self, time: Duration) {
-        self.acknowledged.retain(|it| it.1 <= time);
+        self.acknowledged.retain(|(_, at)| *at <= time);
     }
 
     fn acknowledge(
@@ -57,7 +57,7 @@ impl Checks {
         zxid: Zxid,
         now: Duration,
     ) -> Result<(), String> {
-        let position = self.histories.iter().position(|it| *it == lineage);
+        let position = self.histories.iter().position(|known| *known == lineage);
         match position {
             Some(position) if position + 1 < write.histories => {
                 return Err(format!("split brain: {lineage} accepts writes after its successor"));
@@ -68,7 +68,7 @@ impl Checks {
             Some(_) => {}
             None => self.histories.push(lineage),
         }
-        if let Some(highest) = write.highest_zxid.filter(|it| *it >= zxid) {
+        if let Some(highest) = write.highest_zxid.filter(|highest| *highest >= zxid) {
             return Err(format!("tokens repeat: {zxid} was issued after {highest}"));
         }
         self.highest_zxid = self.highest_zxid.max(Some(zxid));
@@ -87,7 +87,8 @@ impl World {
     /// Checks that machine `at` has every acknowledged write that must survive.
     pub(super) fn check_durability(&self, at: usize) -> Result<(), String> {
         let view = self.cluster.machines[at].node().ok_or("the machine is down")?.view();
-        let is_lost = |it: &&(Path, Duration)| !view.stat(&it.0).is_ok_and(|it| it.is_some());
+        let is_lost =
+            |(path, _): &&(Path, Duration)| !view.stat(path).is_ok_and(|stat| stat.is_some());
         match self.checks.acknowledged.iter().find(is_lost) {
             Some((path, time)) => {
                 Err(format!("machine {at} lacks {path}, acknowledged at {time:?}"))
@@ -111,11 +112,10 @@ impl World {
         let machine = &self.cluster.machines[at];
         let checks = &mut self.checks;
         let writer = checks.writers.entry(at).or_default();
-        writer.pending.take_if(|it| it.start != machine.lives);
-        if let Some(result) = writer.pending.as_mut().and_then(|it| it.result.try_take()) {
-            if let (Some(write), Ok(written), Some(node)) =
-                (writer.pending.take(), result, machine.node())
-            {
+        writer.pending.take_if(|write| write.start != machine.lives);
+        if let Some(result) = writer.pending.as_mut().and_then(|write| write.result.try_take()) {
+            let acknowledged = writer.pending.take().zip(result.ok());
+            if let Some(((write, written), node)) = acknowledged.zip(machine.node()) {
                 return checks.acknowledge(
                     write,
                     node.status().lineage,

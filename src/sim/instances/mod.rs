@@ -133,7 +133,7 @@ impl World {
     }
 
     fn status(&self, at: usize) -> Option<Status> {
-        self.cluster.machines[at].node().map(|it| it.status())
+        self.cluster.machines[at].node().map(|node| node.status())
     }
 
     fn leader(&self) -> Option<usize> {
@@ -174,10 +174,17 @@ impl World {
     /// Describes every machine, for the report of a failure.
     fn describe(&self) -> String {
         let line = |(at, machine): (usize, &Machine)| {
-            let status = self.status(at).map(|it| {
+            let status = self.status(at).map(|status| {
                 let members: Vec<_> =
-                    it.members.iter().map(|(id, it)| (id.as_u64(), it.voter)).collect();
-                (it.role, it.term, it.applied, it.check_ready(), it.lineage, members)
+                    status.members.iter().map(|(id, member)| (id.as_u64(), member.voter)).collect();
+                (
+                    status.role,
+                    status.term,
+                    status.applied,
+                    status.check_ready(),
+                    status.lineage,
+                    members,
+                )
             });
             format!(
                 "{at} at {}: {:?} {:?} {status:?}\n",

@@ -19,7 +19,8 @@ impl Run {
     pub(super) fn remove_a_healthy_voter(&mut self) -> Result<(), String> {
         let voters = self.world.founders();
         let leader = self.wait("there is a leader", |world| world.leader())?;
-        let (faulty, healthy) = ((leader + 1) % voters, (leader + 2) % voters);
+        let faulty = (leader + 1) % voters;
+        let healthy = (leader + 2) % voters;
         if self.rng.below(2) == 0 {
             self.shut_down(faulty);
         } else {
@@ -44,8 +45,9 @@ impl Run {
     pub(super) fn rescue_repeatedly(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
         let first = self.any_founder();
-        let lost: Vec<usize> = (0..=founders / 2).map(|it| (first + it) % founders).collect();
-        let survivors: Vec<usize> = (0..self.world.size).filter(|it| !lost.contains(it)).collect();
+        let lost: Vec<usize> =
+            (0..=founders / 2).map(|offset| (first + offset) % founders).collect();
+        let survivors: Vec<usize> = (0..self.world.size).filter(|at| !lost.contains(at)).collect();
         let holder = self.rng.pick(&survivors).ok_or("there is no survivor")?;
         let old_lock = self.lock(holder)?;
         self.world.settle()?;
@@ -75,9 +77,10 @@ impl Run {
             self.world.checks.forget_writes_after(safe_until);
             outcomes.push((*at, self.request_rescue(*at, &names)?));
         }
-        let has_succeeded = |it: &&(usize, RescueOutcome)| it.1.try_recv() == Ok(Ok(()));
-        let rescuer =
-            self.wait("a rescue succeeds", |_| outcomes.iter().find(has_succeeded).map(|it| it.0))?;
+        let has_succeeded = |outcome: &&(usize, RescueOutcome)| outcome.1.try_recv() == Ok(Ok(()));
+        let rescuer = self.wait("a rescue succeeds", |_| {
+            outcomes.iter().find(has_succeeded).map(|outcome| outcome.0)
+        })?;
         self.report.rescued += 1;
         if matches!(old_lock.state(), State::Held { .. }) {
             return Err("the rescued cluster has started while an old lock is held".into());
@@ -86,8 +89,8 @@ impl Run {
         // An operator who has missed the result declares the rescuer's old store lost, too.
         let names = members.keys().map(ToString::to_string).collect::<BTreeSet<_>>();
         for at in survivors.iter().filter(|at| **at != rescuer) {
-            let own = self.world.cluster.machines[*at].accepted_id().map(|it| it.to_string());
-            let others = names.iter().filter(|it| Some(*it) != own.as_ref()).cloned().collect();
+            let own = self.world.cluster.machines[*at].accepted_id().map(|id| id.to_string());
+            let others = names.iter().filter(|name| Some(*name) != own.as_ref()).cloned().collect();
             outcomes.push((*at, self.request_rescue(*at, &others)?));
         }
         if survivors.len() > 1 {
@@ -157,7 +160,7 @@ impl Run {
         let machines = self.world.size;
         let names: BTreeSet<_> = (1..machines)
             .filter_map(|at| self.world.cluster.machines[at].accepted_id())
-            .map(|it| it.to_string())
+            .map(|id| id.to_string())
             .collect();
         for machine in &mut self.world.cluster.machines[1..machines] {
             machine.paused_until = self.world.cluster.now + Duration::from_secs(3);
@@ -170,7 +173,7 @@ impl Run {
 
         let request = Vec::from_iter(names).join(" ");
         let file = self.world.cluster.machines[0].disk.create(&FilePath::new(DIR).join("RESCUE"));
-        file.and_then(|it| it.write_at(request.as_bytes(), 0))
+        file.and_then(|file| file.write_at(request.as_bytes(), 0))
             .map_err(|error| error.to_string())?;
         self.shut_down(0);
         self.world.run_for(Duration::from_secs(3))?;

@@ -126,7 +126,7 @@ impl Run {
                 .cluster
                 .machines
                 .iter()
-                .any(|it| it.node().is_some_and(|it| it.belongs()))
+                .any(|machine| machine.node().is_some_and(|node| node.belongs()))
                 .then_some(())
         };
         for _ in 0..self.rng.below(12) {
@@ -134,7 +134,8 @@ impl Run {
             if self.world.run_until(time, has_member)?.is_some() {
                 break;
             }
-            let (at, other) = (self.any(), self.any());
+            let at = self.any();
+            let other = self.any();
             match self.rng.below(4) {
                 0 => self.wipe(at),
                 1 => self.crash(at),
@@ -146,7 +147,8 @@ impl Run {
     }
 
     fn inject_common_fault(&mut self) -> Result<(), String> {
-        let (at, other) = (self.any(), self.any());
+        let at = self.any();
+        let other = self.any();
         let time = self.rng.exponential(Duration::from_secs(4));
         // A second disk is lost only after the first one has been replaced.
         let may_lose_disk = self.world.is_healthy() && self.has_replica(at);

@@ -85,7 +85,8 @@ impl Run {
     pub(super) fn any_scenario(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
         let learners = self.world.size - founders;
-        let applies = |it: &&Scenario| founders >= it.founders && learners >= it.learners;
+        let applies =
+            |scenario: &&Scenario| founders >= scenario.founders && learners >= scenario.learners;
         let applicable: Vec<&Scenario> = SCENARIOS.iter().filter(applies).collect();
         let scenario = self.rng.pick(&applicable).ok_or("no scenario applies")?;
         // Scenarios decide for themselves which DNS answers are stale.
@@ -123,7 +124,7 @@ impl Run {
             let votes = world.cluster.machines[at]
                 .accepted_id()
                 .and_then(|id| members.get(&id))
-                .is_some_and(|it| it.voter);
+                .is_some_and(|member| member.voter);
             (!members.contains_key(&old?) && (votes || !waits_for_vote)).then_some(leader)
         })?;
         if leader == at || self.rng.below(2) == 0 {
@@ -137,7 +138,8 @@ impl Run {
 
     /// A learner gets the IP address of a founder, while DNS caches still have the old one.
     fn reuse_the_address_of_a_founder(&mut self) -> Result<(), String> {
-        let (founder, learner) = (self.any_founder(), self.world.founders());
+        let founder = self.any_founder();
+        let learner = self.world.founders();
         let id = self.world.cluster.machines[founder].accepted_id();
         self.shut_down(founder);
         self.wipe(learner);
@@ -155,7 +157,8 @@ impl Run {
         }
         self.world.run_for(Duration::from_secs(20))?;
         let leader = self.wait("there is a leader", |world| world.status(world.leader()?))?;
-        if is_brief && !id.and_then(|id| leader.members.get(&id)).is_some_and(|it| it.voter) {
+        if is_brief && !id.and_then(|id| leader.members.get(&id)).is_some_and(|member| member.voter)
+        {
             return Err("a healthy voter lost its vote because of a stale DNS answer".into());
         }
         Ok(())
@@ -177,20 +180,20 @@ impl Run {
     /// A damaged store must stay in place while the other voters are down.
     fn damage_a_store_without_a_quorum(&mut self) -> Result<(), String> {
         let at = self.any_founder();
-        (0..self.world.founders()).for_each(|it| self.shut_down(it));
+        (0..self.world.founders()).for_each(|at| self.shut_down(at));
         self.damage_manifest(at)?;
         self.world.run_for(Duration::from_secs(8))?;
-        match self.world.waiting(at).is_some_and(|it| it.contains("damaged")) {
-            true => Ok(()),
-            false => Err("a damaged store was replaced without a quorum".into()),
+        if !self.world.waiting(at).is_some_and(|reason| reason.contains("damaged")) {
+            return Err("a damaged store was replaced without a quorum".into());
         }
+        Ok(())
     }
 
     /// Corrupts the store of a machine that is down, and starts it.
     pub(super) fn damage_manifest(&mut self, at: usize) -> Result<(), String> {
         let machine = &mut self.world.cluster.machines[at];
         let file = machine.disk.open(&Path::new(DIR).join(MANIFEST));
-        file.and_then(|it| it.write_at(b"damage", 20)).map_err(|error| error.to_string())?;
+        file.and_then(|file| file.write_at(b"damage", 20)).map_err(|error| error.to_string())?;
         machine.start_at(self.world.cluster.now);
         self.report.damaged += 1;
         Ok(())
@@ -241,8 +244,8 @@ impl Run {
                 .cluster
                 .machines
                 .iter()
-                .filter_map(|it| it.controller())
-                .for_each(|it| it.lock().leave());
+                .filter_map(|machine| machine.controller())
+                .for_each(|controller| controller.lock().leave());
         }
         self.world.run_for(Duration::from_secs(5))?;
         (0..self.world.size).for_each(|at| self.crash(at));

@@ -64,7 +64,8 @@ impl Conditions {
             FaultKind::Reordering => self.reordering_ppm = 0,
             _ => {
                 let Self { delay, distribution, .. } = Self::GOOD;
-                (self.delay, self.distribution) = (delay, distribution);
+                self.delay = delay;
+                self.distribution = distribution;
             }
         }
     }

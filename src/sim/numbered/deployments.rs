@@ -481,15 +481,20 @@ impl World {
 
     fn wait_until_ready(&mut self, servers: Range<usize>) -> Result<(), String> {
         self.wait("the servers are ready", |world| {
-            let is_ready =
-                |server: &Machine| server.probes().is_some_and(|it| it.health().ready.is_ok());
+            let is_ready = |server: &Machine| {
+                server.probes().is_some_and(|probes| probes.health().ready.is_ok())
+            };
             world.cluster.machines[servers.clone()].iter().all(is_ready).then_some(())
         })
     }
 
     /// Checks that each server without a cluster names a cause that outlasts the listening period.
     fn check_waits(&self) -> Result<(), String> {
-        for server in self.servers().iter().filter(|it| it.status().is_some_and(|it| !it.belongs)) {
+        for server in self
+            .servers()
+            .iter()
+            .filter(|server| server.status().is_some_and(|status| !status.belongs))
+        {
             match server.probes().map(|probes| probes.health().check_ready()) {
                 Some(Err(Unhealthy::Waiting { message, .. })) if !message.contains("listening") => {
                 }

@@ -59,8 +59,8 @@ impl AclReader {
             // A remote client cannot act as several identities at once.
             return;
         }
-        let (number, as_reader) =
-            (rng.below(PROTECTED_ZNODES), client.with_identities(self.identities()));
+        let number = rng.below(PROTECTED_ZNODES);
+        let as_reader = client.with_identities(self.identities());
         let protected_path = protected_path(number);
         match rng.below(10) {
             0..3 if self.writes.len() < IN_FLIGHT_MAX => {
@@ -81,9 +81,10 @@ impl AclReader {
                 })
             }
             4..10 if self.reads.len() < IN_FLIGHT_MAX => {
-                let consistency = match rng.chance(500_000) {
-                    true => Consistency::Local,
-                    false => Consistency::Linearizable,
+                let consistency = if rng.chance(500_000) {
+                    Consistency::Local
+                } else {
+                    Consistency::Linearizable
                 };
                 let op = match rng.below(4) {
                     0 => ReadOp::Exists(protected_path.clone()),
@@ -118,9 +119,10 @@ impl AclReader {
     /// current one.
     fn replace(&self, number: u64, records: &mut Records, rng: &mut Rng) -> Txn {
         let protected_path = protected_path(number);
-        let version = match rng.chance(100_000) {
-            true => rng.below(3),
-            false => records.protected_versions.get(&number).copied().unwrap_or(0),
+        let version = if rng.chance(100_000) {
+            rng.below(3)
+        } else {
+            records.protected_versions.get(&number).copied().unwrap_or(0)
         };
         let next = version + 1;
         records.leaks.allowed(protected_path.as_str(), next, readers(number, next));
@@ -196,7 +198,8 @@ impl AclReader {
                 versions.push(stat.version);
             }
             ReadOutcome::Listed(page) => {
-                versions.extend(page.children.iter().map(|it| version_of(it.name.as_bytes())));
+                versions
+                    .extend(page.children.iter().map(|child| version_of(child.name.as_bytes())));
                 let data = page.children.iter().filter_map(|child| child.data.as_ref());
                 versions.extend(data.map(|data| version_of(data)));
             }
@@ -242,7 +245,9 @@ fn versions_of(event: &Event) -> Vec<u64> {
     let contents = contents.into_iter().flatten();
     match event.path.name() {
         name if !name.starts_with("vault-") => vec![version_of(name.as_bytes())],
-        _ => contents.flat_map(|it| [version_of(&it.data), it.stat.version]).collect(),
+        _ => {
+            contents.flat_map(|content| [version_of(&content.data), content.stat.version]).collect()
+        }
     }
 }
 
@@ -277,7 +282,11 @@ pub(super) fn check_denied_writes(view: &View) -> Result<(), String> {
 /// Returns the readers of a version.
 fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
     let draw = mix(mix(number) ^ version);
-    READERS.into_iter().enumerate().filter(move |(at, _)| (draw >> at) & 1 == 1).map(|it| it.1)
+    READERS
+        .into_iter()
+        .enumerate()
+        .filter(move |(at, _)| (draw >> at) & 1 == 1)
+        .map(|(_, reader)| reader)
 }
 
 fn acl(number: u64, version: u64) -> Acl {
@@ -288,7 +297,8 @@ fn acl(number: u64, version: u64) -> Acl {
 }
 
 fn create_op(path: &Path) -> Op {
-    let (data, mode) = (path.name().to_owned(), CreateMode::Persistent);
+    let data = path.name().to_owned();
+    let mode = CreateMode::Persistent;
     Op::Create { path: path.clone().into(), data: data.into(), mode, acl: None }
 }
 

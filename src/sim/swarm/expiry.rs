@@ -80,25 +80,22 @@ impl ExpiryWorkload {
         }
         self.number += 1;
         let name = format!("/fading-{}.{}.{}", at.node, at.life, self.number);
-        let (path, child): (Path, Path) =
-            (name.parse().expect("valid"), format!("{name}/child").parse().expect("valid"));
+        let path: Path = name.parse().expect("valid");
+        let child: Path = format!("{name}/child").parse().expect("valid");
         let create = |path: &Path, mode| Op::Create {
             path: path.clone().into(),
             data: "".into(),
             mode,
             acl: None,
         };
-        let (ttl, again, ops) = match at.rng.chance(500_000) {
-            true => {
-                let ttl = Duration::from_millis(100 + at.rng.below(3_000));
-                (ttl, at.rng.chance(500_000), vec![create(&path, CreateMode::Ttl(ttl))])
-            }
-            false => {
-                let (above, below) =
-                    (create(&path, CreateMode::Container), create(&child, CreateMode::Persistent));
-                let gone = Op::Delete { path: child, version: None };
-                (container_grace(records.bounds), false, vec![above, below, gone])
-            }
+        let (ttl, again, ops) = if at.rng.chance(500_000) {
+            let ttl = Duration::from_millis(100 + at.rng.below(3_000));
+            (ttl, at.rng.chance(500_000), vec![create(&path, CreateMode::Ttl(ttl))])
+        } else {
+            let above = create(&path, CreateMode::Container);
+            let below = create(&child, CreateMode::Persistent);
+            let gone = Op::Delete { path: child, version: None };
+            (container_grace(records.bounds), false, vec![above, below, gone])
         };
         let until = records.clock + ttl;
         let lifetime = Lifetime { path, until, ttl, made: Zxid::ZERO, due: None, again };
@@ -107,14 +104,17 @@ impl ExpiryWorkload {
 
     /// Rewrites a TTL znode just before it expires.
     fn write_again(&mut self, records: &mut Records, at: &Instance<'_>) {
-        let ends = |it: &Lifetime| it.again && it.until < records.clock + REWRITE_MARGIN;
+        let ends =
+            |lifetime: &Lifetime| lifetime.again && lifetime.until < records.clock + REWRITE_MARGIN;
         let Some(found) = records.lifetimes.iter().position(ends) else {
             return;
         };
         let ended = records.lifetimes.swap_remove(found);
-        let (until, due, again) = (records.clock + ended.ttl, None, false);
         let write = at.client.set(&ended.path, "again", None);
-        self.made.push((Lifetime { until, due, again, ..ended }, write));
+        self.made.push((
+            Lifetime { until: records.clock + ended.ttl, due: None, again: false, ..ended },
+            write,
+        ));
     }
 
     /// Collects responses, and records the promised deadlines.
@@ -137,7 +137,9 @@ impl ExpiryWorkload {
         let Some(lease) = &self.lease else {
             return;
         };
-        let (id, until, session) = (lease.id(), lease.until(), lease.session());
+        let id = lease.id();
+        let until = lease.until();
+        let session = lease.session();
         if lease.state() != LeaseState::Lost {
             return records.leases.promised(id, at.node, at.life, until);
         }

@@ -61,7 +61,7 @@ impl MovingClient {
         self.reads.retain_mut(|(last_write, read)| match read.try_take() {
             None => true,
             Some(answer) => {
-                if let Some(answer) = answer.ok().filter(|it| it.zxid < *last_write) {
+                if let Some(answer) = answer.ok().filter(|answer| answer.zxid < *last_write) {
                     let why = format!(
                         "{} read at {}, before the requested {last_write}",
                         at.node, answer.zxid

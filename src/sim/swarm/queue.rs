@@ -83,7 +83,8 @@ impl Queue {
     pub(super) fn poll(&mut self, records: &mut Records) -> Vec<Written> {
         let mut made = Vec::new();
         while let Some((number, write)) = self.out.front_mut() {
-            let (number, Some(answer)) = (*number, write.try_take()) else {
+            let number = *number;
+            let Some(answer) = write.try_take() else {
                 break;
             };
             self.out.pop_front();

@@ -167,7 +167,7 @@ impl Records {
 
     pub(super) fn add_contender(&mut self, path: &'static str, contender: &Rc<RefCell<Contender>>) {
         let lock = self.contenders.entry(path).or_default();
-        lock.contenders.retain(|it| it.strong_count() > 0);
+        lock.contenders.retain(|contender| contender.strong_count() > 0);
         // The positions have changed.
         lock.held.clear();
         lock.contenders.push(Rc::downgrade(contender));
@@ -247,11 +247,15 @@ impl Records {
     fn start_abandoned_ttls(&mut self, cluster: &Cluster, view: &View) {
         for (lease, ttl) in self.newly_abandoned.drain(..) {
             let leader = cluster.leader().and_then(|node| cluster.status(node));
-            self.abandoned_at_index.push((leader.map_or(0, |it| it.last_index), lease, ttl));
+            self.abandoned_at_index.push((
+                leader.map_or(0, |status| status.last_index),
+                lease,
+                ttl,
+            ));
         }
         self.abandoned_at_index.retain(|&(index, lease, ttl)| {
             let furthest = cluster.most_applied().and_then(|node| cluster.status(node));
-            let is_applied = furthest.is_some_and(|it| it.applied >= index);
+            let is_applied = furthest.is_some_and(|status| status.applied >= index);
             if is_applied {
                 self.abandoned.left(lease, view.clock() + ttl);
             }
@@ -262,7 +266,8 @@ impl Records {
     /// Checks that no znode expires early, and records the deadlines of those that may now expire.
     fn check_expiry(&mut self, view: &View) -> Result<(), String> {
         let clock = view.clock();
-        let (mut early, expired) = (None, &mut self.expired);
+        let mut early = None;
+        let expired = &mut self.expired;
         // The member that reported a znode may have died before the others applied it.
         self.lifetimes.retain_mut(|lifetime| {
             if view.zxid() < lifetime.made {
@@ -281,7 +286,9 @@ impl Records {
         });
         match early {
             None => Ok(()),
-            Some(it) => Err(format!("{} expired at {clock:?}, before {:?}", it.path, it.until)),
+            Some(lifetime) => {
+                Err(format!("{} expired at {clock:?}, before {:?}", lifetime.path, lifetime.until))
+            }
         }
     }
 
@@ -384,15 +391,16 @@ fn ownerless(view: &View, path: &str) -> Option<String> {
     let path: Path = path.parse().expect("valid");
     // The contenders of one lock fit into a page.
     let page = view.list(&List::of(path).with_stat()).ok()?;
-    let ended = |it: &Stat| it.owner.is_some_and(|owner| view.lease(owner).is_none());
-    let mut left = page.children.into_iter().filter(|it| it.stat.as_ref().is_some_and(ended));
+    let ended = |stat: &Stat| stat.owner.is_some_and(|owner| view.lease(owner).is_none());
+    let mut left = page.children.into_iter().filter(|child| child.stat.as_ref().is_some_and(ended));
     left.next().map(|child| child.name)
 }
 
 /// Returns the writer and the number of each item in the queue at `path`.
 fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
     let path: Path = path.parse().expect("valid");
-    let (mut found, mut list) = (Vec::new(), List::of(path).with_data());
+    let mut found = Vec::new();
+    let mut list = List::of(path).with_data();
     while let Ok(page) = view.list(&list) {
         for data in page.children.iter().filter_map(|child| child.data.as_ref()) {
             let text = String::from_utf8_lossy(data);

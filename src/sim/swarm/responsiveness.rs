@@ -28,13 +28,15 @@ pub(super) fn check(
     live: &[NodeId],
     rng: &mut Rng,
 ) -> Result<(), Violation> {
-    match cluster.run_until(QUIET_MAX, |it| is_quiet(it, live).then_some(())) {
+    match cluster.run_until(QUIET_MAX, |cluster| is_quiet(cluster, live).then_some(())) {
         // A member is waiting for an operator, or for members that are gone.
-        Err(it) if it.check == "progress" => return Ok(()),
+        Err(failure) if failure.check == "progress" => return Ok(()),
         quiet => quiet?,
     }
-    let (mut calls, end) = (Vec::new(), cluster.now() + ROUNDS * PAUSE);
-    let (mut next_restart, mut next_break) = (cluster.now(), cluster.now() + RESTARTS / 2);
+    let mut calls = Vec::new();
+    let end = cluster.now() + ROUNDS * PAUSE;
+    let mut next_restart = cluster.now();
+    let mut next_break = cluster.now() + RESTARTS / 2;
     while cluster.now() < end || !calls.is_empty() {
         if cluster.now() >= next_restart && cluster.now() < end {
             next_restart += RESTARTS;
@@ -44,7 +46,9 @@ pub(super) fn check(
                 // Call the member before it has heard from any peer.
                 let now = cluster.now();
                 let client = cluster.client(node).into_iter();
-                calls.extend(client.flat_map(|it| [(); 4].map(|()| submit(&it, (node, now), rng))));
+                calls.extend(
+                    client.flat_map(|client| [(); 4].map(|()| submit(&client, (node, now), rng))),
+                );
             }
         }
         if cluster.now() < end {
@@ -73,9 +77,9 @@ fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
         return false;
     };
     live.iter().all(|node| {
-        cluster.status(*node).is_some_and(|it| {
-            let follows = it.leader == Some(id) && it.applied + LAG_MAX >= newest;
-            follows && it.waiting.is_none() && !it.disk.is_full
+        cluster.status(*node).is_some_and(|status| {
+            let follows = status.leader == Some(id) && status.applied + LAG_MAX >= newest;
+            follows && status.waiting.is_none() && !status.disk.is_full
         })
     })
 }
@@ -85,7 +89,7 @@ fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
 fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<NodeId> {
     let voters = cluster.voters();
     let up = voters.iter().filter(|id| live.contains(id)).count();
-    let synced = cluster.leader().and_then(|it| cluster.status(it)).map(|it| it.synced);
+    let synced = cluster.leader().and_then(|id| cluster.status(id)).map(|status| status.synced);
     let synced = synced.into_iter().flatten().filter_map(|member| cluster.machine_of(member));
     let followers: Vec<NodeId> = synced.filter(|node| live.contains(node)).collect();
     if 2 * (up.max(1) - 1) <= voters.len() || followers.is_empty() {
@@ -104,8 +108,9 @@ fn disconnect(
     rng: &mut Rng,
 ) -> Result<(), Violation> {
     let node = live[rng.below(live.len() as u64) as usize];
-    let (leader, client) = (cluster.leader(), cluster.client(node));
-    let Some((leader, client)) = leader.filter(|it| *it != node).zip(client) else {
+    let leader = cluster.leader();
+    let client = cluster.client(node);
+    let Some((leader, client)) = leader.filter(|leader| *leader != node).zip(client) else {
         return Ok(());
     };
     calls.push(submit(&client, (node, cluster.now()), rng));
@@ -144,9 +149,10 @@ fn session(mut opening: Completion<Session>) -> Box<dyn FnMut() -> Option<Result
 }
 
 fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
-    let (now, mut late) = (cluster.now(), None);
+    let now = cluster.now();
+    let mut late = None;
     // An earlier removal may take effect only now, which ends the member.
-    if let Some(status) = cluster.leader().and_then(|it| cluster.status(it)) {
+    if let Some(status) = cluster.leader().and_then(|id| cluster.status(id)) {
         calls.retain(|call| {
             cluster.machine(call.at).is_some_and(|own| own.entry(&status).is_some())
         });

@@ -66,7 +66,8 @@ impl Subtrees {
 
     pub(super) fn poll(&mut self, records: &mut Records, client: &Client) {
         if let Some(answer) = self.bounding.as_mut().and_then(Completion::try_take) {
-            (self.bounding, self.bounded) = (None, answer.is_ok());
+            self.bounding = None;
+            self.bounded = answer.is_ok();
         }
         self.filling.retain_mut(|write| write.try_take().is_none());
         let Some(mut subtree) = self.subtree.take() else {
@@ -138,7 +139,8 @@ pub(super) fn check(view: &View) -> Result<(), String> {
     let page = view.list(&List::of(pen).with_data());
     let children = page.map(|page| page.children).unwrap_or_default();
     let data = children.iter().filter_map(|child| child.data.as_ref()).map(|data| data.len());
-    let (nodes, bytes) = (1 + children.len() as u64, (own + data.sum::<usize>()) as u64);
+    let nodes = 1 + children.len() as u64;
+    let bytes = (own + data.sum::<usize>()) as u64;
     if (usage.nodes, usage.bytes) != (nodes, bytes) {
         return Err(format!(
             "{QUOTA_ROOT} has {nodes} znodes and {bytes} bytes, but counts {usage:?}"

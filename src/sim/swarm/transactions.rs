@@ -71,7 +71,8 @@ impl TxnWorkload {
 
 /// Generates a transaction, usually over two znodes, and often with the correct versions.
 fn draw(records: &mut Records, rng: &mut Rng) -> Transaction {
-    let (one, other) = (rng.below(NODES) as usize, rng.below(NODES) as usize);
+    let one = rng.below(NODES) as usize;
+    let other = rng.below(NODES) as usize;
     let version = |rng: &mut Rng| rng.below(4);
     let mut value = || {
         records.next_value += 1;

@@ -214,7 +214,7 @@ impl Worker {
             // A watch without credit delivers later.
             _ if records.marks => false,
             Watching::On(_, current) => {
-                records.resume.get(&self.node).is_some_and(|it| it > current)
+                records.resume.get(&self.node).is_some_and(|resume| resume > current)
             }
             _ => false,
         };
@@ -265,7 +265,8 @@ impl Worker {
             records.answered += 1;
             if let Ok(answer) = answer {
                 if answer.zxid < self.local_zxid {
-                    let (then, now) = (self.local_zxid, answer.zxid);
+                    let then = self.local_zxid;
+                    let now = answer.zxid;
                     let why = format!("reads at {} go back: {then}, {now}", self.node);
                     records.broken("local reads", why);
                 }
@@ -322,7 +323,7 @@ impl Worker {
                 self.local.push(at.client.read(ReadOp::Exists(path), Consistency::Local));
             }
             40..57 => {
-                if let (Some(queue), Some(session)) = (&mut self.queue, session) {
+                if let Some((queue, session)) = self.queue.as_mut().zip(session) {
                     match what {
                         40 => queue.push_large(session, &mut records.queued),
                         _ => queue.push(session, 0, &mut records.queued),
@@ -349,13 +350,14 @@ impl Worker {
                 let entry = records.linear.begin(register, operation);
                 // With or without a session.
                 let session = session.filter(|_| at.rng.chance(500_000));
-                let (data, mode) = (value.to_string(), CreateMode::Persistent);
+                let data = value.to_string();
+                let mode = CreateMode::Persistent;
                 let write = match (operation, session) {
-                    (Operation::Create { .. }, Some(it)) => it.create(&path, data, mode),
+                    (Operation::Create { .. }, Some(session)) => session.create(&path, data, mode),
                     (Operation::Create { .. }, None) => at.client.create(&path, data, mode),
-                    (Operation::Delete { .. }, Some(it)) => it.delete(&path, expected),
+                    (Operation::Delete { .. }, Some(session)) => session.delete(&path, expected),
                     (Operation::Delete { .. }, None) => at.client.delete(&path, expected),
-                    (_, Some(it)) => it.set(&path, data, expected),
+                    (_, Some(session)) => session.set(&path, data, expected),
                     (_, None) => at.client.set(&path, data, expected),
                 };
                 self.writes.push((entry, register, write));
@@ -397,7 +399,7 @@ impl Worker {
             () if self.abandoned.is_waiting() => Some("a session to abandon"),
             () if matches!(self.own_watch, Some(Err(_))) => Some("a watch of its session"),
             () if !matches!(self.watch, Watching::On(..)) => Some("a watch"),
-            () => contenders.find_map(|(_, it)| it.borrow().awaited()),
+            () => contenders.find_map(|(_, contender)| contender.borrow().awaited()),
         }
     }
 

@@ -68,7 +68,7 @@ impl Client {
     /// ```
     #[doc(alias("connectString", "endpoints", "newClient"))]
     pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
-        let addresses = addresses.into_iter().map(|it| it.to_string()).collect();
+        let addresses = addresses.into_iter().map(|address| address.to_string()).collect();
         let options = TcpOptions::default();
         let link = LinkOptions::DEFAULT;
         Connect { addresses, cluster: None, login: None, stale_images: false, link, options }
@@ -156,7 +156,7 @@ impl Connect {
     /// [`TcpError::Thread`] if a thread or file descriptor cannot be allocated.
     pub fn start(self) -> Result<Client, TcpError> {
         let wrong = |address: &str| TcpError::Address { address: address.to_owned() };
-        if let Some(address) = self.addresses.iter().find(|it| !is_address(it)) {
+        if let Some(address) = self.addresses.iter().find(|address| !is_address(address)) {
             return Err(wrong(address));
         }
         if self.addresses.is_empty() {

@@ -32,7 +32,8 @@ impl Connection {
             let Some(Slot { header, waits: Waits::Turn(turn), .. }) = self.next_slot() else {
                 return;
             };
-            let (at, mut code) = ((header.xid, self.wire_zxid()), ErrorCode::Ok);
+            let at = (header.xid, self.wire_zxid());
+            let mut code = ErrorCode::Ok;
             let body = match turn {
                 Turn::Unknown => {
                     self.outbox.reply(at, ErrorCode::Unimplemented, |_| {});
@@ -46,7 +47,7 @@ impl Connection {
                 }
                 Turn::Nothing => Response::Multi(Vec::new()),
                 Turn::Watch(packet) => {
-                    let adds = Request::header(&packet).map(|it| it.op);
+                    let adds = Request::header(&packet).map(|header| header.op);
                     code = self.watch(&packet, watches);
                     match code {
                         ErrorCode::Ok if adds == Ok(OpCode::AddWatch.number()) => {
@@ -66,7 +67,7 @@ impl Connection {
 
     fn who_am_i(&mut self, at: (i32, i64)) {
         let all: Vec<_> = self.identities.as_slice().iter().map(user_of).collect();
-        let clients = all.iter().map(|it| ClientIdentity { scheme: it.0, user: &it.1 }).collect();
+        let clients = all.iter().map(|(scheme, user)| ClientIdentity { scheme, user }).collect();
         self.outbox.reply(at, ErrorCode::Ok, |out| WhoAmIResponse { clients }.write(out));
     }
 
@@ -120,7 +121,8 @@ impl Connection {
                 self.outbox.reply(at, ErrorCode::Ok, |_| {});
                 self.session = None;
                 self.asks.push(GatewayRequest::Leave);
-                (self.phase, self.parted) = (Phase::Closing, true);
+                self.phase = Phase::Closing;
+                self.parted = true;
                 // Requests after the close are not answered.
                 self.slots = Slots::default();
             }
@@ -170,7 +172,9 @@ impl Connection {
                 let mut parts = Vec::with_capacity(plan.parts.len());
                 for (at, &op) in plan.parts.iter().enumerate() {
                     let mut last = None;
-                    while let Some(((_, _), outcome)) = part_done.next_if(|it| it.0.0 == at) {
+                    while let Some(((_, _), outcome)) =
+                        part_done.next_if(|((part, _), _)| *part == at)
+                    {
                         last = Some(outcome);
                     }
                     let response = match (last, op) {
@@ -184,7 +188,7 @@ impl Connection {
                 parts
             }
             Err(Error::Request(RequestError::Op(OpError::InTxn { index, cause }))) => {
-                let at_op = usize::try_from(*index).ok().and_then(|it| plan.ops.get(it));
+                let at_op = usize::try_from(*index).ok().and_then(|index| plan.ops.get(index));
                 let Some(&(failed, guarded)) = at_op else {
                     return self.abort();
                 };
@@ -219,7 +223,8 @@ impl Connection {
         let Some(Slot { header, waits, .. }) = self.next_slot() else {
             return self.abort();
         };
-        let (at, watcher) = ((header.xid, self.wire_zxid()), self.watcher());
+        let at = (header.xid, self.wire_zxid());
+        let watcher = self.watcher();
         let outcome = match result {
             Ok(outcome) => outcome,
             Err(error) => return self.refuse(at, code_of(&error)),
@@ -302,8 +307,7 @@ fn has_ended(closed: &Result<Outcome, Error>) -> bool {
 fn done(outcome: &Outcome) -> Response<'_> {
     match outcome {
         Outcome::Created { path, stat } => {
-            let (path, stat) = (path.as_str(), stat_of(stat));
-            Response::Created(Create2Response { path, stat })
+            Response::Created(Create2Response { path: path.as_str(), stat: stat_of(stat) })
         }
         Outcome::Set { stat } | Outcome::AclSet { stat } => Response::Stat(stat_of(stat)),
         _ => Response::Empty,

@@ -34,8 +34,8 @@ impl Connection {
             return self.asks.push(GatewayRequest::Open { secret, ttl, identities, seen });
         }
         let session = u64::try_from(request.session).ok().and_then(SessionId::new);
-        let password = request.password.and_then(|it| <[u8; 16]>::try_from(it).ok());
-        let (Some(session), Some(password)) = (session, password) else {
+        let password = request.password.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
+        let Some((session, password)) = session.zip(password) else {
             return self.expired(says_read_only);
         };
         self.secret = Secret::from_bytes(password);
@@ -64,7 +64,8 @@ impl Connection {
         self.unrenewed = None;
         let header = RequestHeader { xid: 0, op: OpCode::CreateSession.number() };
         self.traffic.answered(&header, (self.heard, now), self.wire_zxid());
-        (self.kept, self.heard) = (now, now);
+        self.kept = now;
+        self.heard = now;
         let secret = self.secret.to_bytes();
         let response = ConnectResponse {
             protocol_version: 0,
@@ -113,7 +114,7 @@ impl Connection {
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
         let soon = self.timeout() / KEEP_ALIVES;
         let unheard = self.unrenewed.is_some_and(|since| now.saturating_sub(since) >= soon);
-        unheard && self.session.is_some_and(|it| now.saturating_add(soon) >= it.until)
+        unheard && self.session.is_some_and(|attached| now.saturating_add(soon) >= attached.until)
     }
 
     /// Handles a session that has ended or moved to another connection.
@@ -130,7 +131,7 @@ impl Connection {
     }
 
     pub(super) fn timeout(&self) -> Duration {
-        self.session.map_or(self.options.timeout_min, |it| it.ttl)
+        self.session.map_or(self.options.timeout_min, |attached| attached.ttl)
     }
 }
 

@@ -24,7 +24,7 @@ impl Connection {
             self.identified(xid, ErrorCode::AuthFailed);
             return self.leave();
         };
-        let Some(session) = self.session.map(|it| it.session) else {
+        let Some(session) = self.session.map(|attached| attached.session) else {
             return self.abort();
         };
         if identities == self.identities {
@@ -33,8 +33,12 @@ impl Connection {
         self.identities = identities;
         let identities = self.session_identities();
         self.phase = Phase::Identifying { xid };
-        let (secret, seen) = (self.secret, Zxid::ZERO);
-        self.asks.push(GatewayRequest::Attach { session, secret, identities, seen });
+        self.asks.push(GatewayRequest::Attach {
+            session,
+            secret: self.secret,
+            identities,
+            seen: Zxid::ZERO,
+        });
     }
 
     pub(super) fn identified(&mut self, xid: i32, code: ErrorCode) {

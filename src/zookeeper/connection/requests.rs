@@ -24,7 +24,9 @@ impl Connection {
             Ok((_, Request::Auth(request))) => {
                 self.identify(header.xid, (request.scheme, request.auth.unwrap_or_default()));
             }
-            Ok((_, Request::Reconfig(it))) if self.reconfigures => self.reconfigure(header, &it),
+            Ok((_, Request::Reconfig(reconfig))) if self.reconfigures => {
+                self.reconfigure(header, &reconfig)
+            }
             Ok((_, request)) => self.submit(header, &request, &packet),
             // As in ZooKeeper, an unknown operation closes the connection, but a malformed request
             // does not. A nested multi counts as malformed.

@@ -15,7 +15,8 @@ use crate::{
 
 impl Server {
     pub(super) fn accept(&mut self, now: Duration) {
-        (self.accepts, self.accepts_later) = (false, false);
+        self.accepts = false;
+        self.accepts_later = false;
         let mut at = 0;
         while let Some(Port { socket, is_secure }) = self.ports.get(at) {
             let is_secure = *is_secure;
@@ -75,7 +76,8 @@ impl Server {
             _ => ClientTls::Plain,
         };
         self.next += 1;
-        let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
+        let secret = Secret::from_bytes(secret);
+        let who = (id, peer.ip());
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
         let mut connection = connection.takes_reconfig().with_listings_in_turn();
         if !self.scrapes.is_established() {

@@ -59,13 +59,16 @@ impl Server {
             return;
         }
         #[cfg(feature = "tls-no-provider")]
-        if let (ClientTls::Undecided, Some(secure)) = (client_socket.tls, &self.options.secure) {
+        if let Some(secure) =
+            self.options.secure.as_ref().filter(|_| client_socket.tls == ClientTls::Undecided)
+        {
             match ClientTls::detect(&mut client_socket.stream, secure) {
                 Ok(tls) => client_socket.tls = tls,
                 Err(_) => client_socket.connection.abort(),
             }
         }
-        let (mut left, mut word) = (READS_PER_TURN, None);
+        let mut left = READS_PER_TURN;
+        let mut word = None;
         while client_socket.stream.is_readable()
             && self.draining.is_none()
             && client_socket.connection.wants_input()
@@ -88,7 +91,8 @@ impl Server {
                 #[cfg(feature = "tls-no-provider")]
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     client_socket.connection.abort();
-                    let (peer, why) = (client_socket.peer, crate::tls::explain(error));
+                    let peer = client_socket.peer;
+                    let why = crate::tls::explain(error);
                     let is_due = self.log_limiter.is_due(peer.ip(), why.clone(), now);
                     if let Some(secure) = self.options.secure.as_ref().filter(|_| is_due) {
                         slog::warn!(secure.logger, "the TLS handshake or connection of a client \

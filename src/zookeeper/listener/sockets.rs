@@ -25,10 +25,10 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
             continue;
         }
         let mut address = *address;
-        if let (0, Some(first)) = (address.port(), sockets.first()) {
+        if let Some(first) = sockets.first().filter(|_| address.port() == 0) {
             address.set_port(first.local_addr()?.port());
         }
-        if sockets.iter().any(|it| covers(it, address)) {
+        if sockets.iter().any(|socket| covers(socket, address)) {
             continue;
         }
         match net::bind(address) {

@@ -119,9 +119,10 @@ impl Server {
             let why = "is not executed because it is not in the whitelist.";
             return self.answer_word(id, format!("{} {why}\n", word.letters()).into());
         }
-        match word.is_local() {
-            true => self.answer_word(id, report::plain(word).into()),
-            false => self.status_queries.submit(id, word),
+        if word.is_local() {
+            self.answer_word(id, report::plain(word).into());
+        } else {
+            self.status_queries.submit(id, word);
         }
     }
 

@@ -28,7 +28,7 @@ impl Client {
     /// Opens a session at one of `HOST:PORT,..`.
     pub(crate) fn connect(servers: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
         let (hosts, root) = servers.split_at(servers.find('/').unwrap_or(servers.len()));
-        let hosts = hosts.split([',', ';', ' ']).filter(|it| !it.is_empty());
+        let hosts = hosts.split([',', ';', ' ']).filter(|host| !host.is_empty());
         let servers: Vec<_> = hosts.map(with_port).collect::<io::Result<_>>()?;
         if servers.is_empty() {
             return Err(io::Error::other("the server list must contain at least one HOST:PORT"));
@@ -64,11 +64,16 @@ impl Client {
     /// Sends a request, ordered after all earlier ones.
     pub(crate) fn send_request(&self, request: &Request<'_>) -> Result<PendingResponse, Error> {
         let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(answer) = connection.as_mut().and_then(|it| it.send_request(request)) {
+        if let Some(answer) =
+            connection.as_mut().and_then(|connection| connection.send_request(request))
+        {
             return Ok(answer);
         }
         *connection = self.open().ok();
-        connection.as_mut().and_then(|it| it.send_request(request)).ok_or(Error::Lost)
+        connection
+            .as_mut()
+            .and_then(|connection| connection.send_request(request))
+            .ok_or(Error::Lost)
     }
 
     /// Ensures that later reads see every write that was acknowledged before this call.

@@ -41,14 +41,16 @@ impl Connection {
         };
         send(&mut socket, |out| hello.encode(out))?;
         let packet = receive(&mut socket)?;
-        if ConnectResponse::decode(&packet).map_or(0, |it| it.timeout) == 0 {
+        if ConnectResponse::decode(&packet).map_or(0, |response| response.timeout) == 0 {
             return Err(io::Error::other("the server refused to open a session"));
         }
         if let Some((scheme, proof)) = auth {
             let auth = AuthPacket { kind: 0, scheme, auth: Some(proof.as_bytes()) };
             send(&mut socket, |out| Request::Auth(auth).encode(XID_OF_AUTH, out))?;
             let packet = receive(&mut socket)?;
-            if Response::decode(Some(OpCode::Auth), &packet).map_or(-1, |it| it.0.err) != 0 {
+            if Response::decode(Some(OpCode::Auth), &packet).map_or(-1, |(header, _)| header.err)
+                != 0
+            {
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
                     "authentication failed",

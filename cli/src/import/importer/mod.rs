@@ -147,7 +147,7 @@ impl Options {
 
 fn connect(servers: &str, option: &str, auth: Option<&str>) -> Result<Client, Failure> {
     let form = || format!("{option} must have the form SCHEME:CREDENTIALS");
-    let auth = auth.map(|it| it.split_once(':').ok_or_else(form)).transpose()?;
+    let auth = auth.map(|auth| auth.split_once(':').ok_or_else(form)).transpose()?;
     let connected = Client::connect(servers, auth);
     connected.map_err(|error| format!("cannot open a session at {servers}: {error}").into())
 }

@@ -35,11 +35,11 @@ impl Node {
         let data = client.send_request(&Request::GetData(WatchedRequest { path, watch: false }))?;
         let acl = client.send_request(&Request::GetAcl(PathRecord { path }))?;
         let data = data.take(|response| match response {
-            Response::Node(it) => Some((it.data.map(<[u8]>::to_vec), it.stat)),
+            Response::Node(node) => Some((node.data.map(<[u8]>::to_vec), node.stat)),
             _ => None,
         });
         let acl = acl.take(|response| match response {
-            Response::Acl(it) => Some(it.acl.iter().map(AclItem::new).collect()),
+            Response::Acl(response) => Some(response.acl.iter().map(AclItem::new).collect()),
             _ => None,
         });
         match (data, acl) {
@@ -73,8 +73,8 @@ impl Node {
         let at = client.at(path);
         let list = Request::GetChildren(WatchedRequest { path: &at, watch: false });
         let listed = client.send_request(&list)?.take(|response| match response {
-            Response::Names(it) => {
-                Some(it.names.into_iter().map(str::to_owned).collect::<Vec<_>>())
+            Response::Names(children) => {
+                Some(children.names.into_iter().map(str::to_owned).collect::<Vec<_>>())
             }
             _ => None,
         });

@@ -69,7 +69,7 @@ fn find_unknown(
     others: Vec<String>,
 ) -> Result<(), Error> {
     let names: BTreeSet<&String> = names.iter().collect();
-    for name in others.iter().filter(|it| !names.contains(it)) {
+    for name in others.iter().filter(|name| !names.contains(name)) {
         let child = join(path, name);
         if ends.policy.skips(&child) {
             continue;

@@ -97,13 +97,15 @@ impl<'a> Walk<'a> {
             nodes.waiting.push((path, children));
             self.changed.notify_all();
         }
-        let left = nodes.in_flight + nodes.waiting.iter().map(|it| it.1.len()).sum::<usize>();
+        let left =
+            nodes.in_flight + nodes.waiting.iter().map(|(_, names)| names.len()).sum::<usize>();
         if left == 0 {
             self.changed.notify_all();
         }
         if left == 0 || nodes.last_report.elapsed() > REPORT_INTERVAL {
             nodes.last_report = Instant::now();
-            let (what, done) = (self.what, nodes.done);
+            let what = self.what;
+            let done = nodes.done;
             let rate = done as f64 / self.begun.elapsed().as_secs_f64();
             let found = done + left;
             say(format_args!("{what} {done} nodes of {found} found so far, {rate:.0} per second"));

@@ -67,7 +67,8 @@ fn data_sets<'a>(
 }
 
 pub(crate) fn set_acl(client: &Client, path: &str, acl: &[AclItem]) -> Result<(), Error> {
-    let (path, acl) = (&*client.at(path), acl.iter().map(AclItem::entry).collect());
+    let path = &*client.at(path);
+    let acl = acl.iter().map(AclItem::entry).collect();
     client
         .send_request(&Request::SetAcl(SetAclRequest { path, acl, version: -1 }))?
         .take(|_| Some(()))
@@ -82,7 +83,7 @@ pub(crate) fn make_and_remove(client: &Client, path: &str, times: usize) -> Resu
 
 /// Creates a znode and its ancestors if they do not exist.
 pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
-    let ends = path.match_indices('/').map(|it| it.0).skip(1).chain([path.len()]);
+    let ends = path.match_indices('/').map(|(at, _)| at).skip(1).chain([path.len()]);
     for end in ends {
         match client.send_request(&open(&client.at(&path[..end])))?.take(|_| Some(())) {
             Err(error) if error.is(ErrorCode::NodeExists) => {}

@@ -23,7 +23,8 @@ pub(crate) struct ZooKeeperData {
 impl ZooKeeperData {
     /// Looks in and around the data directory, and returns the most recently written data.
     pub(crate) fn find(options: &Options) -> Result<Option<Self>, String> {
-        let (data, id) = (options.data()?, options.id()?);
+        let data = options.data()?;
+        let id = options.id()?;
         let settings = &options.zoo_cfg;
         let dirs = [settings.data_dir.as_deref(), settings.data_log_dir.as_deref()];
         let mut found = Vec::new();
@@ -40,13 +41,13 @@ impl ZooKeeperData {
             };
             found.extend(newest.map(|modified| Self { dir: files, modified, import_arguments }));
         }
-        Ok(found.into_iter().max_by_key(|it| it.modified))
+        Ok(found.into_iter().max_by_key(|existing| existing.modified))
     }
 
     /// Warns if ZooKeeper has run since the store in `data` was last written.
     pub(crate) fn warn_if_newer_than(&self, data: &Path) {
         let written = newest(data, quorate::wal::is_store_file).ok().flatten();
-        if written.is_some_and(|it| it < self.modified) {
+        if written.is_some_and(|written| written < self.modified) {
             console::log(format_args!(
                 "warning: ZooKeeper has written to {} after quorate last wrote to {}, and those \
                  changes are not served: to serve them, move the latter away on all servers, and \
@@ -77,7 +78,7 @@ impl fmt::Display for ZooKeeperData {
 /// change between `--data` and `dataDir` may have left it.
 pub(crate) fn check_no_misplaced_store(data: &Path) -> Result<(), String> {
     let below = data.join(STORE_DIR);
-    match enclosing(data).into_iter().chain([&*below]).find(|it| store::exists(it)) {
+    match enclosing(data).into_iter().chain([&*below]).find(|dir| store::exists(dir)) {
         None => Ok(()),
         Some(dir) => Err(format!(
             "{0} holds a store, but the data directory is {1}: move the files of the store there, \
@@ -97,7 +98,8 @@ fn enclosing(data: &Path) -> Option<&Path> {
 /// ZooKeeper writes `snapshot.0` on its first start, before there is any transaction.
 fn is_zookeeper_data(name: &str) -> bool {
     let mut parts = name.split('.');
-    let (kind, zxid) = (parts.next(), parts.next().and_then(|it| u64::from_str_radix(it, 16).ok()));
+    let kind = parts.next();
+    let zxid = parts.next().and_then(|hex| u64::from_str_radix(hex, 16).ok());
     matches!((kind, zxid), (Some("log"), Some(_)) | (Some("snapshot"), Some(1..)))
 }
 

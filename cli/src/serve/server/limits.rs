@@ -17,7 +17,8 @@ impl Options {
         let mut limits = Limits::default();
         limits.container_grace = self.container_interval_ms.unwrap_or(limits.container_grace);
         limits.subtree_nodes_max = SUBTREE_NODES_MAX;
-        (limits.session_ttl_min, limits.session_ttl_max) = (TIMEOUT_MIN, TIMEOUT_MAX);
+        limits.session_ttl_min = TIMEOUT_MIN;
+        limits.session_ttl_max = TIMEOUT_MAX;
         limits.quotas_only_warn = self.enforce_quota == Some(false);
         limits.payload_bytes_max = self.jute_maxbuffer.unwrap_or(limits.payload_bytes_max);
         limits.window_bytes_max = limits.payload_bytes_max.saturating_mul(RESULTS_OF_PACKET);
@@ -60,7 +61,7 @@ impl<'a> LimitUpdater<'a> {
                 return;
             };
             self.update(&status);
-            self.update.take_if(|it| it.wait_timeout(FIRST_UPDATE_MAX).is_some());
+            self.update.take_if(|update| update.wait_timeout(FIRST_UPDATE_MAX).is_some());
         }
     }
 
@@ -69,7 +70,7 @@ impl<'a> LimitUpdater<'a> {
         if let Some(update) = &mut self.update {
             let Some(result) = update.try_take() else { return };
             self.update = None;
-            let error = result.err().map(|it| it.to_string()).unwrap_or_default();
+            let error = result.err().map(|error| error.to_string()).unwrap_or_default();
             if !error.is_empty() && error != self.last_error {
                 console::log(format_args!(
                     "warning: cannot update the limits of the cluster, retrying: {error}"
@@ -90,14 +91,16 @@ impl<'a> LimitUpdater<'a> {
     /// Any server raises the size limit, and none lowers it. Only the leader applies the other
     /// options, so that servers with different options do not undo each other's changes.
     fn wanted(&self, status: &Status) -> Limits {
-        let (own, mut wanted) = (self.options.limits(), status.limits.clone());
+        let own = self.options.limits();
+        let mut wanted = status.limits.clone();
         if self.options.jute_maxbuffer > Some(wanted.payload_bytes_max) {
             wanted.payload_bytes_max = own.payload_bytes_max;
             wanted.window_bytes_max = wanted.window_bytes_max.max(own.window_bytes_max);
         }
         if status.leader == Some(status.id) {
             let Options { enforce_quota, container_interval_ms, .. } = *self.options;
-            wanted.quotas_only_warn = enforce_quota.map_or(wanted.quotas_only_warn, |it| !it);
+            wanted.quotas_only_warn =
+                enforce_quota.map_or(wanted.quotas_only_warn, |enforces| !enforces);
             wanted.container_grace = container_interval_ms.unwrap_or(wanted.container_grace);
         }
         wanted

@@ -25,7 +25,7 @@ impl Options {
         let ticks = |count| tick.saturating_mul(count).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         connection.timeout_min = self.session_min_ms.unwrap_or(ticks(2));
         connection.timeout_max = self.session_max_ms.unwrap_or(ticks(20));
-        connection.super_digest = self.super_digest.as_ref().map(|it| it.text.clone());
+        connection.super_digest = self.super_digest.as_ref().map(|digest| digest.text.clone());
         connection.skips_acls = self.zoo_cfg.skips_acls;
         connection.packet_bytes_max = self.limits().payload_bytes_max;
         options.servers = self.configured_addresses();
@@ -51,7 +51,9 @@ impl Options {
         let configured = self.configured_addresses();
         let address = |id: NodeId| {
             let inherit = |from: &Recorded| {
-                from.iter().find(|(it, _)| ids::is_same_server(**it, id)).map(|it| it.1.clone())
+                from.iter()
+                    .find(|(other, _)| ids::is_same_server(**other, id))
+                    .map(|(_, address)| address.clone())
             };
             let unrecorded = || inherit(recorded).filter(|_| !recorded.contains_key(&id));
             configured.get(&id).cloned().or_else(|| inherit(&configured)).or_else(unrecorded)
@@ -63,7 +65,7 @@ impl Options {
         let servers = self.voters().into_iter().chain(self.observers.clone().unwrap_or_default());
         let address = |(id, peer)| {
             let mut address = ServerAddress::new(peer);
-            address.client = self.clients.as_ref().and_then(|it| it.get(&id).cloned());
+            address.client = self.clients.as_ref().and_then(|clients| clients.get(&id).cloned());
             (id, address)
         };
         servers.map(address).collect()

@@ -62,14 +62,17 @@ impl Member {
             store.restored.abandon_bootstrap();
         }
         let config = configure(options, &store, role, logger)?;
-        let (Store { id, log, restored }, inbox) = (store, Inbox::new());
+        let Store { id, log, restored } = store;
+        let inbox = Inbox::new();
         let Some((address, trust)) = options.peer.as_ref().zip(trust) else {
             let transport = MemoryNetwork::new().connect(id, inbox.clone());
             let driver = Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?;
             return Ok(Self { driver, peers: None, unimported });
         };
         let bind = |found: &[_]| {
-            let (cluster, inbox, trust) = (config.cluster(), inbox.clone(), trust.clone());
+            let cluster = config.cluster();
+            let inbox = inbox.clone();
+            let trust = trust.clone();
             TcpTransport::bind_with(id, cluster, found, inbox, trust).map_err(|error| match error {
                 TcpError::Listen { source } => source,
                 other => io::Error::other(other),
@@ -101,7 +104,8 @@ fn open_store(
     options: &Options,
     start: Start,
 ) -> Result<(Store, Role, Option<ZooKeeperData>), Failure> {
-    let (data, id) = (options.data()?, options.id()?);
+    let data = options.data()?;
+    let id = options.id()?;
     let zookeeper = match options.bootstrap_empty {
         Some(true) => None,
         _ => ZooKeeperData::find(options)?,
@@ -109,13 +113,13 @@ fn open_store(
     let refuse_to_hide_data = || {
         existing::check_no_misplaced_store(data)?;
         let without_cluster = zookeeper.as_ref().filter(|_| !options.has_other_servers());
-        without_cluster.map_or(Ok(()), |it| Err(it.to_string()))
+        without_cluster.map_or(Ok(()), |existing| Err(existing.to_string()))
     };
     if !store::exists(data) {
         // Checking first leaves nothing behind.
         refuse_to_hide_data()?;
     }
-    zookeeper.iter().for_each(|it| it.warn_if_newer_than(data));
+    zookeeper.iter().for_each(|existing| existing.warn_if_newer_than(data));
     let store = Store::open(data, id)?;
     let has_state = store.restored.has_state();
     if !has_state {
@@ -181,7 +185,8 @@ fn configure(
     role: Role,
     logger: &Logger,
 ) -> Result<Config, Failure> {
-    let (cluster, id) = (ClusterId::named(CLUSTER), store.id);
+    let cluster = ClusterId::named(CLUSTER);
+    let id = store.id;
     let voters: Vec<NodeId> = options.voters().into_keys().collect();
     let config = match role {
         Role::Joiner => Config::joining(cluster, id),

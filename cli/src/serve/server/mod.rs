@@ -164,10 +164,10 @@ impl Server<'_> {
 
 /// Prints the listening addresses in one write, because the reader may close the pipe after a line.
 fn announce(listener: &Listener) {
-    let serving = listener.local_addrs().iter().map(|it| format!("serving on {it}\n"));
+    let serving = listener.local_addrs().iter().map(|address| format!("serving on {address}\n"));
     #[cfg(feature = "tls")]
-    let serving =
-        serving.chain(listener.secure_addrs().iter().map(|it| format!("serving TLS on {it}\n")));
+    let serving = serving
+        .chain(listener.secure_addrs().iter().map(|address| format!("serving TLS on {address}\n")));
     console::announce(serving.collect());
 }
 

@@ -234,7 +234,7 @@ impl Options {
     }
 
     pub(crate) fn is_observer(&self, id: NodeId) -> bool {
-        self.observers.iter().flatten().any(|(it, _)| ids::is_same_server(*it, id))
+        self.observers.iter().flatten().any(|(observer, _)| ids::is_same_server(*observer, id))
     }
 }
 
@@ -306,7 +306,7 @@ fn addresses(name: &str, text: &str) -> Result<Addresses, String> {
 }
 
 fn files(_: &str, text: &str) -> Result<Files, String> {
-    Ok(text.split(',').map(|it| it.trim().into()).collect())
+    Ok(text.split(',').map(|part| part.trim().into()).collect())
 }
 
 fn words(name: &str, text: &str) -> Result<BTreeSet<Word>, String> {

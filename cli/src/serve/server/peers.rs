@@ -43,8 +43,8 @@ struct Link {
 impl Peers {
     /// Dials the servers in `given`.
     pub(super) fn new(transport: TcpHandle, id: NodeId, given: Addresses) -> Self {
-        let (successors, links) = (BTreeMap::new(), BTreeMap::new());
-        let mut peers = Self { transport, id, given, successors, links };
+        let mut peers =
+            Self { transport, id, given, successors: BTreeMap::new(), links: BTreeMap::new() };
         peers.connect(BTreeSet::new(), &BTreeMap::new(), Duration::ZERO);
         peers
     }
@@ -59,7 +59,9 @@ impl Peers {
         let connections = self.transport.status().peers;
         self.find_successors(status, &connections);
         let mut wanted: BTreeSet<NodeId> = status.members.keys().copied().collect();
-        wanted.extend(recorded.keys().chain(self.successors.values().map(|it| &it.0)));
+        wanted.extend(
+            recorded.keys().chain(self.successors.values().map(|(successor, _)| successor)),
+        );
         self.connect(wanted, recorded, now);
         self.try_other_addresses(&connections, now);
         let connected = connections.iter().filter(|connection| connection.connected);
@@ -80,8 +82,8 @@ impl Peers {
             }
         }
         self.successors.retain(|_, (id, _)| {
-            let is_rival = |it: &PeerStatus| {
-                it.connected && it.peer != *id && ids::is_same_server(it.peer, *id)
+            let is_rival = |link: &PeerStatus| {
+                link.connected && link.peer != *id && ids::is_same_server(link.peer, *id)
             };
             !status.members.contains_key(id) && !connections.iter().any(is_rival)
         });
@@ -95,13 +97,15 @@ impl Peers {
         now: Duration,
     ) {
         let servers: BTreeSet<u64> =
-            wanted.iter().chain([&self.id]).map(|it| ids::server(*it)).collect();
+            wanted.iter().chain([&self.id]).map(|member| ids::server(*member)).collect();
         wanted.extend(self.given.keys().filter(|id| !servers.contains(&ids::server(**id))));
         wanted.remove(&self.id);
         for &id in &wanted {
             let Some(given) = self.fallback_address(id, recorded) else { continue };
-            let recorded =
-                recorded.get(&id).map(|it| it.peer.clone()).filter(|it| !is_wildcard(it));
+            let recorded = recorded
+                .get(&id)
+                .map(|server| server.peer.clone())
+                .filter(|address| !is_wildcard(address));
             let dialed_at = match self.links.get(&id) {
                 Some(link) if link.recorded == recorded && link.given == given => link.dialed_at,
                 _ => {
@@ -129,17 +133,18 @@ impl Peers {
         id: NodeId,
         recorded: &BTreeMap<NodeId, ServerAddress>,
     ) -> Option<String> {
-        let recorded = recorded.iter().map(|(id, it)| (id, &it.peer));
+        let recorded = recorded.iter().map(|(id, server)| (id, &server.peer));
         let successor = self.successors.get(&ids::server(id)).map(|(id, address)| (id, address));
         let mut all = self.given.iter().chain(recorded).chain(successor);
-        let of_server = all.find(|(it, _)| ids::is_same_server(**it, id)).map(|it| it.1);
+        let of_server =
+            all.find(|(other, _)| ids::is_same_server(**other, id)).map(|(_, address)| address);
         self.given.get(&id).or(of_server).cloned()
     }
 
     /// Alternates between the given and the recorded address of each unreachable member, because
     /// either may be the more recent one.
     fn try_other_addresses(&mut self, connections: &[PeerStatus], now: Duration) {
-        for connection in connections.iter().filter(|it| !it.connected) {
+        for connection in connections.iter().filter(|connection| !connection.connected) {
             let Some(link) = self.links.get_mut(&connection.peer) else { continue };
             let Some(recorded) = link.recorded.as_ref() else { continue };
             if now.saturating_sub(link.dialed_at) >= ADDRESS_TIMEOUT {
@@ -159,7 +164,7 @@ fn dial(transport: &TcpHandle, id: NodeId, address: &str) {
 
 /// Returns `true` if `address` is only for listening, and leads to no other machine.
 pub(super) fn is_wildcard(address: &str) -> bool {
-    address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified())
+    address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }
 
 /// The time for which a member that is no longer listed stays connected.

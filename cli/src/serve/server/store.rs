@@ -74,7 +74,7 @@ impl Store {
 /// Returns `true` if `dir` contains files of a store.
 pub(crate) fn exists(dir: &Path) -> bool {
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.any(|it| it.file_name().to_str().is_some_and(is_store_file))
+    entries.any(|entry| entry.file_name().to_str().is_some_and(is_store_file))
 }
 
 /// Takes the lock that an open store holds.

@@ -54,7 +54,9 @@ impl Options {
         }
         let Some(settings) = &self.zoo_cfg.quorum_tls else {
             let shared = self.shared_certificates()?;
-            return Ok(shared.map(|it| MemberCertificates::new(it, CLUSTER)).transpose()?);
+            return Ok(shared
+                .map(|certificates| MemberCertificates::new(certificates, CLUSTER))
+                .transpose()?);
         };
         let certificates = self.load("sslQuorum", "ssl.quorum.", settings, true)?;
         // The CA of --authorities may also issue certificates for the same hosts to clients.
@@ -73,8 +75,11 @@ impl Options {
     /// Returns the certificates of the client port, if members use them too.
     fn shared_certificates(&self) -> Result<Option<Certificates>, Failure> {
         let TlsSettings { key_store, trust_store, .. } = &self.zoo_cfg.client_tls;
-        let (key_store, trust_store) = (key_store.clone(), trust_store.clone());
-        let files = TlsSettings { key_store, trust_store, ..TlsSettings::default() };
+        let files = TlsSettings {
+            key_store: key_store.clone(),
+            trust_store: trust_store.clone(),
+            ..TlsSettings::default()
+        };
         let load = |user| self.load(user, "ssl.", &files, true);
         if self.member_tls == Some(true) {
             return load("--member-tls").map(Some);
@@ -85,7 +90,7 @@ impl Options {
         // Release 0.2 uses a key store in PEM format between members, regardless of `sslQuorum`.
         // That has worked only with the name of members in the certificate.
         let is_pem =
-            files.key_store.as_ref().is_some_and(|it| it.extension() == Some("pem".as_ref()));
+            files.key_store.as_ref().is_some_and(|path| path.extension() == Some("pem".as_ref()));
         if is_pem && (files.trust_store.is_some() || self.authorities.is_some()) {
             let certificates = load("ssl.keyStore.location")?;
             let is_for_members = certificates.has_member_name(CLUSTER);
@@ -97,10 +102,10 @@ impl Options {
             }
             return Ok(is_for_members.then_some(certificates));
         }
-        match self.authorities.is_some() && self.secure_client.is_none() {
-            true => Err("--authorities requires --certificate and --key".into()),
-            false => Ok(None),
+        if self.authorities.is_some() && self.secure_client.is_none() {
+            return Err("--authorities requires --certificate and --key".into());
         }
+        Ok(None)
     }
 
     /// Loads the files that the setting `user` needs. The keys of `settings` start with `prefix`.
@@ -142,9 +147,10 @@ impl Options {
         }
         builder.load().map_err(|error| {
             let name = match &error {
-                TlsError::File { path, .. } | TlsError::Certificate { path, .. } => {
-                    files.iter().find(|it| it.1 == *path).map(|it| it.0.clone())
-                }
+                TlsError::File { path, .. } | TlsError::Certificate { path, .. } => files
+                    .iter()
+                    .find(|(_, file)| *file == *path)
+                    .map(|(setting, _)| setting.clone()),
                 TlsError::NoCipherSuite { .. } => Some(format!("{prefix}ciphersuites")),
                 _ => None,
             };

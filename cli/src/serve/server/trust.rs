@@ -30,7 +30,7 @@ impl Options {
         // The ZooKeeper superuser is also a superuser for remote clients.
         options
             .superusers
-            .extend(self.super_digest.iter().map(|it| Identity::Digest(it.id.clone())));
+            .extend(self.super_digest.iter().map(|digest| Identity::Digest(digest.id.clone())));
         options.accept_unproven = self.accept_unproven == Some(true);
         let is_authenticated = options.secret.is_some();
         #[cfg(feature = "tls")]
@@ -78,12 +78,12 @@ impl Options {
     #[cfg(not(feature = "tls"))]
     pub(super) fn check_no_tls(&self, _: &Logger) -> Result<(), String> {
         let given = [
-            self.secure_client.as_ref().map(|it| &*it.name),
+            self.secure_client.as_ref().map(|address| &*address.name),
             self.certificate.as_ref().map(|_| "--certificate"),
             self.key.as_ref().map(|_| "--key"),
             self.authorities.as_ref().map(|_| "--authorities"),
             self.zoo_cfg.quorum_tls.as_ref().map(|_| "sslQuorum"),
-            self.member_tls.filter(|it| *it).map(|_| "--member-tls"),
+            self.member_tls.filter(|is_on| *is_on).map(|_| "--member-tls"),
         ];
         if self.zoo_cfg.unifies_client_port {
             console::log("warning: client.portUnification requires a build with the `tls` feature");
@@ -122,5 +122,5 @@ pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
 }
 
 fn read_secrets(files: Option<&[PathBuf]>) -> Result<Vec<ClusterSecret>, TcpError> {
-    files.unwrap_or_default().iter().map(|it| read_secret(it)).collect()
+    files.unwrap_or_default().iter().map(|file| read_secret(file)).collect()
 }

@@ -58,7 +58,7 @@ pub(crate) fn yes(option: &str, text: &str) -> Result<bool, String> {
 pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String> {
     let address = text.trim();
     let is_host = |host: &str| {
-        !host.is_empty() && !host.contains(|it: char| ",;=/".contains(it) || it.is_whitespace())
+        !host.is_empty() && !host.contains(|c: char| ",;=/".contains(c) || c.is_whitespace())
     };
     match address.rsplit_once(':') {
         Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(address),

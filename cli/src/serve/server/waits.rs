@@ -29,7 +29,7 @@ impl<'a> WaitReporter<'a> {
         if now < self.quiet_until {
             return;
         }
-        let text = status.waiting.as_ref().map(|it| self.describe(it, status));
+        let text = status.waiting.as_ref().map(|waiting| self.describe(waiting, status));
         match (&self.reported, &text) {
             (reported, Some(text)) if reported.as_ref() != Some(text) => console::log(text),
             (Some(_), None) => console::log("no longer waiting"),
@@ -66,7 +66,8 @@ impl<'a> WaitReporter<'a> {
             (Waiting::Unlisted(_), _) => {
                 let mut others = self.options.voters();
                 others.remove(&id);
-                let others: Vec<_> = others.iter().map(|(id, it)| format!("{id}={it}")).collect();
+                let others: Vec<_> =
+                    others.iter().map(|(id, address)| format!("{id}={address}")).collect();
                 let others = others.join(",");
                 format!(
                     "{waiting}. To join, restart this server with `--join {others}`; then, {add}"

@@ -38,9 +38,8 @@ impl ZooCfg {
         }
         // A wildcard stands for this machine, which the others know by its name.
         let own_name = crate::platform::process::host_name();
-        let host = |it: ServerLine| match server_line::is_wildcard(&it.host) {
-            true => own_name.clone(),
-            false => it.host,
+        let host = |server: ServerLine| {
+            if server_line::is_wildcard(&server.host) { own_name.clone() } else { server.host }
         };
         Ok(servers.into_values().map(host).collect())
     }
@@ -49,10 +48,10 @@ impl ZooCfg {
     /// `--id` keeps the line of its `myid`.
     fn own_id(&self, servers: &Servers, is_standalone: bool) -> Result<NodeId, String> {
         let flag = self.options.id;
-        if let Some(id) = flag.filter(|it| servers.is_empty() || servers.contains_key(it)) {
+        if let Some(id) = flag.filter(|id| servers.is_empty() || servers.contains_key(id)) {
             return Ok(id);
         }
-        let file = self.options.zoo_cfg.data_dir.as_ref().map(|it| it.join("myid"));
+        let file = self.options.zoo_cfg.data_dir.as_ref().map(|dir| dir.join("myid"));
         let myid = file.as_deref().map(read_myid).transpose()?.flatten();
         let place = self.place_of_servers();
         let unlisted =
@@ -82,9 +81,9 @@ impl ZooCfg {
         keys: &mut Keys,
         own: Option<&ServerLine>,
     ) -> Result<(), String> {
-        let plain = own.and_then(|it| Some((&*it.key, it.client.as_ref()?)));
+        let plain = own.and_then(|line| Some((&*line.key, line.client.as_ref()?)));
         let plain = self.client_port(keys, "clientPort", plain)?;
-        let secure = own.and_then(|it| Some((&*it.key, it.secure_client.as_ref()?)));
+        let secure = own.and_then(|line| Some((&*line.key, line.secure_client.as_ref()?)));
         let secure = self.client_port(keys, "secureClientPort", secure)?;
         fill(&mut self.options.client, plain);
         fill(&mut self.options.secure_client, secure);
@@ -108,12 +107,12 @@ impl ZooCfg {
             })
         };
         let host = keys.text(&host_key).map(validate).transpose()?;
-        let host = host.filter(|it| !server_line::is_wildcard(it));
+        let host = host.filter(|host| !server_line::is_wildcard(host));
         let port = keys.port(key)?;
         let Some((line_key, line)) = line else {
             return Ok(port.map(|port| listen_address(key, host.as_deref(), port)));
         };
-        let differs = port.is_some_and(|it| it != line.port)
+        let differs = port.is_some_and(|port| port != line.port)
             || host.as_ref().zip(line.host.as_ref()).is_some_and(|(one, other)| one != other);
         let name = if port.is_some() { key } else { line_key };
         let host = host.as_deref().or(line.host.as_deref());
@@ -132,23 +131,29 @@ impl ZooCfg {
         is_standalone: bool,
     ) -> Result<(), String> {
         let list = |address: &dyn Fn(&ServerLine) -> Option<String>| -> Addresses {
-            servers.iter().filter_map(|(id, it)| Some((*id, address(it)?))).collect()
+            servers.iter().filter_map(|(id, server)| Some((*id, address(server)?))).collect()
         };
-        let voters = list(&|it| (!it.is_observer).then(|| it.peer_address()));
+        let voters = list(&|server| (!server.is_observer).then(|| server.peer_address()));
         if voters.is_empty() {
             let place = self.place_of_servers();
             return Err(format!("at least one server.N{place} must be a participant"));
         }
-        let host = match on_all_addresses || server_line::is_wildcard(&own.host) {
-            true if servers.values().any(|it| it.host.contains(':')) => "::",
-            true => "0.0.0.0",
-            false => &own.host,
+        let is_wildcard = on_all_addresses || server_line::is_wildcard(&own.host);
+        let host: &str = if !is_wildcard {
+            &own.host
+        } else if servers.values().any(|server| server.host.contains(':')) {
+            "::"
+        } else {
+            "0.0.0.0"
         };
         let value = server_line::join(host, own.peer_port);
         let options = &mut self.options;
         fill(&mut options.peer, Some(ListenAddress { name: own.key.clone(), value }));
         fill(&mut options.peers, Some(voters));
-        fill(&mut options.observers, Some(list(&|it| it.is_observer.then(|| it.peer_address()))));
+        fill(
+            &mut options.observers,
+            Some(list(&|server| server.is_observer.then(|| server.peer_address()))),
+        );
         // Curator would connect to the published address. That of a standalone server is often
         // `localhost`, and ZooKeeper does not publish it.
         let clients = list(&ServerLine::client_address);

@@ -36,7 +36,7 @@ impl Keys {
     }
 
     pub(super) fn parse<T>(&mut self, key: &str, parser: Parser<T>) -> Result<Option<T>, String> {
-        self.text(key).filter(|it| !it.is_empty()).map(|it| parser(key, &it)).transpose()
+        self.text(key).filter(|text| !text.is_empty()).map(|text| parser(key, &text)).transpose()
     }
 
     /// Reads a number that ZooKeeper reads as a system property, which may be hexadecimal or octal.
@@ -45,16 +45,16 @@ impl Keys {
         key: &str,
         parser: Parser<T>,
     ) -> Result<Option<T>, String> {
-        let Some(text) = self.text(key).filter(|it| !it.is_empty()) else { return Ok(None) };
+        let Some(text) = self.text(key).filter(|text| !text.is_empty()) else { return Ok(None) };
         let prefixes = [("0x", 16), ("0X", 16), ("#", 16), ("0", 8)];
         let decode = |(prefix, radix)| u64::from_str_radix(text.strip_prefix(prefix)?, radix).ok();
-        let decimal = prefixes.into_iter().find_map(decode).map(|it| it.to_string());
+        let decimal = prefixes.into_iter().find_map(decode).map(|number| number.to_string());
         parser(key, decimal.as_ref().unwrap_or(&text)).map(Some)
     }
 
     /// Reads a path. An empty one counts as absent.
     pub(super) fn path(&mut self, key: &str) -> Option<PathBuf> {
-        self.text(key).filter(|it| !it.is_empty()).map(PathBuf::from)
+        self.text(key).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
     /// Reads a boolean. Java takes any unknown word for `false`, which would hide a misspelled
@@ -64,18 +64,22 @@ impl Keys {
             values::yes(key, &text)
                 .map_err(|_| format!("{key} must be `true` or `false`, not `{text}`"))
         };
-        self.text(key).filter(|it| !it.is_empty()).map(parse).transpose()
+        self.text(key).filter(|text| !text.is_empty()).map(parse).transpose()
     }
 
     /// Reads a duration. -1 stands for the default.
     pub(super) fn milliseconds(&mut self, key: &str) -> Result<Option<Duration>, String> {
-        self.text(key).filter(|it| it != "-1").map(|it| values::duration(key, &it)).transpose()
+        self.text(key)
+            .filter(|text| text != "-1")
+            .map(|text| values::duration(key, &text))
+            .transpose()
     }
 
     /// Reads a port. 0 and -1 stand for none.
     pub(super) fn port(&mut self, key: &str) -> Result<Option<u16>, String> {
-        let port = self.text(key).filter(|it| it != "-1").map(|it| port(key, &it)).transpose()?;
-        Ok(port.filter(|it| *it != 0))
+        let port =
+            self.text(key).filter(|text| text != "-1").map(|text| port(key, &text)).transpose()?;
+        Ok(port.filter(|port| *port != 0))
     }
 
     pub(super) fn into_names(self) -> impl Iterator<Item = String> {

@@ -59,7 +59,7 @@ impl ZooCfg {
 
     fn parse(mut keys: Keys, ignored: &[String], options: Options) -> Result<Self, String> {
         let mut cfg = Self { options, http: None, remarks: Vec::new(), restrictions: Vec::new() };
-        for key in ignored.iter().map(|it| it.trim()).filter(|it| keys.text(it).is_some()) {
+        for key in ignored.iter().map(|key| key.trim()).filter(|key| keys.text(key).is_some()) {
             cfg.remarks.push(format!("{key}: ignored because of --ignore-setting"));
         }
         cfg.read_directories(&mut keys)?;
@@ -83,11 +83,11 @@ impl ZooCfg {
         check_drive("dataDir", data_dir.as_deref())?;
         check_drive("dataLogDir", data_log_dir.as_deref())?;
         let creates = keys.boolean("datadir.autocreate")?.unwrap_or(true);
-        if let Some(dir) = data_dir.as_ref().filter(|it| !creates && !it.is_dir()) {
+        if let Some(dir) = data_dir.as_ref().filter(|dir| !creates && !dir.is_dir()) {
             return Err(format!("datadir.autocreate is false, but {} is missing", dir.display()));
         }
         // Use a subdirectory, so that ZooKeeper's own files are left untouched.
-        fill(&mut options.data, data_dir.as_ref().map(|it| it.join(STORE_DIR)));
+        fill(&mut options.data, data_dir.as_ref().map(|dir| dir.join(STORE_DIR)));
         options.zoo_cfg.data_dir = data_dir;
         options.zoo_cfg.data_log_dir = data_log_dir;
         if options.zoo_cfg.data_log_dir.is_some() {
@@ -183,7 +183,7 @@ fn fill<T>(option: &mut Option<T>, value: Option<T>) {
 
 /// Returns an address to listen on. As in Java, either wildcard host covers IPv4 and IPv6.
 fn listen_address(key: &str, host: Option<&str>, port: u16) -> ListenAddress {
-    let host = host.filter(|it| !server_line::is_wildcard(it)).unwrap_or("*");
+    let host = host.filter(|host| !server_line::is_wildcard(host)).unwrap_or("*");
     ListenAddress { name: key.to_owned(), value: server_line::join(host, port) }
 }
 

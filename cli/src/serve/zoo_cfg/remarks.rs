@@ -2,13 +2,14 @@
 
 /// Returns the remarks about `keys`.
 pub(super) fn about(keys: impl Iterator<Item = String>) -> Vec<String> {
-    let (mut remarks, mut unneeded) = (Vec::new(), Vec::new());
+    let mut remarks = Vec::new();
+    let mut unneeded = Vec::new();
     for key in keys {
         let matches = |pattern: &str| match pattern.strip_suffix('*') {
             Some(prefix) => key.starts_with(prefix),
             None => key == pattern,
         };
-        match EXPLAINED.iter().find(|it| matches(it.0)) {
+        match EXPLAINED.iter().find(|(pattern, _)| matches(pattern)) {
             Some((_, why)) => remarks.push(format!("{key}: ignored; {why}")),
             None if UNNEEDED.split_whitespace().any(matches) => unneeded.push(key),
             None => remarks.push(format!("ignoring unknown key {key}")),

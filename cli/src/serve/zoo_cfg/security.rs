@@ -31,7 +31,7 @@ impl ZooCfg {
         let has_credentials = options.secret_file.is_some()
             || has_quorum_tls
             || allows_tls && options.certificate.is_some();
-        let applies = |it: &&Restriction| match it.scope {
+        let applies = |restriction: &&Restriction| match restriction.scope {
             Scope::Always => true,
             Scope::ClientTls => options.secure_client.is_some(),
             Scope::QuorumTls => has_quorum_tls,
@@ -45,10 +45,12 @@ impl ZooCfg {
         if violated.is_empty() {
             return Ok(());
         }
-        let reasons =
-            violated.iter().map(|it| format!("{} cannot be enforced: {}. ", it.key, it.why));
-        let keys: Vec<_> = violated.iter().map(|it| &*it.key).collect();
-        let (reasons, keys) = (reasons.collect::<String>(), keys.join(","));
+        let reasons = violated.iter().map(|restriction| {
+            format!("{} cannot be enforced: {}. ", restriction.key, restriction.why)
+        });
+        let keys: Vec<_> = violated.iter().map(|restriction| &*restriction.key).collect();
+        let reasons = reasons.collect::<String>();
+        let keys = keys.join(",");
         Err(format!("{reasons}To start without this protection, pass --ignore-setting {keys}"))
     }
 
@@ -70,8 +72,8 @@ impl ZooCfg {
         }
         for (key, harmless, why, scope) in CHOICES {
             let is_harmless =
-                |text: &String| harmless.iter().any(|it| it.eq_ignore_ascii_case(text));
-            if keys.text(key).is_some_and(|it| !it.is_empty() && !is_harmless(&it)) {
+                |text: &String| harmless.iter().any(|value| value.eq_ignore_ascii_case(text));
+            if keys.text(key).is_some_and(|text| !text.is_empty() && !is_harmless(&text)) {
                 self.restrict(key, why, scope);
             }
         }
@@ -174,13 +176,14 @@ impl ZooCfg {
         let [enabled, protocol] =
             ["enabledProtocols", "protocol"].map(|name| Some((key(name), list(keys, &key(name))?)));
         if let Some((key, names)) = enabled.or(protocol) {
-            let enables = |version| names.iter().any(|it| it == version || it == "TLS");
+            let enables = |version| names.iter().any(|name| name == version || name == "TLS");
             match (enables("TLSv1.2"), enables("TLSv1.3")) {
                 (false, false) => {
                     self.restrict(&key, "only TLSv1.2 and TLSv1.3 are supported", scope)
                 }
                 (tls12, tls13) => {
-                    (settings.disables_tls12, settings.disables_tls13) = (!tls12, !tls13)
+                    settings.disables_tls12 = !tls12;
+                    settings.disables_tls13 = !tls13;
                 }
             }
         }
@@ -204,8 +207,8 @@ impl ZooCfg {
 
 /// Reads a comma-separated list. An empty one counts as absent.
 fn list(keys: &mut Keys, key: &str) -> Option<Vec<String>> {
-    let text = keys.text(key).filter(|it| !it.is_empty())?;
-    Some(text.split(',').map(|it| it.trim().to_owned()).collect())
+    let text = keys.text(key).filter(|text| !text.is_empty())?;
+    Some(text.split(',').map(|name| name.trim().to_owned()).collect())
 }
 
 /// Boolean keys, each with the value that restricts access.

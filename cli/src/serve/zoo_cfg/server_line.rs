@@ -46,19 +46,27 @@ impl ServerLine {
         }
         let (host, peer_port) = first.ok_or_else(form)?;
         let mut next_port = || -> Result<_, String> {
-            let Some(section) = sections.next().filter(|it| !it.is_empty()) else {
+            let Some(section) = sections.next().filter(|section| !section.is_empty()) else {
                 return Ok(None);
             };
             let (host, number) = section.rsplit_once(':').unwrap_or(("0.0.0.0", section));
-            let host = Some(host_of(host).ok_or_else(form)?).filter(|it| !is_wildcard(it));
+            let host = Some(host_of(host).ok_or_else(form)?).filter(|host| !is_wildcard(host));
             Ok(Some(ClientPort { host, port: port(key, number)? }))
         };
-        let (client, secure_client) = (next_port()?, next_port()?);
-        if sections.any(|it| !it.is_empty()) {
+        let client = next_port()?;
+        let secure_client = next_port()?;
+        if sections.any(|section| !section.is_empty()) {
             return Err(form());
         }
-        let (key, has_more_addresses) = (key.to_owned(), addresses.contains('|'));
-        Ok(Self { key, host, peer_port, is_observer, has_more_addresses, client, secure_client })
+        Ok(Self {
+            key: key.to_owned(),
+            host,
+            peer_port,
+            is_observer,
+            has_more_addresses: addresses.contains('|'),
+            client,
+            secure_client,
+        })
     }
 
     pub(super) fn peer_address(&self) -> String {
@@ -75,13 +83,13 @@ impl ServerLine {
 /// Validates a host name or IP address, and removes the brackets around the latter.
 pub(super) fn host_of(text: &str) -> Option<String> {
     let host = without_brackets(text);
-    let is_name = host.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it));
-    let is_address = host.split('%').next().is_some_and(|it| it.parse::<IpAddr>().is_ok());
+    let is_name = host.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    let is_address = host.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok());
     (!host.is_empty() && (is_name || is_address)).then(|| host.to_owned())
 }
 
 pub(super) fn is_wildcard(host: &str) -> bool {
-    without_brackets(host).parse::<IpAddr>().is_ok_and(|it| it.is_unspecified())
+    without_brackets(host).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 /// Returns `HOST:PORT`, with an IPv6 address in brackets.
@@ -93,5 +101,5 @@ pub(super) fn join(host: &str, port: u16) -> String {
 }
 
 fn without_brackets(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host)
+    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }

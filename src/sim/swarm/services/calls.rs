@@ -51,7 +51,8 @@ fn locate_puts(log: &Log) -> Result<Positions, Failure> {
     let mut positions = vec![None; log.calls.len()];
     for (position, version) in log.history.versions().iter().enumerate() {
         for event in &version.events {
-            let Some(after) = event.after.as_ref().filter(|it| it.stat.owner.is_none()) else {
+            let Some(after) = event.after.as_ref().filter(|content| content.stat.owner.is_none())
+            else {
                 continue;
             };
             if event.kind == EventKind::Created && after.data.is_empty() {
@@ -133,7 +134,9 @@ fn check_order(
                 match result {
                     Some(Ok(_)) => history.find(range, is_absent),
                     Some(Err(error)) if is_not_empty(error) => history.find(range, is_parent),
-                    None if is_certain => history.find(range, |it| is_absent(it) || is_parent(it)),
+                    None if is_certain => {
+                        history.find(range, |version| is_absent(version) || is_parent(version))
+                    }
                     _ => continue,
                 }
             }
@@ -193,7 +196,8 @@ fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), F
     deletions.sort_by_key(|deletion| *deletion.range.end());
     for (position, version) in log.history.versions().iter().enumerate() {
         for event in version.events.iter().filter(|event| event.kind == EventKind::Deleted) {
-            let Some(before) = event.before.as_ref().filter(|it| it.stat.owner.is_none()) else {
+            let Some(before) = event.before.as_ref().filter(|content| content.stat.owner.is_none())
+            else {
                 continue;
             };
             let Some(put) = CallId::of(&before.data) else { continue };

@@ -76,14 +76,14 @@ impl Reader {
         let reader = Self { log: Rc::clone(log), call, index, keeps_values };
         match target {
             Target::Value(path) => {
-                Box::pin(reader.run(service.follow(path), |it| Value::Single(it.clone())))
+                Box::pin(reader.run(service.follow(path), |value| Value::Single(value.clone())))
             }
-            Target::Tree(path) => {
-                Box::pin(reader.run(service.follow_tree(path), |it| Value::Tree((**it).clone())))
-            }
-            Target::Living => {
-                Box::pin(reader.run(service.living(REGISTRY), |it| Value::Living(it.clone())))
-            }
+            Target::Tree(path) => Box::pin(
+                reader.run(service.follow_tree(path), |tree| Value::Tree((**tree).clone())),
+            ),
+            Target::Living => Box::pin(
+                reader.run(service.living(REGISTRY), |living| Value::Living(living.clone())),
+            ),
         }
     }
 
@@ -136,7 +136,9 @@ impl Target {
             Self::Value(path) => Value::Single(version.value(path).cloned()),
             Self::Tree(root) => {
                 let znodes = version.znodes.iter().filter(|(path, _)| root.contains(path));
-                Value::Tree(znodes.map(|(path, it)| (path.clone(), it.data.clone())).collect())
+                Value::Tree(
+                    znodes.map(|(path, znode)| (path.clone(), znode.data.clone())).collect(),
+                )
             }
             Self::Living => {
                 let znodes = version.children(REGISTRY).filter(|znode| znode.is_ephemeral);

@@ -94,7 +94,9 @@ impl ServiceUser {
         }
         let latest = log.history.latest();
         let is_read = |call| caller.followers.calls().any(|id| id == call);
-        if let Some(stale) = log.followers.iter().find(|it| is_read(it.call) && !it.shows(latest)) {
+        if let Some(stale) =
+            log.followers.iter().find(|follower| is_read(follower.call) && !follower.shows(latest))
+        {
             return Some(format!("{} does not show the newest state", log.calls[stale.call.0]));
         }
         let services = log.services.iter().filter(|service| service.process == self.process);
@@ -318,9 +320,10 @@ impl Caller {
         let service = self.service.clone();
         self.jobs.spawn(call, schedule, async move {
             let job = |term| Job::start(&log, &plan, term);
-            let result = match is_election {
-                true => service.lead(path, job).await,
-                false => service.with_lock(path, job).await,
+            let result = if is_election {
+                service.lead(path, job).await
+            } else {
+                service.with_lock(path, job).await
             };
             let mut log = log.borrow_mut();
             if result.is_ok() && !plan.has_returned.get() {

@@ -38,7 +38,7 @@ impl Worker {
         let lived = now < session.until() && session.over() != Some(Detach::Moved);
         // A member that skips both requests with a snapshot finds the session and its replies gone.
         let was_skipped = !session.client().is_remote() && session.over() == Some(Detach::Expired);
-        if lived && !was_skipped && result.is_err_and(|it| it == ended) {
+        if lived && !was_skipped && result.is_err_and(|error| error == ended) {
             let id = session.id();
             records.broken("answers", format!("session {id} was closed before its last response"));
         }
@@ -68,9 +68,10 @@ impl Worker {
     /// Opens a new session, or attaches one that another worker holds or has abandoned.
     fn seek_session(&self, records: &mut Records, at: &mut Instance<'_>) -> SessionState {
         // A remote client takes its identity from its connection.
-        let client = match at.client.is_remote() {
-            true => at.client.clone(),
-            false => at.client.with_identities(self.acl_reader.identities()),
+        let client = if at.client.is_remote() {
+            at.client.clone()
+        } else {
+            at.client.with_identities(self.acl_reader.identities())
         };
         let Some(key) = records.offered.pop_front() else {
             if at.client.is_remote() && at.rng.chance(700_000) {
@@ -101,8 +102,8 @@ impl Worker {
                 Some(Ok(session)) => session,
             };
             // The first one may have ended meanwhile.
-            let lives = got.as_ref().filter(|it| it.over().is_none());
-            if let Some(other) = lives.filter(|it| it.id() != session.id()) {
+            let lives = got.as_ref().filter(|other| other.over().is_none());
+            if let Some(other) = lives.filter(|other| other.id() != session.id()) {
                 let why = format!("{} and {} have the same secret", other.id(), session.id());
                 records.broken("openings", why);
             }
@@ -131,15 +132,17 @@ impl Worker {
         records: &mut Records,
         at: &mut Instance<'_>,
     ) -> SessionState {
-        let (over, key) = (session.over(), session.key());
+        let over = session.over();
+        let key = session.key();
         let latest = records.is_latest(key);
         if latest && over == Some(Detach::Expired) && at.now < session.until() {
-            let (id, until) = (session.id(), session.until());
+            let id = session.id();
+            let until = session.until();
             records.broken("leases", format!("session {id} expired before {until:?}"));
         }
         // All sessions close at the end. A previous owner may have left a contender behind, which
         // would block the others for as long as the session lives.
-        let ends = records.over && self.queue.as_ref().is_none_or(|it| !it.is_waiting());
+        let ends = records.over && self.queue.as_ref().is_none_or(|queue| !queue.is_waiting());
         let closes = (at.rng.chance(300) && !records.over || ends) && records.now >= since;
         let leaves = at.rng.chance(150) && !records.over;
         if over.is_none() && leaves {
@@ -179,10 +182,8 @@ impl Worker {
 
     /// Records the events of the session's watch, which must precede a later attachment's writes.
     pub(super) fn watch_in_session(&mut self) {
-        let (Some(watch), SessionState::Open(session, _)) = (self.own_watch.take(), &self.session)
-        else {
-            return;
-        };
+        let Some(watch) = self.own_watch.take() else { return };
+        let SessionState::Open(session, _) = &self.session else { return };
         let mut watcher = match watch {
             Ok(watcher) => watcher,
             Err(mut arming) => match arming.try_take() {
@@ -194,7 +195,8 @@ impl Worker {
                 Some(Err(_)) => return,
             },
         };
-        let (mut records, key) = (self.records.borrow_mut(), session.key());
+        let mut records = self.records.borrow_mut();
+        let key = session.key();
         let mut context = Context::from_waker(Waker::noop());
         loop {
             match watcher.poll_next(&mut context) {

@@ -11,10 +11,10 @@ impl<R: Read> Snappy<R> {
     pub(crate) fn new(mut from: R) -> io::Result<Self> {
         let mut head = [0; 16];
         from.read_exact(&mut head)?;
-        match head.starts_with(MAGIC) {
-            true => Ok(Self { from, block: Cursor::default() }),
-            false => Err(io::Error::other("invalid Snappy stream header")),
+        if !head.starts_with(MAGIC) {
+            return Err(io::Error::other("invalid Snappy stream header"));
         }
+        Ok(Self { from, block: Cursor::default() })
     }
 
     /// Reads the next block. Returns an empty block at the end of the stream.

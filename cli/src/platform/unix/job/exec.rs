@@ -34,7 +34,7 @@ impl Exec {
                 return Failure::not_run(125, error);
             }
             // The parent may have exited before the death signal was set.
-            if getppid().is_none_or(|it| it.as_raw_nonzero().get() as u32 != self.holder) {
+            if getppid().is_none_or(|parent| parent.as_raw_nonzero().get() as u32 != self.holder) {
                 return Failure::not_run(125, "the process that held the lock has exited");
             }
         }

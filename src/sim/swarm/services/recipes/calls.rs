@@ -55,7 +55,8 @@ impl Call {
 
     async fn semaphore(&self) -> Result<(), Error> {
         let layout = if self.below(4) == 0 { Layout::Kazoo } else { Layout::Curator };
-        let (resource, count) = (Resource::Semaphore(layout), 1 + self.below(2) as u32);
+        let resource = Resource::Semaphore(layout);
+        let count = 1 + self.below(2) as u32;
         let path = format!("/recipes/semaphore/{layout:?}");
         let lock = self.service.with_layout(layout).permits(path, resource.capacity(), count);
         self.hold(lock, resource, count).await
@@ -63,7 +64,8 @@ impl Call {
 
     async fn read_write(&self) -> Result<(), Error> {
         let layout = if self.below(4) == 0 { Layout::Kazoo } else { Layout::Curator };
-        let (service, path) = (self.service.with_layout(layout), "/recipes/read-write");
+        let service = self.service.with_layout(layout);
+        let path = "/recipes/read-write";
         let all = Resource::ReadWrite.capacity();
         let (lock, weight) = match self.below(6) {
             0 => (service.lock(path), all),
@@ -91,7 +93,8 @@ impl Call {
     }
 
     async fn lead(&self) -> Result<(), Error> {
-        let (path, value) = ("/recipes/leader", self.below(u64::MAX).to_string());
+        let path = "/recipes/leader";
+        let value = self.below(u64::MAX).to_string();
         let (service, may_fail) = self.with_any_policy(|_| {});
         let may_fail = &may_fail;
         let job = |term: Term| async {
@@ -146,7 +149,8 @@ impl Call {
     }
 
     async fn schedule(&self) -> Result<(), Error> {
-        let (is_at_most_once, every) = (self.below(2) == 0, Schedule::every(INTERVAL));
+        let is_at_most_once = self.below(2) == 0;
+        let every = Schedule::every(INTERVAL);
         let schedule = if is_at_most_once { every.at_most_once() } else { every.at_least_once() };
         let running = Arc::new(Mutex::new(Weak::new()));
         let reported = Arc::clone(&running);

@@ -127,7 +127,7 @@ impl RecipeUser {
             return;
         }
         let recipe = self.rng.pick(&WEIGHTED).expect("not empty");
-        let running = self.tasks.calls().filter(|it| *it == recipe).count();
+        let running = self.tasks.calls().filter(|call| *call == recipe).count();
         if !self.options.recipes.contains(recipe) || running >= recipe.calls_max() {
             return;
         }
@@ -152,7 +152,8 @@ impl RecipeUser {
             blocked_until: Arc::default(),
             timed_out: Arc::default(),
         };
-        let (is_reliable, is_closed) = (self.options.is_reliable, Arc::clone(&self.user.is_closed));
+        let is_reliable = self.options.is_reliable;
+        let is_closed = Arc::clone(&self.user.is_closed);
         async move {
             let mut run = pin!(call.clone().run(recipe));
             let result = poll_fn(|cx| {

@@ -75,11 +75,15 @@ impl Model {
     /// Records a job, which runs until the result is dropped.
     pub(super) fn acquire(&mut self, holder: Holder) -> Arc<Holder> {
         self.checked += 1;
-        let (resource, token) = (holder.resource, holder.term.token());
+        let resource = holder.resource;
+        let token = holder.term.token();
         let rivals: Vec<_> =
-            self.running().filter(|it| it.resource == resource && it.may_work()).collect();
-        if rivals.iter().map(|it| it.weight).sum::<u32>() + holder.weight > resource.capacity() {
-            let rivals: Vec<_> = rivals.iter().map(|it| (it.node, it.weight, &it.term)).collect();
+            self.running().filter(|rival| rival.resource == resource && rival.may_work()).collect();
+        if rivals.iter().map(|rival| rival.weight).sum::<u32>() + holder.weight
+            > resource.capacity()
+        {
+            let rivals: Vec<_> =
+                rivals.iter().map(|rival| (rival.node, rival.weight, &rival.term)).collect();
             let message = format!(
                 "{:?} got {} of {resource:?} beside {rivals:?}",
                 holder.term, holder.weight
@@ -103,8 +107,8 @@ impl Model {
     pub(super) fn unbalanced(&self, node: NodeId) -> Option<String> {
         let mut shares = BTreeMap::from([(node, 0)]);
         for partition in 0..PARTITIONS {
-            let is_owner = |it: &Arc<Holder>| {
-                it.resource == Resource::Partition(partition) && it.term.is_held()
+            let is_owner = |holder: &Arc<Holder>| {
+                holder.resource == Resource::Partition(partition) && holder.term.is_held()
             };
             let Some(owner) = self.running().find(is_owner) else {
                 return Some(format!("partition {partition} has no owner"));
@@ -142,7 +146,7 @@ impl Model {
     /// Records the start of a wait, and returns its barrier. Each is used for only a few waits,
     /// because a cancelled one may or may not count.
     pub(super) fn arrive(&mut self) -> usize {
-        if self.barriers.last().is_none_or(|it| it.arrivals > 2 * BARRIER_SIZE) {
+        if self.barriers.last().is_none_or(|barrier| barrier.arrivals > 2 * BARRIER_SIZE) {
             self.barriers.push(Barrier::default());
         }
         let newest = self.barriers.len() - 1;
