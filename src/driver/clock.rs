@@ -44,7 +44,8 @@ impl SystemClock {
 
     /// Returns the monotonic time since the start, and the wall-clock time.
     pub fn now(&self) -> Now {
-        let (mono, wall) = (monotonic(), wall());
+        let mono = monotonic();
+        let wall = wall();
         // The readings are not comparable if the thread was descheduled between them.
         if monotonic().saturating_sub(mono) < JUMP_MIN / 2 {
             WALL_CLOCK.lock().compare(mono, wall);
@@ -147,8 +148,10 @@ impl TurnClock {
     pub(super) fn handle(&self) -> Clock {
         let for_time = Arc::clone(&self.clock);
         let for_pauses = Arc::clone(&self.clock);
-        let read = move || for_time.lock().map_or(Duration::ZERO, |it| it.reading(monotonic()));
-        let paused = move |at| for_pauses.lock().map_or(Duration::ZERO, |it| it.paused_since(at));
+        let read =
+            move || for_time.lock().map_or(Duration::ZERO, |clock| clock.reading(monotonic()));
+        let paused =
+            move |at| for_pauses.lock().map_or(Duration::ZERO, |clock| clock.paused_since(at));
         Clock::new(read).with_pauses(paused).with_wall(wall)
     }
 }

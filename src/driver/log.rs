@@ -128,9 +128,12 @@ impl Log {
     /// Makes `write` durable. After a transient error, it must be called with the same write.
     pub(super) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
         match self {
-            Self::Wal(wal) => wal.persist(write).map_err(|error| match error.is_passing() {
-                true => WriteError::Transient,
-                false => WriteError::Fatal(error.into()),
+            Self::Wal(wal) => wal.persist(write).map_err(|error| {
+                if error.is_passing() {
+                    WriteError::Transient
+                } else {
+                    WriteError::Fatal(error.into())
+                }
             }),
             Self::Store(log) => match catch_unwind(AssertUnwindSafe(|| log.persist(write))) {
                 Ok(result) => result.map_err(|error| WriteError::Fatal(error.into())),

@@ -94,7 +94,8 @@ pub struct MemoryTransport {
 
 impl Transport for MemoryTransport {
     fn made_for(&self) -> MadeFor {
-        let (id, inbox) = (Some(self.from), Some(self.inbox.clone()));
+        let id = Some(self.from);
+        let inbox = Some(self.inbox.clone());
         MadeFor { id, inbox, ..MadeFor::default() }
     }
 
@@ -110,11 +111,11 @@ impl Transport for MemoryTransport {
         let links = self.links.lock();
         let mut bundles: Vec<(NodeId, Inbox, Vec<Bytes>)> = Vec::new();
         for Message { to, bytes } in self.unsent.drain(..) {
-            if let Some((.., bundle)) = bundles.iter_mut().find(|it| it.0 == to) {
+            if let Some((.., bundle)) = bundles.iter_mut().find(|(receiver, ..)| *receiver == to) {
                 bundle.push(bytes);
             } else if !links.cut.contains(&(self.from, to)) {
                 let inbox = links.inboxes.get(&to).cloned();
-                bundles.extend(inbox.map(|it| (to, it, vec![bytes])));
+                bundles.extend(inbox.map(|inbox| (to, inbox, vec![bytes])));
             }
         }
         drop(links);

@@ -28,7 +28,8 @@ pub(crate) struct PlaceholderEndpoint {
 impl PlaceholderEndpoint {
     pub(crate) fn new(joining: Config, why: Arc<Mutex<String>>) -> Result<Self, OpenError> {
         let request_timeout = joining.tick_interval() * joining.limits().request_ticks_max;
-        let (store, boot) = (StoreId::from_bytes([0; 16]), Boot { counter: 1, nonce: 0 });
+        let store = StoreId::from_bytes([0; 16]);
+        let boot = Boot { counter: 1, nonce: 0 };
         Ok(Self { node: Node::open(joining, Restored::new(store, boot))?, request_timeout, why })
     }
 

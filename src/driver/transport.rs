@@ -149,11 +149,11 @@ impl fmt::Debug for Sockets {
 impl MadeFor {
     /// Returns the first mismatch with the given host.
     pub(super) fn differs(&self, id: NodeId, cluster: ClusterId, inbox: &Inbox) -> Option<Differs> {
-        let other = |it: &Inbox| !Arc::ptr_eq(&it.mailbox, &inbox.mailbox);
-        if let Some(made_for) = self.id.filter(|it| *it != id) {
+        let other = |known: &Inbox| !Arc::ptr_eq(&known.mailbox, &inbox.mailbox);
+        if let Some(made_for) = self.id.filter(|made_for| *made_for != id) {
             return Some(Differs::Member { made_for, id });
         }
-        if let Some(made_for) = self.cluster.filter(|it| *it != cluster) {
+        if let Some(made_for) = self.cluster.filter(|made_for| *made_for != cluster) {
             return Some(Differs::Cluster { made_for, cluster });
         }
         self.inbox.as_ref().is_some_and(other).then_some(Differs::Inbox)

@@ -61,7 +61,7 @@ impl DataDir {
             return self.open_or_create(id).map(Some);
         }
         // A temporary file is left by a crash during the creation of a store.
-        match self.store_files()?.into_iter().find(|it| !it.ends_with(".tmp")) {
+        match self.store_files()?.into_iter().find(|name| !name.ends_with(".tmp")) {
             Some(file) => Err(WalError::ManifestMissing { dir: self.path.clone(), file }),
             None => Ok(None),
         }
@@ -145,14 +145,17 @@ impl DataDir {
 
     /// Like [`read`](Self::read), for a small text file that may be damaged.
     pub(super) fn read_text(&self, name: &str) -> Result<Option<String>, WalError> {
-        Ok(self.read(name, TEXT_BYTES_MAX)?.map(|it| String::from_utf8_lossy(&it).into_owned()))
+        Ok(self
+            .read(name, TEXT_BYTES_MAX)?
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     /// Replaces a file atomically and durably.
     pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<(), WalError> {
         let staged = format!("{name}.new");
         self.remove(&staged)?;
-        let (staged, path) = (self.path.join(staged), self.path.join(name));
+        let staged = self.path.join(staged);
+        let path = self.path.join(name);
         let write = || {
             let file = self.fs.create(&staged)?;
             file.write_at(bytes, 0)?;
@@ -174,7 +177,7 @@ impl DataDir {
     }
 
     fn interrupted_move(&self) -> Result<Option<u64>, WalError> {
-        Ok(self.read_text(MOVING)?.and_then(|it| it.parse().ok()))
+        Ok(self.read_text(MOVING)?.and_then(|text| text.parse().ok()))
     }
 
     fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
@@ -192,7 +195,7 @@ impl DataDir {
     fn store_files(&self) -> Result<Vec<String>, WalError> {
         let mut names =
             self.fs.list(&self.path).map_err(|error| WalError::io("list", &self.path, error))?;
-        names.retain(|it| wal::is_store_file(it));
+        names.retain(|name| wal::is_store_file(name));
         Ok(names)
     }
 

@@ -67,7 +67,7 @@ impl Directory {
 
     /// Records a second-hand report, if it is newer than the known location.
     pub(super) fn merge(&mut self, id: NodeId, location: Location) {
-        let rank = |it: &Location| (it.boot, it.leaves);
+        let rank = |entry: &Location| (entry.boot, entry.leaves);
         if self.locations.get(&id).is_none_or(|known| rank(known) < rank(&location)) {
             self.set(id, location);
         }
@@ -75,7 +75,8 @@ impl Directory {
 
     /// Replaces the location of `id`, unless the new one has no usable address.
     pub(super) fn set(&mut self, id: NodeId, mut location: Location) {
-        let is_usable = |it: &String| it.len() <= ADDRESS_BYTES_MAX && is_address(it);
+        let is_usable =
+            |address: &String| address.len() <= ADDRESS_BYTES_MAX && is_address(address);
         location.alternates.retain(is_usable);
         location.alternates.truncate(ALTERNATES_MAX);
         location.founder = location.founder.filter(is_usable);
@@ -145,10 +146,11 @@ impl Directory {
         for line in text.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["lineage", hex, _] => {
-                    self.lineage = Lineage::from_hex(hex).filter(|it| lineage_line(*it) == line);
+                    self.lineage =
+                        Lineage::from_hex(hex).filter(|lineage| lineage_line(*lineage) == line);
                 }
                 [id, _, address, ref founder @ ..] => {
-                    let founder = founder.first().map(|it| (*it).to_owned());
+                    let founder = founder.first().map(|address| (*address).to_owned());
                     if let Some(id) = id.parse().ok().and_then(NodeId::new) {
                         self.set(id, Location { founder, ..Location::at(address) });
                     }

@@ -67,18 +67,19 @@ pub(super) fn find_cluster(
             member.lineage != Some(lineage) && (member.succeeded.contains(&lineage) || is_restored)
         };
         all.iter().any(replaces)
-            && !all.iter().any(|it| it.lineage == Some(lineage) && it.is_serving)
+            && !all.iter().any(|peer| peer.lineage == Some(lineage) && peer.is_serving)
     };
-    let members: Vec<_> = all.iter().filter(|it| !it.lineage.is_some_and(is_obsolete)).collect();
+    let members: Vec<_> =
+        all.iter().filter(|peer| !peer.lineage.is_some_and(is_obsolete)).collect();
     for (at, one) in members.iter().enumerate() {
         if let Some(other) = members[at + 1..].iter().find(|other| are_apart(one, other)) {
-            return Err(Ambiguity([one, other].map(|it| it.location.name().clone())));
+            return Err(Ambiguity([one, other].map(|peer| peer.location.name().clone())));
         }
     }
-    let entries = members.iter().flat_map(|it| &it.peers);
+    let entries = members.iter().flat_map(|member| &member.peers);
     let cluster = Cluster {
-        lineage: members.iter().find_map(|it| it.lineage),
-        members: entries.filter(|it| it.is_member).map(|it| it.id).collect(),
+        lineage: members.iter().find_map(|member| member.lineage),
+        members: entries.filter(|entry| entry.is_member).map(|entry| entry.id).collect(),
     };
     Ok((!members.is_empty()).then_some(cluster))
 }
@@ -241,13 +242,14 @@ impl Discovery<'_> {
 
     /// Lists addresses, each with the result of its latest probe.
     fn describe<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> String {
-        let describe = |address: &String| match self.peers.result(address).map(|it| &it.responder) {
-            Some(Responder::None(ProbeError { member: Some(_), .. })) => {
-                format!("{address} (a member of an earlier release runs there)")
-            }
-            Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
-            _ => format!("{address} (no member has responded yet)"),
-        };
+        let describe =
+            |address: &String| match self.peers.result(address).map(|result| &result.responder) {
+                Some(Responder::None(ProbeError { member: Some(_), .. })) => {
+                    format!("{address} (a member of an earlier release runs there)")
+                }
+                Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
+                _ => format!("{address} (no member has responded yet)"),
+            };
         addresses.map(describe).collect::<Vec<_>>().join(", ")
     }
 }

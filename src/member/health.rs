@@ -146,8 +146,8 @@ impl Prober {
         if self.controller.lock().is_verifying() {
             return Err("the instance is starting: retry".to_owned());
         }
-        let status = self.status().map_err(|it| it.to_string())?;
-        if !status.members.get(&status.id).is_some_and(|it| it.voter) {
+        let status = self.status().map_err(|error| error.to_string())?;
+        if !status.members.get(&status.id).is_some_and(|member| member.voter) {
             return Ok(());
         }
         // A full channel already has a signal.

@@ -78,7 +78,7 @@ pub(super) struct PeerEntry {
 impl Introduction {
     /// Returns whether the sender knows `id` as a member of its cluster.
     pub(super) fn lists(&self, id: Option<NodeId>) -> bool {
-        self.peers.iter().any(|it| it.is_member && Some(it.id) == id)
+        self.peers.iter().any(|peer| peer.is_member && Some(peer.id) == id)
     }
 
     /// Returns whether the sender's cluster was restored or rescued from `lineage`.
@@ -150,7 +150,7 @@ impl Introduction {
             location: Location {
                 address: record.address,
                 alternates: record.alternates.lines().map(str::to_owned).collect(),
-                founder: Some(record.founder).filter(|it| !it.is_empty()),
+                founder: Some(record.founder).filter(|founder| !founder.is_empty()),
                 boot: record.opening,
                 leaves: record.leaves,
             },
@@ -163,8 +163,8 @@ impl Introduction {
             cannot_vote: record.cannot_vote,
             log_end: LogPosition { term: record.last_term, index: record.last_index },
             peers,
-            challenge: Some(record.challenge).filter(|it| *it != 0),
-            confirmed: Some(record.confirmed).filter(|it| *it != 0),
+            challenge: Some(record.challenge).filter(|challenge| *challenge != 0),
+            confirmed: Some(record.confirmed).filter(|challenge| *challenge != 0),
         })
     }
 }
@@ -187,7 +187,7 @@ impl PeerEntry {
         let location = Location {
             address: record.address,
             alternates: record.alternates.lines().map(str::to_owned).collect(),
-            founder: Some(record.founder).filter(|it| !it.is_empty()),
+            founder: Some(record.founder).filter(|founder| !founder.is_empty()),
             boot: record.opening,
             leaves: record.leaves,
         };

@@ -32,7 +32,7 @@ impl OwnAddress {
     }
 
     pub(super) fn remember(&mut self, founder: Option<String>, now: Duration) {
-        self.remembered = founder.map(|it| (it, now + DNS_CACHE_MAX));
+        self.remembered = founder.map(|address| (address, now + DNS_CACHE_MAX));
     }
 
     /// Records the source address that the peer at `address` saw, and that of the local socket.
@@ -53,13 +53,14 @@ impl OwnAddress {
         now: Duration,
     ) {
         let still_holds = |address: &String| {
-            let has_failed_briefly = peers.result(address).is_some_and(|it| {
-                matches!(it.responder, Responder::None(_)) && now < it.since + OUTAGE_MAX
+            let has_failed_briefly = peers.result(address).is_some_and(|result| {
+                matches!(result.responder, Responder::None(_)) && now < result.since + OUTAGE_MAX
             });
             peers.includes_itself(address) || has_failed_briefly || Mutant::KeepsVote.active()
         };
-        let mut reached = settings.founders.iter().filter(|it| peers.is_itself(it));
-        let original = reached.clone().find(|it| Some(settings.founder_id(it)) == id).cloned();
+        let mut reached = settings.founders.iter().filter(|founder| peers.is_itself(founder));
+        let original =
+            reached.clone().find(|founder| Some(settings.founder_id(founder)) == id).cloned();
         let current = self.verified.take().filter(still_holds);
         self.verified = original.or(current).or_else(|| reached.next().cloned());
         let verified = &self.verified;
@@ -72,13 +73,13 @@ impl OwnAddress {
 
     /// Returns the location to announce, without the fields that describe the node.
     pub(super) fn location(&self, settings: &Settings, peers: &Peers) -> Location {
-        let remembered = self.remembered.as_ref().map(|it| &it.0);
+        let remembered = self.remembered.as_ref().map(|(address, _)| address);
         let founder = remembered.or(self.verified.as_ref()).cloned();
         if let Some(address) = &settings.advertise {
             return Location { founder, ..Location::at(address) };
         }
         // A 0.2 leader takes the address as the claim, so none is announced before that is known.
-        let is_undecided = settings.founders.iter().any(|it| peers.result(it).is_none());
+        let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };
         }
@@ -101,7 +102,7 @@ impl OwnAddress {
         let mut ips: Vec<IpAddr> = self.paths.values().flatten().copied().collect();
         // A sidecar proxy connects to its application from a loopback address.
         ips.sort_by_key(IpAddr::is_loopback);
-        let bound = Some(settings.listen.ip()).filter(|it| !it.is_unspecified());
+        let bound = Some(settings.listen.ip()).filter(|ip| !ip.is_unspecified());
         bound.into_iter().chain(ips).collect()
     }
 }

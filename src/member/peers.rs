@@ -82,13 +82,13 @@ impl Peers {
         now: Duration,
     ) -> Vec<String> {
         self.probes.retain(|address, _| intervals.contains_key(address));
-        self.contacts.retain(|_, it| now.saturating_sub(it.at) < CONTACT_RETENTION);
+        self.contacts.retain(|_, contact| now.saturating_sub(contact.at) < CONTACT_RETENTION);
         let mut in_flight = 0;
         let mut due = Vec::new();
         for (address, interval) in intervals {
             let probe = self.probes.get(address);
-            let due_at = probe.and_then(|it| it.sent_at).map(|at| at + *interval);
-            if probe.and_then(|it| it.deadline).is_some_and(|deadline| now < deadline) {
+            let due_at = probe.and_then(|last| last.sent_at).map(|at| at + *interval);
+            if probe.and_then(|last| last.deadline).is_some_and(|deadline| now < deadline) {
                 in_flight += 1;
             } else if due_at.is_none_or(|at| at <= now) {
                 due.push((due_at, address));
@@ -220,7 +220,7 @@ impl Peers {
 
     /// Returns whether the latest probes of `address` reached only this instance.
     pub(super) fn is_itself(&self, address: &str) -> bool {
-        self.result(address).is_some_and(|it| it.responder == Responder::Itself)
+        self.result(address).is_some_and(|result| result.responder == Responder::Itself)
     }
 
     /// Returns the other instance that answered the latest probes of `address`, if only one did.
@@ -237,7 +237,7 @@ impl Peers {
 
     /// Returns whether the latest probes of `address` reached only the member `id`.
     pub(super) fn leads_to(&self, address: &str, id: NodeId) -> bool {
-        self.responder(address).is_some_and(|it| it.id == Some(id))
+        self.responder(address).is_some_and(|peer| peer.id == Some(id))
     }
 
     pub(super) fn contacts(&self) -> impl Iterator<Item = &Contact> {
@@ -246,7 +246,9 @@ impl Peers {
 
     /// Returns the instances that were heard from at or after `since`.
     pub(super) fn heard_since(&self, since: Duration) -> impl Iterator<Item = &Introduction> {
-        self.contacts().filter(move |it| it.at >= since).map(|it| &it.introduction)
+        self.contacts()
+            .filter(move |contact| contact.at >= since)
+            .map(|contact| &contact.introduction)
     }
 
     /// Returns the recently heard instances that are in `stage`.
@@ -255,7 +257,7 @@ impl Peers {
         stage: Stage,
         now: Duration,
     ) -> impl Iterator<Item = &Introduction> {
-        self.heard_since(now.saturating_sub(RECENT)).filter(move |it| it.stage == stage)
+        self.heard_since(now.saturating_sub(RECENT)).filter(move |peer| peer.stage == stage)
     }
 }
 

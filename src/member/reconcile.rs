@@ -101,16 +101,17 @@ impl<'a> Membership<'a> {
     }
 
     fn voters(&self) -> impl Iterator<Item = &MemberState<'a>> {
-        self.members.iter().filter(|it| it.is_voter)
+        self.members.iter().filter(|member| member.is_voter)
     }
 
     fn learners(&self) -> impl Iterator<Item = &MemberState<'a>> {
-        self.members.iter().filter(|it| !it.is_voter)
+        self.members.iter().filter(|member| !member.is_voter)
     }
 
     /// Returns the learners that hold a founder address and are ready to vote.
     fn candidates(&self) -> impl Iterator<Item = &MemberState<'a>> {
-        self.learners().filter(|it| it.is_available() && it.verified_for >= VERIFIED_MIN)
+        self.learners()
+            .filter(|learner| learner.is_available() && learner.verified_for >= VERIFIED_MIN)
     }
 
     /// Returns whether promoting `learner` could give one machine two votes.
@@ -121,7 +122,8 @@ impl<'a> Membership<'a> {
     /// Promotes a founder while there are too few voters.
     fn fill_vacancy(&self) -> Option<Change> {
         let voters = self.voters().count();
-        let mut candidates = self.candidates().filter(|it| !self.duplicates_voter(it));
+        let mut candidates =
+            self.candidates().filter(|candidate| !self.duplicates_voter(candidate));
         let first = candidates.next().filter(|_| voters < self.founders)?;
         // An even number of voters tolerates no more failures than one fewer, so add them in
         // pairs.
@@ -137,9 +139,10 @@ impl<'a> Membership<'a> {
     /// In the opposite order, the failure of the replacement would leave two of four voters.
     fn replace_dead_voter(&self) -> Option<Change> {
         let is_gone = |voter: &&MemberState<'a>| {
-            let has_taken_over = |it: &MemberState<'a>| {
-                let is_verified = it.claim.is_none() || it.verified_for >= VERIFIED_MIN;
-                it.is_synced && is_verified && it.overlaps(voter)
+            let has_taken_over = |successor: &MemberState<'a>| {
+                let is_verified =
+                    successor.claim.is_none() || successor.verified_for >= VERIFIED_MIN;
+                successor.is_synced && is_verified && successor.overlaps(voter)
             };
             let is_replaced = voter.silent_for >= GONE && self.members.iter().any(has_taken_over);
             let is_unlisted = voter.silent_for >= UNLISTED && voter.claim.is_none();
@@ -153,42 +156,45 @@ impl<'a> Membership<'a> {
             self.voters().all(|voter| voter.id == dead.id || !voter.overlaps(candidate))
         };
         let replacement = self.candidates().find(is_free)?;
-        Some(match Mutant::PromotesFirst.active() {
-            true => Change::Promote(replacement.id),
-            false => Change::Remove(dead.id),
+        Some(if Mutant::PromotesFirst.active() {
+            Change::Promote(replacement.id)
+        } else {
+            Change::Remove(dead.id)
         })
     }
 
     /// Gives the vote of a leaving voter to a learner, and then removes it.
     fn release_leaving_voter(&self) -> Option<Change> {
-        let mut leaving = self.voters().filter(|it| it.leaves);
+        let mut leaving = self.voters().filter(|voter| voter.leaves);
         if self.voters().count() > self.founders.max(1) {
-            let voter = leaving.min_by_key(|it| it.is_synced)?;
+            let voter = leaving.min_by_key(|voter| voter.is_synced)?;
             return self.unless_leader(voter, Change::Remove(voter.id));
         }
         // Only founders may end the wait after a restore: a second restore can find learners too.
-        leaving.find(|it| it.is_synced && !self.needs_voters)?;
-        let successors = self.learners().filter(|it| it.is_available());
-        let successors = successors.filter(|it| !self.duplicates_voter(it));
-        successors.min_by_key(|it| it.claim.is_none()).map(|it| Change::Promote(it.id))
+        leaving.find(|voter| voter.is_synced && !self.needs_voters)?;
+        let successors = self.learners().filter(|learner| learner.is_available());
+        let successors = successors.filter(|learner| !self.duplicates_voter(learner));
+        successors
+            .min_by_key(|learner| learner.claim.is_none())
+            .map(|learner| Change::Promote(learner.id))
     }
 
     /// Removes learners that leave, have been replaced, or have been silent for a long time.
     fn dead_learners(&self) -> impl Iterator<Item = Change> {
         let is_dead = |learner: &&MemberState<'a>| {
             let has_taken_over =
-                |it: &MemberState<'a>| it.silent_for < GONE && it.overlaps(learner);
+                |other: &MemberState<'a>| other.silent_for < GONE && other.overlaps(learner);
             let is_replaced = learner.silent_for >= GONE && self.members.iter().any(has_taken_over);
             let is_full = self.members.len() >= MEMBERS_MAX && !self.applicants.is_empty();
             let silence_max = if is_full { UNLISTED } else { LEARNER_SILENCE_MAX };
             learner.leaves || is_replaced || learner.silent_for >= silence_max
         };
-        self.learners().filter(is_dead).map(|it| Change::Remove(it.id))
+        self.learners().filter(is_dead).map(|learner| Change::Remove(learner.id))
     }
 
     /// Demotes a voter that is not a founder, if enough healthy voters remain.
     fn demote_surplus_voter(&self) -> Option<Change> {
-        let available = self.voters().filter(|it| it.is_available()).count();
+        let available = self.voters().filter(|voter| voter.is_available()).count();
         let voter = self.stand_in().filter(|_| available > self.founders)?;
         self.unless_leader(voter, Change::Demote(voter.id))
     }
@@ -197,14 +203,17 @@ impl<'a> Membership<'a> {
     fn return_vote_to_founder(&self) -> Option<Change> {
         let is_stable = self.voters().all(MemberState::is_available);
         self.stand_in().filter(|_| is_stable && self.voters().count() == self.founders)?;
-        let mut candidates = self.candidates().filter(|it| !self.duplicates_voter(it));
-        candidates.find(|it| it.verified_for >= STABLE).map(|it| Change::Promote(it.id))
+        let mut candidates =
+            self.candidates().filter(|candidate| !self.duplicates_voter(candidate));
+        candidates
+            .find(|candidate| candidate.verified_for >= STABLE)
+            .map(|candidate| Change::Promote(candidate.id))
     }
 
     /// Returns a healthy voter that claims no founder address, if it may be demoted.
     fn stand_in(&self) -> Option<&MemberState<'a>> {
-        let stand_ins = self.voters().filter(|it| it.is_available() && it.claim.is_none());
-        let stand_in = stand_ins.min_by_key(|it| it.id == self.leader);
+        let stand_ins = self.voters().filter(|voter| voter.is_available() && voter.claim.is_none());
+        let stand_in = stand_ins.min_by_key(|voter| voter.id == self.leader);
         stand_in.filter(|_| self.may_demote && self.founders > 0)
     }
 
@@ -213,8 +222,8 @@ impl<'a> Membership<'a> {
         if voter.id != self.leader {
             return Some(change);
         }
-        let others = self.voters().filter(|it| it.id != voter.id && it.is_available());
-        others.min_by_key(|it| it.claim.is_none()).map(|it| Change::HandOver(it.id))
+        let others = self.voters().filter(|other| other.id != voter.id && other.is_available());
+        others.min_by_key(|other| other.claim.is_none()).map(|other| Change::HandOver(other.id))
     }
 }
 

@@ -30,8 +30,9 @@ impl Repair {
 
     /// Handles a probe response. `lineage` is that of the damaged store, if it is still known.
     pub(super) fn receive(&mut self, response: &Introduction, lineage: Option<Lineage>) {
-        let is_own_cluster =
-            lineage.is_none_or(|it| response.lineage == Some(it) || response.descends_from(it));
+        let is_own_cluster = lineage.is_none_or(|lineage| {
+            response.lineage == Some(lineage) || response.descends_from(lineage)
+        });
         self.is_confirmed |= is_own_cluster && response.confirmed == Some(self.challenge);
     }
 
@@ -73,16 +74,16 @@ impl Challenges {
     /// Returns whether the caller must start a read, and report it with [`Self::finish_read`].
     pub(super) fn start_read(&mut self, now: Duration) -> bool {
         self.expire(now);
-        if self.0.values().any(|it| *it == Progress::Reading) {
+        if self.0.values().any(|progress| *progress == Progress::Reading) {
             return false;
         }
-        let received = self.0.values_mut().filter(|it| **it == Progress::Received);
-        received.map(|it| *it = Progress::Reading).count() > 0
+        let received = self.0.values_mut().filter(|progress| **progress == Progress::Received);
+        received.map(|progress| *progress = Progress::Reading).count() > 0
     }
 
     pub(super) fn finish_read(&mut self, has_succeeded: bool, now: Duration) {
-        self.0.retain(|_, it| has_succeeded || *it != Progress::Reading);
-        for progress in self.0.values_mut().filter(|it| **it == Progress::Reading) {
+        self.0.retain(|_, progress| has_succeeded || *progress != Progress::Reading);
+        for progress in self.0.values_mut().filter(|progress| **progress == Progress::Reading) {
             *progress = Progress::Confirmed(now + VALIDITY);
         }
     }
@@ -92,7 +93,7 @@ impl Challenges {
     }
 
     fn expire(&mut self, now: Duration) {
-        self.0.retain(|_, it| !matches!(it, Progress::Confirmed(end) if *end <= now));
+        self.0.retain(|_, progress| !matches!(progress, Progress::Confirmed(end) if *end <= now));
     }
 }
 

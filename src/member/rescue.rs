@@ -184,8 +184,8 @@ impl Rescue {
             return Err(RescueError::AlreadyRescued { place: successor.location.name().clone() });
         }
         let mut heard = survivor.heard_since(self.requested_at);
-        let alive = heard.find(|(id, it)| self.is_lost(*id, Some(&it.location)));
-        let alive = alive.map(|(_, it)| it.location.name().clone());
+        let alive = heard.find(|(id, peer)| self.is_lost(*id, Some(&peer.location)));
+        let alive = alive.map(|(_, peer)| peer.location.name().clone());
         match (survivor.status.leader, alive) {
             // Right after the loss, a member may still believe in its leader.
             (Some(_), None) if self.phase == Phase::Probing => Ok(()),
@@ -203,18 +203,21 @@ impl Rescue {
         }
         let since = self.requested_at.max(now.saturating_sub(RESPONSE_AGE_MAX));
         // A member that has just restarted does not know the end of its log yet.
-        let knows_log = |it: &Introduction| it.stage != Stage::Member || it.log_end.index > 0;
-        let heard: Vec<_> = survivor.heard_since(since).filter(|it| knows_log(it.1)).collect();
-        let is_present = |id: NodeId| id == status.id || heard.iter().any(|it| it.0 == id);
+        let knows_log = |peer: &Introduction| peer.stage != Stage::Member || peer.log_end.index > 0;
+        let heard: Vec<_> =
+            survivor.heard_since(since).filter(|(_, peer)| knows_log(peer)).collect();
+        let is_present =
+            |id: NodeId| id == status.id || heard.iter().any(|(other, _)| *other == id);
 
         let mut silent = Vec::new();
         for &id in status.members.keys().filter(|id| !is_present(**id)) {
             let location = survivor.directory.get(id);
-            let name = location.map_or_else(|| id.to_string(), |it| it.name().clone());
+            let name = location.map_or_else(|| id.to_string(), |known| known.name().clone());
             let has_name = |other: &NodeId| {
-                survivor.directory.get(*other).is_some_and(|it| *it.name() == name)
+                survivor.directory.get(*other).is_some_and(|known| *known.name() == name)
             };
-            let is_replaced = status.members.keys().any(|it| is_present(*it) && has_name(it));
+            let is_replaced =
+                status.members.keys().any(|member| is_present(*member) && has_name(member));
             if !is_replaced && !self.is_lost(id, location) {
                 silent.push(name);
             }
@@ -222,42 +225,46 @@ impl Rescue {
         if !silent.is_empty() {
             return Err(RescueError::Silent { places: silent.join(", ") });
         }
-        let voters = status.members.iter().filter(|it| it.1.voter);
-        let can_vote = |id: NodeId| match id == status.id {
-            true => !cannot_vote(status),
-            false => heard.iter().any(|it| it.0 == id && !it.1.cannot_vote),
+        let voters = status.members.iter().filter(|(_, member)| member.voter);
+        let can_vote = |id: NodeId| {
+            if id == status.id {
+                !cannot_vote(status)
+            } else {
+                heard.iter().any(|(other, peer)| *other == id && !peer.cannot_vote)
+            }
         };
-        if voters.clone().filter(|it| can_vote(*it.0)).count() * 2 > voters.count() {
+        if voters.clone().filter(|(id, _)| can_vote(**id)).count() * 2 > voters.count() {
             return Err(RescueError::Majority);
         }
         // The id breaks ties, so that exactly one survivor may proceed.
         let own = LogPosition { term: status.last_term, index: status.last_index };
-        let rank = |(id, it): &&(NodeId, &Introduction)| (it.log_end, Reverse(*id));
-        match heard.iter().max_by_key(rank).filter(|it| rank(it) > (own, Reverse(status.id))) {
+        let rank = |(id, peer): &&(NodeId, &Introduction)| (peer.log_end, Reverse(*id));
+        match heard.iter().max_by_key(rank).filter(|peer| rank(peer) > (own, Reverse(status.id))) {
             Some((_, ahead)) => Err(RescueError::Behind { place: ahead.location.name().clone() }),
             None => Ok(()),
         }
     }
 
     fn is_lost(&self, id: NodeId, location: Option<&Location>) -> bool {
-        let mut names = location.into_iter().flat_map(|it| it.addresses().chain(&it.founder));
-        self.lost.contains(&id.to_string()) || names.any(|it| self.lost.contains(it))
+        let mut names =
+            location.into_iter().flat_map(|location| location.addresses().chain(&location.founder));
+        self.lost.contains(&id.to_string()) || names.any(|name| self.lost.contains(name))
     }
 }
 
 impl Survivor<'_> {
     /// Returns the members of this cluster that were heard from at or after `since`.
     fn heard_since(&self, since: Duration) -> impl Iterator<Item = (NodeId, &Introduction)> {
-        self.peers.heard_since(since).filter_map(|it| {
-            let id = it.id?;
+        self.peers.heard_since(since).filter_map(|peer| {
+            let id = peer.id?;
             let is_listed = self.status.members.contains_key(&id);
-            let belongs = match it.stage {
+            let belongs = match peer.stage {
                 // It may have joined after the end of this member's log.
-                Stage::Member => is_listed || it.lineage == Some(self.status.lineage),
+                Stage::Member => is_listed || peer.lineage == Some(self.status.lineage),
                 Stage::Joining => is_listed,
                 Stage::Empty | Stage::Bootstrapping => false,
             };
-            (belongs && it.may_share(Some(self.status.lineage))).then_some((id, it))
+            (belongs && peer.may_share(Some(self.status.lineage))).then_some((id, peer))
         })
     }
 }

@@ -35,7 +35,7 @@ impl RescueFile {
     pub(super) fn discard_stale(dir: &DataDir, logger: &Logger) -> Result<(), WalError> {
         // An unreadable report must not keep a stale request from being discarded.
         let result = dir.read_text(RESULT).unwrap_or(None).unwrap_or_default();
-        if let Some(lost) = result.strip_prefix("pending\n").and_then(|it| it.lines().next()) {
+        if let Some(lost) = result.strip_prefix("pending\n").and_then(|rest| rest.lines().next()) {
             let (state, detail) = match dir.read(RESCUED, 0)? {
                 Some(_) => ("done", DONE),
                 None => {
@@ -70,7 +70,7 @@ impl RescueFile {
             self.requests.push(Request { lost, received_at: now, outcome });
         }
         // One report per poll, so that a requester has time to read it.
-        let finished = self.requests.iter().position(|it| !it.outcome.is_empty());
+        let finished = self.requests.iter().position(|request| !request.outcome.is_empty());
         if let Some(request) = finished.map(|at| self.requests.remove(at)) {
             return match request.outcome.try_recv() {
                 Ok(Err(error)) => {
@@ -91,7 +91,7 @@ impl RescueFile {
     }
 
     fn take_request(&mut self, dir: &DataDir) -> Result<Option<BTreeSet<String>>, WalError> {
-        let lost = read_request(dir)?.map(|it| parse(&it));
+        let lost = read_request(dir)?.map(|text| parse(&text));
         let is_empty = lost.as_ref().is_some_and(BTreeSet::is_empty);
         let may_be_incomplete = is_empty && !self.was_empty;
         self.was_empty = may_be_incomplete;
@@ -113,8 +113,9 @@ fn read_request(dir: &DataDir) -> Result<Option<String>, WalError> {
 }
 
 fn parse(text: &str) -> BTreeSet<String> {
-    let is_separator = |it: char| it.is_whitespace() || ",;\"'\u{feff}".contains(it);
-    text.split(is_separator).filter(|it| !it.is_empty()).map(str::to_lowercase).collect()
+    let is_separator =
+        |character: char| character.is_whitespace() || ",;\"'\u{feff}".contains(character);
+    text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
 }
 
 /// Writes the state, the request and an explanation, one per line.

@@ -101,7 +101,12 @@ impl Runtime {
     fn turn(&mut self) -> Result<(), MemberError> {
         let status = self.transport.status();
         let links = Links {
-            connected: status.peers.iter().filter(|it| it.connected).map(|it| it.peer).collect(),
+            connected: status
+                .peers
+                .iter()
+                .filter(|link| link.connected)
+                .map(|link| link.peer)
+                .collect(),
             was_mistaken_for_member: status
                 .inbound
                 .refused

@@ -93,7 +93,8 @@ impl SessionFile {
 
     /// Replaces the record. It is not synced, because it is void after a reboot.
     pub(super) fn record(&self, key: SessionKey) -> io::Result<()> {
-        let (session, epoch) = (key.session.as_u64().to_le_bytes(), key.epoch.to_le_bytes());
+        let session = key.session.as_u64().to_le_bytes();
+        let epoch = key.epoch.to_le_bytes();
         let record = [&self.lock_id[..], &session, &epoch, &key.secret.to_bytes()].concat();
         platform::file::write_all_at(&self.file, &record, 0)
     }

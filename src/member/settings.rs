@@ -32,7 +32,7 @@ impl Settings {
     }
 
     pub(super) fn founder_ids(&self) -> BTreeSet<NodeId> {
-        self.founders.iter().map(|it| self.founder_id(it)).collect()
+        self.founders.iter().map(|address| self.founder_id(address)).collect()
     }
 
     /// Returns whether `address` is known to lead to this instance without a probe.

@@ -45,9 +45,10 @@ impl RescuedState {
     /// because a lost member may have acknowledged them.
     pub(super) fn extract(config: Config, store: Store) -> Result<Self, MemberError> {
         let Store { id, log: _locked, mut restored } = store;
-        let last = restored.entries.last().map_or(0, |it| it.index);
-        let last = last.max(restored.snapshot.as_ref().map_or(0, |it| it.index));
-        restored.hard_state = restored.hard_state.map(|it| HardState::new(it.term, it.vote, last));
+        let last = restored.entries.last().map_or(0, |entry| entry.index);
+        let last = last.max(restored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
+        restored.hard_state =
+            restored.hard_state.map(|state| HardState::new(state.term, state.vote, last));
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
         let mut host = Host::new(config, Log::Memory, restored, network, inbox)?;
@@ -57,7 +58,7 @@ impl RescuedState {
             }
         }
         let mut image = BytesMut::new();
-        host.node().image().chunks().for_each(|it| image.extend_from_slice(&it));
+        host.node().image().chunks().for_each(|chunk| image.extend_from_slice(&chunk));
         Ok(Self { old_id: id, lineage: host.node().status().lineage, image: image.freeze() })
     }
 
@@ -115,8 +116,8 @@ impl Succession {
 
     pub(super) fn lineages(&self) -> BTreeSet<Lineage> {
         let recorded = self.followed.latest();
-        let recorded = recorded.keys().filter_map(|it| Lineage::from_hex(it.name()));
-        recorded.chain(self.pending.as_ref().map(|it| it.lineage)).collect()
+        let recorded = recorded.keys().filter_map(|path| Lineage::from_hex(path.name()));
+        recorded.chain(self.pending.as_ref().map(|pending| pending.lineage)).collect()
     }
 
     /// Starts to record `lineage`, or stops recording if it is `None`.
@@ -133,14 +134,14 @@ impl Succession {
         let Some(pending) = &mut self.pending else { return false };
         if let Some(result) = pending.write.as_mut().and_then(Completion::try_take) {
             pending.write = None;
-            if result.is_ok() || result.is_err_and(|it| ReservedZnodes::already_exists(&it)) {
+            if result.is_ok() || result.is_err_and(|error| ReservedZnodes::already_exists(&error)) {
                 pending.paths.pop();
             }
         }
         let Some(path) = pending.paths.last() else {
             // The follower may lag behind the write, and the list must not shrink meanwhile.
             let name = pending.lineage.to_string();
-            let is_visible = self.followed.latest().keys().any(|it| it.name() == name);
+            let is_visible = self.followed.latest().keys().any(|path| path.name() == name);
             return self.pending.take_if(|_| is_visible).is_some();
         };
         pending.write.get_or_insert_with(|| self.znodes.create(path, "", CreateMode::Persistent));

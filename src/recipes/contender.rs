@@ -330,7 +330,8 @@ impl Contender {
                 Err(_) => Phase::Failed(too_long(&text)),
             };
             self.wanted = self.phase == Phase::Creating;
-            (self.prefix, self.data) = (prefix, data);
+            self.prefix = prefix;
+            self.data = data;
         } else if let Some(error) = self.failure.take() {
             self.phase = Phase::Failed(error);
         } else if !matches!(self.phase, Phase::Lost | Phase::Failed(_)) {
@@ -452,7 +453,7 @@ impl Contender {
                 *found = names.iter().find(own).cloned();
             }
             let found = found.clone();
-            if let (None, true, Some(last)) = (&found, more, names.last()) {
+            if let Some(last) = names.last().filter(|_| more && found.is_none()) {
                 *after = Some(last.clone());
                 return;
             }
@@ -467,9 +468,8 @@ impl Contender {
     }
 
     fn queue_listed(&mut self, zxid: Zxid, names: &[String], more: bool) {
-        let (Phase::Listing(listing), Some(own)) = (&mut self.phase, &self.own) else {
-            return;
-        };
+        let Phase::Listing(listing) = &mut self.phase else { return };
+        let Some(own) = &self.own else { return };
         listing.add_page(own.path.name(), zxid, names);
         if (more && !names.is_empty()) || listing.restart_to_confirm(own.path.name()) {
             return;

@@ -159,12 +159,12 @@ impl Observer {
         *since = Some(zxid);
         for name in names.iter() {
             if let Some(number) = sequence(name) {
-                if lowest.as_ref().is_none_or(|it| number < it.0) {
+                if lowest.as_ref().is_none_or(|(least, _)| number < *least) {
                     *lowest = Some((number, name.clone()));
                 }
             }
         }
-        if let (true, Some(last)) = (more, names.last()) {
+        if let Some(last) = names.last().filter(|_| more) {
             *after = Some(last.clone());
             return;
         }

@@ -233,7 +233,7 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             continue;
         }
         let status = client.status().await;
-        if let (Ok(status), Some(service)) = (status, weak.upgrade()) {
+        if let Some((status, service)) = status.ok().zip(weak.upgrade()) {
             if !Mutant::KeepsWorkUnfit.active() {
                 evidence.check_disk(&status, &service);
                 evidence.check_lag(&status, &service);

@@ -55,7 +55,10 @@ impl Snapshots {
 
     /// Replaces the current map with an equal one that no reader has.
     fn retire_current(&mut self) {
-        let unused = self.retired.iter_mut().rposition(|it| Arc::get_mut(&mut it.znodes).is_some());
+        let unused = self
+            .retired
+            .iter_mut()
+            .rposition(|snapshot| Arc::get_mut(&mut snapshot.znodes).is_some());
         let next = match unused.and_then(|index| self.retired.remove(index)) {
             Some(Retired { mut znodes, outdated }) => {
                 for path in outdated {

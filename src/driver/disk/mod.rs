@@ -116,7 +116,8 @@ impl Disk {
     }
 
     pub(super) fn has_deferred(&self) -> bool {
-        matches!(self, Self::Inline(it) if it.deferred.as_ref().is_some_and(|it| !it.is_empty()))
+        let Self::Inline(inline) = self else { return false };
+        inline.deferred.as_ref().is_some_and(|jobs| !jobs.is_empty())
     }
 
     /// Runs the deferred jobs, or spawns those that are due.

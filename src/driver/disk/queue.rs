@@ -79,7 +79,8 @@ impl Queue {
     /// Signals that no more jobs will be submitted.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        (state.closed, state.stands_by) = (true, false);
+        state.closed = true;
+        state.stands_by = false;
         self.changed.notify_one();
     }
 
@@ -118,7 +119,8 @@ impl Queue {
         if state.worker.is_none() {
             return Some(run_loop);
         }
-        (state.run_loop, state.stands_by) = (Some(run_loop), false);
+        state.run_loop = Some(run_loop);
+        state.stands_by = false;
         self.changed.notify_one();
         self.changed.wait_while(&mut state, |state| state.run_loop.is_some());
         None
@@ -162,17 +164,20 @@ impl Queue {
 
     /// Waits for jobs, for the parked loop, or for the time to retry a write.
     fn await_jobs(&self, state: &mut MutexGuard<'_, State>) {
-        let rests = |it: &mut State| it.jobs.is_empty() && it.run_loop.is_none() && !it.closed;
-        match state.worker.as_ref().is_some_and(Worker::is_waiting) {
-            true => drop(self.changed.wait_while_for(state, rests, RETRY_INTERVAL)),
-            false => self.changed.wait_while(state, rests),
+        let rests =
+            |queue: &mut State| queue.jobs.is_empty() && queue.run_loop.is_none() && !queue.closed;
+        if state.worker.as_ref().is_some_and(Worker::is_waiting) {
+            self.changed.wait_while_for(state, rests, RETRY_INTERVAL);
+        } else {
+            self.changed.wait_while(state, rests);
         }
     }
 
     /// Runs the queued jobs. Returns whether they were fast enough for the loop to have waited.
     #[expect(clippy::disallowed_methods, reason = "threads wait for real disks here")]
     fn run(&self, state: &mut MutexGuard<'_, State>) -> bool {
-        let (jobs, began) = (mem::take(&mut state.jobs), Instant::now());
+        let jobs = mem::take(&mut state.jobs);
+        let began = Instant::now();
         let Some(mut worker) = state.worker.take() else { return false };
         let mut ends = VecDeque::new();
         MutexGuard::unlocked(state, || worker.run(jobs, &mut ends));

@@ -81,9 +81,8 @@ impl Host {
                 self.disk.give(Job::Write(write, token));
             }
         };
-        self.meter.drain(&mut self.node, &self.shared.clock, |node| match is_offloaded {
-            true => node.ready_ahead(Some(&mut ahead)),
-            false => node.ready(),
+        self.meter.drain(&mut self.node, &self.shared.clock, |node| {
+            if is_offloaded { node.ready_ahead(Some(&mut ahead)) } else { node.ready() }
         })
     }
 

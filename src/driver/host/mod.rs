@@ -534,12 +534,10 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if !self.over {
-            self.end(match thread::panicking() {
-                true => {
-                    "the node stopped because of a panic: see the standard error of the \
-                    process"
-                }
-                false => "the node was stopped",
+            self.end(if thread::panicking() {
+                "the node stopped because of a panic: see the standard error of the process"
+            } else {
+                "the node was stopped"
             });
         }
     }

@@ -80,7 +80,9 @@ impl Meter {
         clock: &Clock,
         drain: impl FnOnce(&mut Node) -> Option<Ready>,
     ) -> Option<Ready> {
-        let (began, applied, last) = (clock.now(), node.applied_index(), node.last_index());
+        let began = clock.now();
+        let applied = node.applied_index();
+        let last = node.last_index();
         self.watch_events += node.take_shared_event_count();
         let ready = drain(node);
         if node.applied_index() > applied {
@@ -90,7 +92,7 @@ impl Meter {
             self.proposed.clear();
         }
         let committed = node.committed_index();
-        while let Some((_, at)) = self.proposed.front().filter(|it| it.0 <= committed) {
+        while let Some((_, at)) = self.proposed.front().filter(|(index, _)| *index <= committed) {
             self.commit.record(began.saturating_sub(*at));
             self.proposed.pop_front();
         }

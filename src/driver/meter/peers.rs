@@ -56,8 +56,9 @@ pub(super) fn publish_links(
 }
 
 fn label(members: &Members, peer: NodeId) -> String {
-    match members.get(&peer).is_some_and(|member| member.voter) {
-        true => peer.to_string(),
-        false => "other".to_owned(),
+    if members.get(&peer).is_some_and(|member| member.voter) {
+        peer.to_string()
+    } else {
+        "other".to_owned()
     }
 }

@@ -87,15 +87,15 @@ impl RunLoop {
     pub(super) fn notify_observer(&self) {
         let Some(sequence) = &self.sequence else { return };
         if let Some(NodeObserver(observe)) = &mut sequence.next.lock().observer {
-            observe(self.running_host.as_ref().map(|it| it.host.node()));
+            observe(self.running_host.as_ref().map(|running| running.host.node()));
         }
     }
 
     /// Drops the stopped host, and serves sockets until the next one arrives. Returns `false` if
     /// none will.
     pub(super) fn await_host(&mut self) -> bool {
-        let log_closed = self.running_host.as_mut().and_then(|it| it.log_closed.take());
-        let gauges = self.running_host.as_mut().map(|it| it.host.take_gauges());
+        let log_closed = self.running_host.as_mut().and_then(|running| running.log_closed.take());
+        let gauges = self.running_host.as_mut().map(|running| running.host.take_gauges());
         self.drop_host();
         let Some(SequenceState { placeholder, next, context }) = &self.sequence else {
             return false;

@@ -100,7 +100,8 @@ impl RunLoop {
         signal.set_event_loop(sockets.handle());
         let (running, any_runs) = crossbeam_channel::bounded(0);
         let (runs, loop_runs) = crossbeam_channel::bounded(0);
-        let (name, signal) = (name.to_owned(), Arc::clone(signal));
+        let name = name.to_owned();
+        let signal = Arc::clone(signal);
         let spawner = Spawner { name, signal, sockets: sockets.handle(), running };
         let (tasks, run_tasks) = TaskQueue::new();
         spawner.spawn("-tasks", run_tasks)?;
@@ -127,7 +128,8 @@ impl RunLoop {
 
     /// Starts the loop.
     pub(super) fn spawn(self) -> io::Result<()> {
-        let (spawner, role) = (self.spawner.clone(), ThreadRole::Loop(Box::new(self)));
+        let spawner = self.spawner.clone();
+        let role = ThreadRole::Loop(Box::new(self));
         spawner.spawn("", |signal| role.run(signal)).map(drop)
     }
 
@@ -148,9 +150,11 @@ impl RunLoop {
             #[cfg(feature = "tcp")]
             self.notify_observer();
             let running_host = self.running_host.as_ref()?;
-            let (queue, is_writer) = (running_host.queue.clone(), running_host.writer == thread);
-            let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
-            let (signal, takes_nothing) = (&self.spawner.signal, running_host.host.is_paused());
+            let queue = running_host.queue.clone();
+            let is_writer = running_host.writer == thread;
+            let has_write = queue.as_ref().is_some_and(|jobs| jobs.has_lone_write());
+            let signal = &self.spawner.signal;
+            let takes_nothing = running_host.host.is_paused();
             let pause = if has_write { Duration::ZERO } else { pause };
             self.sockets.serve_until(pause, || signal.has_work(takes_nothing));
             let kept = match &queue {
@@ -189,9 +193,10 @@ impl RunLoop {
             self.loop_status.lock().ended = turn.ended;
             return None;
         }
-        Some(match turn.more {
-            true => Duration::ZERO,
-            false => host.sleep_for(turn.next_tick, self.clock.now().mono),
+        Some(if turn.more {
+            Duration::ZERO
+        } else {
+            host.sleep_for(turn.next_tick, self.clock.now().mono)
         })
     }
 
@@ -219,7 +224,8 @@ impl Spawner {
         suffix: &str,
         body: impl FnOnce(&HostSignal) + Send + 'static,
     ) -> io::Result<ThreadId> {
-        let (signal, running) = (Arc::clone(&self.signal), self.running.clone());
+        let signal = Arc::clone(&self.signal);
+        let running = self.running.clone();
         let thread = Builder::new().name(format!("quorate-{}{suffix}", self.name));
         let spawned = thread.spawn(move || {
             let _running = running;

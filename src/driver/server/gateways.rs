@@ -196,7 +196,8 @@ impl Gateways {
             }
             Output::Session { result: Ok(attachment), .. } => {
                 if let Some(client) = self.client(id) {
-                    (client.attaching, client.is_opening) = (None, false);
+                    client.attaching = None;
+                    client.is_opening = false;
                     client.attachment = Some(attachment);
                 }
                 GatewayAnswer::Session(Ok(attachment))
@@ -298,7 +299,7 @@ impl Gateways {
 
     /// Returns whether the client is still connected.
     pub(super) fn has(&self, id: ConnectionId) -> bool {
-        self.open.get(&id.queue).is_some_and(|it| it.clients.contains_key(&id.number))
+        self.open.get(&id.queue).is_some_and(|gateway| gateway.clients.contains_key(&id.number))
     }
 
     fn client(&mut self, id: ConnectionId) -> Option<&mut Client> {
@@ -317,7 +318,8 @@ impl Gateways {
             Ok(watch) => {
                 let id = cell.id;
                 routes.watch(watch, Watching::Connection(ConnectionId::gateway(id, 0), 0));
-                let (clients, events) = (HashMap::default(), Vec::new());
+                let clients = HashMap::default();
+                let events = Vec::new();
                 self.open.insert(id, OpenGateway { cell, watch, clients, events });
                 true
             }
@@ -519,7 +521,8 @@ impl Client {
             GatewayRequest::Read(op, consistency) => {
                 let read = Read { caller: Caller::Session(session?), op, consistency };
                 let unread = |error| {
-                    let (zxid, result) = (Zxid::ZERO, Err(Error::Submit(error)));
+                    let zxid = Zxid::ZERO;
+                    let result = Err(Error::Submit(error));
                     Box::new(GatewayAnswer::Read { zxid, result })
                 };
                 (Endpoint::read(node, read).map_err(unread)?, None)

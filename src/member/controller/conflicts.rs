@@ -21,13 +21,13 @@ pub(super) fn successor<'a>(
 ) -> Option<&'a Introduction> {
     let status = status?;
     // Under 0.2, a client could enter a cluster as its own predecessor.
-    let is_outsider = |it: &Introduction| match it.lineage {
+    let is_outsider = |peer: &Introduction| match peer.lineage {
         Some(lineage) => lineage != status.lineage,
-        None => it.id.is_some_and(|id| !status.members.contains_key(&id)),
+        None => peer.id.is_some_and(|id| !status.members.contains_key(&id)),
     };
     peers
         .recent(Stage::Member, now)
-        .find(|it| it.succeeded.contains(&status.lineage) && is_outsider(it))
+        .find(|peer| peer.succeeded.contains(&status.lineage) && is_outsider(peer))
 }
 
 impl Controller {
@@ -37,7 +37,8 @@ impl Controller {
         let Some(status) = self.status().filter(|_| self.lifecycle.is_member()) else {
             return report;
         };
-        for peer in self.peers.recent(Stage::Member, now).filter(|it| self.is_foreign(it, status)) {
+        let recent = self.peers.recent(Stage::Member, now);
+        for peer in recent.filter(|peer| self.is_foreign(peer, status)) {
             let is_predecessor = self.is_predecessor(peer, status);
             let configured = self.configured_address(peer);
             let address = configured.unwrap_or(peer.location.name());
@@ -79,9 +80,9 @@ impl Controller {
     }
 
     fn is_predecessor(&self, peer: &Introduction, status: &Status) -> bool {
-        let succeeded = self.node.iter().flat_map(|it| &it.succeeded);
+        let succeeded = self.node.iter().flat_map(|node| &node.succeeded);
         let mut predecessors = status.predecessors.iter().chain(succeeded);
-        predecessors.any(|it| peer.may_share(Some(*it)))
+        predecessors.any(|lineage| peer.may_share(Some(*lineage)))
     }
 
     /// Returns the founder address or seed that belongs to `peer`.
@@ -114,11 +115,11 @@ impl Controller {
         if founders.is_empty() {
             return warnings;
         }
-        let contacts = self.peers.contacts().map(|it| &it.introduction);
+        let contacts = self.peers.contacts().map(|contact| &contact.introduction);
         let members =
-            contacts.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
-        let members = members.filter(|it| !it.location.name().is_empty());
-        for peer in members.filter(|it| !it.founders.is_empty() && it.founders != *founders) {
+            contacts.filter(|peer| peer.stage == Stage::Member && peer.may_share(self.lineage()));
+        let members = members.filter(|peer| !peer.location.name().is_empty());
+        for peer in members.filter(|peer| !peer.founders.is_empty() && peer.founders != *founders) {
             warnings.push(format!(
                 "the member at {} lists different founders ({}) than this instance: start all \
                  instances with the same list",

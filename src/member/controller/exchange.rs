@@ -37,8 +37,9 @@ impl Controller {
             return response.encode();
         }
         let request = Introduction::decode(request);
-        if let Some(mut request) = request.filter(|it| it.nonce != self.settings.nonce) {
-            let port = request.location.address.strip_prefix(':').and_then(|it| it.parse().ok());
+        if let Some(mut request) = request.filter(|request| request.nonce != self.settings.nonce) {
+            let port =
+                request.location.address.strip_prefix(':').and_then(|port| port.parse().ok());
             if let Some(port) = port.filter(|_| !source.is_unspecified()) {
                 request.location.address = SocketAddr::new(source, port).to_string();
             }
@@ -46,7 +47,7 @@ impl Controller {
             let is_serving = self.is_serving();
             if let Some(node) = self.node.as_mut().filter(|_| is_serving) {
                 response.confirmed =
-                    request.challenge.filter(|it| node.challenges.receive(*it, now));
+                    request.challenge.filter(|challenge| node.challenges.receive(*challenge, now));
             }
             discovery::report(&mut self.check, &self.settings, None, &request, now);
             self.learn(request, now);
@@ -102,8 +103,9 @@ impl Controller {
     /// Returns the instances that ask this cluster to add them.
     pub(super) fn applicants(&self, now: Duration) -> impl Iterator<Item = NodeId> {
         let joining = self.peers.recent(Stage::Joining, now);
-        let joining = joining.filter(|it| it.may_share(self.lineage()) && !it.location.leaves);
-        joining.filter_map(|it| it.id)
+        let joining =
+            joining.filter(|peer| peer.may_share(self.lineage()) && !peer.location.leaves);
+        joining.filter_map(|peer| peer.id)
     }
 
     pub(super) fn introduction(&self) -> Introduction {
@@ -113,18 +115,19 @@ impl Controller {
             return Introduction { nonce, stage: Stage::Joining, ..Introduction::default() };
         }
         let status = self.status();
-        let members = status.map(|it| &it.members).filter(|it| !it.is_empty());
+        let members = status.map(|current| &current.members).filter(|all| !all.is_empty());
         let entry = |(id, location): (NodeId, &Location)| PeerEntry {
             id,
             location: location.clone(),
-            is_member: members.is_some_and(|it| it.contains_key(&id)),
-            is_synced: status.is_some_and(|it| it.synced.contains(&id)),
+            is_member: members.is_some_and(|all| all.contains_key(&id)),
+            is_synced: status.is_some_and(|current| current.synced.contains(&id)),
         };
         // Former members are left out, or peers would keep reminding each other of them.
         let entries =
-            self.directory.iter().filter(|it| members.is_none_or(|all| all.contains_key(&it.0)));
+            self.directory.iter().filter(|(id, _)| members.is_none_or(|all| all.contains_key(id)));
         let node = self.node.as_ref().filter(|_| self.lifecycle.is_member());
-        let log_end = status.map(|it| LogPosition { term: it.last_term, index: it.last_index });
+        let log_end = status
+            .map(|current| LogPosition { term: current.last_term, index: current.last_index });
         Introduction {
             nonce: self.settings.nonce,
             stage: self.stage(),
@@ -135,8 +138,12 @@ impl Controller {
             founders: self.settings.founders.clone(),
             seen: String::new(),
             lineage: self.lineage(),
-            predecessors: status.iter().flat_map(|it| &it.predecessors).copied().collect(),
-            succeeded: node.map(|it| it.succeeded.clone()).unwrap_or_default(),
+            predecessors: status
+                .iter()
+                .flat_map(|current| &current.predecessors)
+                .copied()
+                .collect(),
+            succeeded: node.map(|node| node.succeeded.clone()).unwrap_or_default(),
             is_serving: self.is_serving(),
             cannot_vote: status.is_some_and(rescue::cannot_vote),
             log_end: log_end.unwrap_or_default(),
@@ -151,14 +158,14 @@ impl Controller {
 
     pub(super) fn location(&self) -> Location {
         Location {
-            boot: self.node.as_ref().map_or(0, |it| it.boot),
+            boot: self.node.as_ref().map_or(0, |node| node.boot),
             leaves: self.is_leaving,
             ..self.address.location(&self.settings, &self.peers)
         }
     }
 
     fn is_serving(&self) -> bool {
-        let is_serving = |it: &Status| it.leader.is_some() && it.waiting.is_none();
+        let is_serving = |status: &Status| status.leader.is_some() && status.waiting.is_none();
         self.lifecycle.is_member() && self.status().is_some_and(is_serving)
     }
 
@@ -190,15 +197,15 @@ impl Controller {
                 self.learned_founders.clone_from(&introduction.founders);
             }
             let lineage = self.lineage();
-            let contacts = self.peers.contacts().map(|it| &it.introduction);
-            let in_contact =
-                contacts.filter(|it| it.may_share(lineage) && !it.location.address.is_empty());
+            let contacts = self.peers.contacts().map(|contact| &contact.introduction);
+            let in_contact = contacts
+                .filter(|peer| peer.may_share(lineage) && !peer.location.address.is_empty());
             let first_hand: BTreeSet<_> =
-                in_contact.filter_map(|it| it.id).chain(self.id()).collect();
-            for peer in introduction.peers.iter().filter(|it| !first_hand.contains(&it.id)) {
+                in_contact.filter_map(|peer| peer.id).chain(self.id()).collect();
+            for peer in introduction.peers.iter().filter(|peer| !first_hand.contains(&peer.id)) {
                 self.directory.merge(peer.id, peer.location.clone());
             }
-            if let Some(id) = introduction.id.filter(|it| Some(*it) != self.id()) {
+            if let Some(id) = introduction.id.filter(|id| Some(*id) != self.id()) {
                 self.directory.set(id, introduction.location.clone());
             }
         }

@@ -46,7 +46,7 @@ impl Controller {
     }
 
     pub(in crate::member) fn change_finished(&mut self, has_succeeded: bool, now: Duration) {
-        let Some(leader) = self.node.as_mut().map(|it| &mut it.leader) else { return };
+        let Some(leader) = self.node.as_mut().map(|node| &mut node.leader) else { return };
         let Some((change, _)) = leader.pending.take() else { return };
         // A leadership transfer is reported as done when it has only begun.
         if !has_succeeded || matches!(change, Change::HandOver(_)) {
@@ -61,12 +61,12 @@ impl Controller {
     pub(super) fn reconcile(&mut self, now: Duration) -> Option<Change> {
         self.observe_members(now);
         let leader = &self.node.as_ref()?.leader;
-        let status = self.status().filter(|it| it.role == Role::Leader)?;
+        let status = self.status().filter(|status| status.role == Role::Leader)?;
         if leader.barrier.is_some() || leader.pending.is_some() {
             return None;
         }
         let changes = self.membership(status, leader, now).changes();
-        let change = changes.into_iter().find(|it| !leader.delayed.contains_key(it))?;
+        let change = changes.into_iter().find(|change| !leader.delayed.contains_key(change))?;
         self.node.as_mut()?.leader.pending = Some((change, now + CHANGE_TIMEOUT));
         Some(change)
     }
@@ -101,8 +101,8 @@ impl Controller {
                 is_voter: entry.voter,
                 is_synced: is_alive,
                 silent_for: if is_alive { Duration::ZERO } else { Duration::MAX },
-                leaves: location.is_some_and(|location| location.leaves),
-                address: location.map(|location| location.address.as_str()),
+                leaves: location.is_some_and(|known| known.leaves),
+                address: location.map(|known| known.address.as_str()),
                 claim: claim.map(String::as_str),
                 verified_for: if is_alive && claim.is_some() {
                     Duration::MAX
@@ -136,7 +136,9 @@ impl Controller {
         let leader = &mut node.leader;
         leader.pending.take_if(|(_, deadline)| now >= *deadline);
         leader.delayed.retain(|_, until| now < *until);
-        let Some((status, _)) = node.status.as_ref().filter(|it| it.0.role == Role::Leader) else {
+        let Some((status, _)) =
+            node.status.as_ref().filter(|(status, _)| status.role == Role::Leader)
+        else {
             leader.barrier = None;
             leader.last_seen.clear();
             return;
@@ -152,7 +154,8 @@ impl Controller {
             status.members.keys().filter(|id| **id != status.id && !status.synced.contains(id));
         let last_seen = unsynced.map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)));
         leader.last_seen = last_seen.collect();
-        for contact in self.peers.contacts().filter(|it| it.introduction.may_share(lineage)) {
+        let contacts = self.peers.contacts();
+        for contact in contacts.filter(|contact| contact.introduction.may_share(lineage)) {
             if let Some(seen) = contact.introduction.id.and_then(|id| leader.last_seen.get_mut(&id))
             {
                 *seen = contact.at.max(*seen);
@@ -168,7 +171,8 @@ impl Controller {
     ) -> Membership<'a> {
         let member = |(&id, is_voter): (&NodeId, bool)| {
             let location = self.directory.get(id);
-            let claim = location.map(|it| it.name()).filter(|it| self.founders().contains(*it));
+            let claim =
+                location.map(|known| known.name()).filter(|name| self.founders().contains(*name));
             MemberState {
                 id,
                 is_voter,
@@ -177,26 +181,27 @@ impl Controller {
                     .last_seen
                     .get(&id)
                     .map_or(Duration::ZERO, |at| now.saturating_sub(*at)),
-                leaves: location.is_some_and(|it| it.leaves),
-                address: location.map(|it| it.address.as_str()),
+                leaves: location.is_some_and(|location| location.leaves),
+                address: location.map(|location| location.address.as_str()),
                 claim: claim.map(String::as_str),
-                verified_for: claim.map_or(Duration::ZERO, |it| self.verified_for(it, id)),
+                verified_for: claim
+                    .map_or(Duration::ZERO, |address| self.verified_for(address, id)),
             }
         };
         let members: Vec<_> =
-            status.members.iter().map(|(id, it)| member((id, it.voter))).collect();
+            status.members.iter().map(|(id, state)| member((id, state.voter))).collect();
         let mut reachable =
-            members.iter().filter(|it| it.is_voter && it.is_synced && it.id != status.id);
+            members.iter().filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id);
         let voters_agree = reachable.all(|voter| {
-            let founders = self.contact(voter.id).map(|it| &it.founders);
-            founders.is_some_and(|it| it.is_empty() || it == self.founders())
+            let founders = self.contact(voter.id).map(|peer| &peer.founders);
+            founders.is_some_and(|founders| founders.is_empty() || founders == self.founders())
         });
         Membership {
             leader: status.id,
             members,
             applicants: self
                 .applicants(now)
-                .filter(|it| !status.members.contains_key(it))
+                .filter(|id| !status.members.contains_key(id))
                 .collect(),
             founders: self.founders().len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
@@ -206,17 +211,18 @@ impl Controller {
 
     /// Returns the time for which consecutive probes of `address` have reached member `id`.
     fn verified_for(&self, address: &str, id: NodeId) -> Duration {
-        let is_reached = match Some(id) == self.id() {
-            true => self.peers.is_itself(address),
-            false => self.peers.leads_to(address, id),
+        let is_reached = if Some(id) == self.id() {
+            self.peers.is_itself(address)
+        } else {
+            self.peers.leads_to(address, id)
         };
         let result = self.peers.result(address).filter(|_| is_reached);
-        result.map_or(Duration::ZERO, |it| it.at.saturating_sub(it.since))
+        result.map_or(Duration::ZERO, |result| result.at.saturating_sub(result.since))
     }
 
     fn contact(&self, id: NodeId) -> Option<&Introduction> {
-        let mut contacts = self.peers.contacts().map(|it| &it.introduction);
-        contacts.find(|it| it.id == Some(id) && it.may_share(self.lineage()))
+        let mut contacts = self.peers.contacts().map(|contact| &contact.introduction);
+        contacts.find(|peer| peer.id == Some(id) && peer.may_share(self.lineage()))
     }
 }
 

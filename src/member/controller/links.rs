@@ -68,7 +68,8 @@ impl Controller {
         self.next_probe_at = self.peers.next_due(&intervals);
         if !due.is_empty() {
             let request = self.introduction().encode();
-            let probes = due.into_iter().map(|it| TransportAction::Probe(it, request.clone()));
+            let probes =
+                due.into_iter().map(|address| TransportAction::Probe(address, request.clone()));
             actions.extend(probes.map(Action::Transport));
         }
         intervals.values().any(|interval| *interval <= SEARCH)
@@ -94,7 +95,7 @@ impl Controller {
             if !is_wanted && !self.dialed.contains_key(&id) {
                 continue;
             }
-            let verified = location.addresses().find(|it| self.peers.leads_to(it, id));
+            let verified = location.addresses().find(|address| self.peers.leads_to(address, id));
             let address = verified.unwrap_or(&location.address);
             if !self.peers.is_itself(address) && self.dialed.get(&id) != Some(address) {
                 self.dialed.insert(id, address.clone());
@@ -124,11 +125,14 @@ impl Controller {
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             return check.addresses.iter().map(|address| (address.clone(), SEARCH)).collect();
         }
-        let others = self.directory.iter().filter(|it| Some(it.0) != self.id());
+        let others = self.directory.iter().filter(|(id, _)| Some(*id) != self.id());
         let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
         let addresses: BTreeSet<&String> =
             self.founders().iter().chain(&self.settings.seeds).chain(addresses).collect();
-        addresses.into_iter().map(|it| (it.clone(), self.probe_interval(it))).collect()
+        addresses
+            .into_iter()
+            .map(|address| (address.clone(), self.probe_interval(address)))
+            .collect()
     }
 
     /// Returns the preferred address of a member, and its alternates if that does not lead to it.
@@ -145,7 +149,7 @@ impl Controller {
 
     fn probe_interval(&self, address: &String) -> Duration {
         // An instance that has not heard of any founders must assume that its seeds are.
-        let founders = Some(self.founders()).filter(|it| !it.is_empty());
+        let founders = Some(self.founders()).filter(|founders| !founders.is_empty());
         let is_founder = founders.unwrap_or(&self.settings.seeds).contains(address);
         let status = self.status().filter(|_| matches!(self.lifecycle, Lifecycle::Active));
         let Some(status) = status else {

@@ -250,20 +250,21 @@ impl Controller {
 
     /// Returns `false` if no other member can exist that could replace the store of member `id`.
     pub(super) fn may_have_peers(&self, id: Option<NodeId>) -> bool {
-        if let Some(status) = self.status().filter(|it| it.belongs) {
-            return status.members.iter().any(|(id, it)| it.voter && *id != status.id);
+        if let Some(status) = self.status().filter(|status| status.belongs) {
+            return status.members.iter().any(|(id, member)| member.voter && *id != status.id);
         }
         let is_other = |address: &String| {
             !self.peers.is_itself(address) && Some(self.settings.founder_id(address)) != id
         };
-        let mut others = self.directory.iter().filter(|it| Some(it.0) != id);
-        self.settings.addresses().any(is_other) || others.any(|it| is_other(&it.1.address))
+        let mut others = self.directory.iter().filter(|(other, _)| Some(*other) != id);
+        self.settings.addresses().any(is_other)
+            || others.any(|(_, location)| is_other(&location.address))
     }
 
     pub(super) fn node_started(&mut self, id: NodeId, boot: u64, start: NodeStart, now: Duration) {
         if start == NodeStart::Resume {
             let name = self.directory.get(id).map(Location::name);
-            let founder = name.filter(|it| self.settings.founders.contains(*it));
+            let founder = name.filter(|address| self.settings.founders.contains(*address));
             self.address.remember(founder.cloned(), now);
         }
         self.node = Some(LocalNode {
@@ -335,7 +336,7 @@ impl Controller {
     }
 
     pub(super) fn set_longest_ttl(&mut self, ttl: Duration) {
-        let limit = self.status().map_or(Duration::ZERO, |it| it.limits.session_ttl_max);
+        let limit = self.status().map_or(Duration::ZERO, |status| status.limits.session_ttl_max);
         if let Lifecycle::Rescuing(rescue) = &mut self.lifecycle {
             // A lost member may have opened a session that no survivor knows of.
             rescue.set_longest_ttl(ttl.max(self.settings.session_ttl.min(limit)));
@@ -343,7 +344,7 @@ impl Controller {
     }
 
     pub(super) fn set_succeeded(&mut self, lineages: BTreeSet<Lineage>) {
-        if let Some(node) = self.node.as_mut().filter(|it| it.succeeded != lineages) {
+        if let Some(node) = self.node.as_mut().filter(|node| node.succeeded != lineages) {
             node.succeeded = lineages;
             self.refresh();
         }
@@ -369,7 +370,7 @@ impl Controller {
         now: Duration,
     ) -> Vec<Action> {
         self.previously_connected = std::mem::replace(&mut self.links, links).connected;
-        let has_new_status = status.is_some_and(|it| self.update_status(it, now));
+        let has_new_status = status.is_some_and(|status| self.update_status(status, now));
         self.update_own_location(now);
         self.advance(now);
 
@@ -389,7 +390,10 @@ impl Controller {
             && self.previously_connected == self.links.connected
             && !(self.is_leaving || is_probing_often)
             && self.applicants(now).next().is_none()
-            && self.node.as_ref().is_some_and(|it| it.challenges.is_empty() && it.leader.is_idle());
+            && self
+                .node
+                .as_ref()
+                .is_some_and(|node| node.challenges.is_empty() && node.leader.is_idle());
         actions
     }
 
@@ -399,7 +403,7 @@ impl Controller {
     }
 
     fn id(&self) -> Option<NodeId> {
-        self.node.as_ref().map(|it| it.id)
+        self.node.as_ref().map(|node| node.id)
     }
 
     fn status(&self) -> Option<&Status> {
@@ -410,13 +414,16 @@ impl Controller {
     fn lineage(&self) -> Option<Lineage> {
         match self.lifecycle {
             Lifecycle::Joining(lineage) => lineage,
-            _ => self.status().map(|it| it.lineage).filter(|it| *it != Lineage::NONE),
+            _ => self
+                .status()
+                .map(|status| status.lineage)
+                .filter(|lineage| *lineage != Lineage::NONE),
         }
     }
 
     /// Returns `false` if the status is that of an earlier node.
     fn update_status(&mut self, status: Status, now: Duration) -> bool {
-        let Some(node) = self.node.as_mut().filter(|it| it.id == status.id) else {
+        let Some(node) = self.node.as_mut().filter(|node| node.id == status.id) else {
             return false;
         };
         let is_isolated = match status.waiting {
@@ -436,14 +443,14 @@ impl Controller {
 
     /// Applies the transitions that follow from the node's status and the latest probes.
     fn advance(&mut self, now: Duration) {
-        let belongs = self.status().is_some_and(|it| it.belongs);
+        let belongs = self.status().is_some_and(|status| status.belongs);
         match &self.lifecycle {
             Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
                 self.transition(Event::Admitted);
             }
             Lifecycle::Bootstrapping => {
                 let mut members = self.peers.recent(Stage::Member, now);
-                if members.any(|it| it.lineage.is_some() && !it.lists(self.id())) {
+                if members.any(|peer| peer.lineage.is_some() && !peer.lists(self.id())) {
                     drop(members);
                     self.transition(Event::Superseded);
                 }
@@ -457,7 +464,7 @@ impl Controller {
             }
             Lifecycle::Active => {
                 // A cluster that still has a quorum is never given up, whatever others claim.
-                let isolated_since = self.node.as_ref().and_then(|it| it.isolated_since);
+                let isolated_since = self.node.as_ref().and_then(|node| node.isolated_since);
                 let is_isolated = isolated_since.is_some_and(|at| now >= at + ISOLATION_MAX);
                 if is_isolated && conflicts::successor(&self.peers, self.status(), now).is_some() {
                     self.transition(Event::Superseded);
@@ -469,10 +476,8 @@ impl Controller {
     }
 
     fn advance_rescue(&mut self, now: Duration) {
-        let (Lifecycle::Rescuing(rescue), Some(node)) = (&mut self.lifecycle, &mut self.node)
-        else {
-            return;
-        };
+        let Lifecycle::Rescuing(rescue) = &mut self.lifecycle else { return };
+        let Some(node) = &mut self.node else { return };
         let Some((status, _)) = &node.status else { return };
         let successor = conflicts::successor(&self.peers, Some(status), now);
         let survivor =
@@ -570,7 +575,7 @@ impl Controller {
             Some(waiting) => self.describe(waiting),
             None => self.unreachable_leader()?,
         };
-        match self.node.as_ref().and_then(|it| it.refused_rescue.as_ref()) {
+        match self.node.as_ref().and_then(|node| node.refused_rescue.as_ref()) {
             Some(error) => Some(format!("{reason}. No rescue: {error}")),
             None => Some(reason),
         }

@@ -91,8 +91,11 @@ impl Instance {
             warn!(self.logger, "{}", warning);
         }
         drop(controller);
-        let blank =
-            self.stores.blank.take().filter(|it| it.id == id && it.is_founders() != Some(false));
+        let blank = self
+            .stores
+            .blank
+            .take()
+            .filter(|store| store.id == id && store.is_founders() != Some(false));
         let store = blank.map_or_else(|| self.dir.create_store(id), Ok)?;
         let config = Config::founding(self.dir.cluster, id, founders).checked_by_owner(true);
         self.start_node(store, config, NodeStart::Bootstrap, now)
@@ -104,7 +107,8 @@ impl Instance {
         now: Duration,
     ) -> Result<Host, MemberError> {
         // The other founders may have completed a bootstrap with this store without its knowledge.
-        let is_usable = |it: &Store| members.contains(&it.id) || it.is_founders() != Some(true);
+        let is_usable =
+            |store: &Store| members.contains(&store.id) || store.is_founders() != Some(true);
         let store = match self.stores.blank.take().filter(is_usable) {
             Some(blank) => blank,
             None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
@@ -125,7 +129,8 @@ impl Instance {
         now: Duration,
     ) -> Result<Option<Host>, MemberError> {
         let controller = self.controller.lock();
-        let (is_replacing, is_leaving) = (controller.is_replacing(), controller.is_leaving());
+        let is_replacing = controller.is_replacing();
+        let is_leaving = controller.is_leaving();
         drop(controller);
         match ended {
             Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
@@ -145,7 +150,7 @@ impl Instance {
     }
 
     pub(super) fn replace_damaged_store(&mut self, now: Duration) -> Result<(), MemberError> {
-        let cause = self.stores.damage.take().map(|it| it.to_string()).unwrap_or_default();
+        let cause = self.stores.damage.take().map(|damage| damage.to_string()).unwrap_or_default();
         let repairs = self.dir.read_text(REPAIRS)?.unwrap_or_default();
         self.dir.write(REPAIRS, format!("{repairs}{}\n", cause.replace('\n', " ")).as_bytes())?;
         self.rejoin(&cause, DataDir::set_aside, now)
@@ -175,7 +180,7 @@ impl Instance {
         if !self.controller.lock().may_have_peers(id) {
             return Err(error);
         }
-        let attempts = self.dir.read_text(REPAIRS)?.map_or(0, |it| it.lines().count());
+        let attempts = self.dir.read_text(REPAIRS)?.map_or(0, |text| text.lines().count());
         if attempts >= REPAIRS_MAX {
             let file = self.dir.path.join(REPAIRS);
             return Err(MemberError::TooManyRepairs { attempts, file, cause: Box::new(error) });
@@ -228,10 +233,11 @@ impl Instance {
             Some(store) => store,
             None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
         };
-        let config = match store.restored.has_state() {
-            true => self.config_for(&store),
-            false => Config::restoring(self.dir.cluster, store.id, [store.id], [state.image])
-                .found_at_once(true),
+        let config = if store.restored.has_state() {
+            self.config_for(&store)
+        } else {
+            Config::restoring(self.dir.cluster, store.id, [store.id], [state.image])
+                .found_at_once(true)
         };
         self.succession.record(Some(state.lineage));
         self.start_node(store, config.rescued(), NodeStart::Rescue, now)

@@ -51,7 +51,8 @@ impl Service {
     /// ```
     #[doc(alias = "DistributedDoubleBarrier", alias = "rendezvous")]
     pub fn barrier(&self, path: impl AsRef<str>, participants: u32) -> Operation<'static, u64> {
-        let (service, path) = (self.clone(), parse_path(path));
+        let service = self.clone();
+        let path = parse_path(path);
         Operation::new(self.client(), async move {
             let mut participant = Participant::new(service, path?, participants)?;
             participant.pass().await.map_err(|error| match error {

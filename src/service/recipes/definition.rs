@@ -84,7 +84,8 @@ impl Definition {
                 if let Some(stat) = &stat {
                     check_unused(service, &self.path, stat, &self.data()).await?;
                 }
-                let (path, data) = (self.path.clone(), self.data());
+                let path = self.path.clone();
+                let data = self.data();
                 let mark = match (self.is_container, stat) {
                     (false, _) => {
                         return writer.compare_and_put(path, stat, data).await.map(|_| None);
@@ -123,9 +124,8 @@ impl Definition {
     /// Returns whether `data` is that of this recipe, with a size that the caller accepts.
     pub(super) fn accepts(&self, data: &[u8]) -> bool {
         match self.size {
-            Some(size) => {
-                Size::parse(self.marker, data).is_some_and(|it| it.is_set || it.value == size)
-            }
+            Some(size) => Size::parse(self.marker, data)
+                .is_some_and(|stored| stored.is_set || stored.value == size),
             None => data == self.marker.as_bytes(),
         }
     }

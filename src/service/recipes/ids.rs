@@ -103,7 +103,8 @@ impl Ids {
     /// Reserves a block on the host, so that a caller that is cancelled does not hold up the
     /// others.
     fn start_reserving(&self) -> Latch<Result<(), Error>> {
-        let (ids, done) = (self.clone(), Latch::new());
+        let ids = self.clone();
+        let done = Latch::new();
         let result = done.clone();
         self.service.client.spawn(async move {
             let reserved = ids.reserve().await;

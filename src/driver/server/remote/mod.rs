@@ -245,7 +245,7 @@ impl RemoteServer {
         session_ttl: Option<Duration>,
         is_covered: impl Fn(&Renewal) -> bool,
     ) {
-        let its = self.clients.get_mut(&id).and_then(|it| it.sessions.get_mut(&session));
+        let its = self.clients.get_mut(&id).and_then(|client| client.sessions.get_mut(&session));
         let Some(its) = its else { return };
         let mut newest = None;
         its.renewals.retain(|renewal| {
@@ -265,7 +265,7 @@ impl RemoteServer {
 
     fn detached(&mut self, id: ConnectionId, session: SessionId, cause: Detach) {
         let client = self.clients.get_mut(&id);
-        if let Some(its) = client.and_then(|it| it.sessions.remove(&session)) {
+        if let Some(its) = client.and_then(|client| client.sessions.remove(&session)) {
             self.send(id, 0, ServerPayload::Detached { session, epoch: its.epoch, cause });
         }
     }
@@ -357,7 +357,8 @@ impl RemoteServer {
     }
 
     fn fail(&mut self, id: ConnectionId, number: u64, error: OpError, node: &Node) {
-        let (zxid, result) = (node.zxid(), Err(RequestError::Op(error)));
+        let zxid = node.zxid();
+        let result = Err(RequestError::Op(error));
         self.send(id, number, ServerPayload::Reply { zxid, result });
     }
 
@@ -371,7 +372,8 @@ impl RemoteServer {
         routes: &mut Routes,
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        let (credit, filter): (u32, Filter) = (watch.credit, watch.filter.clone());
+        let credit = watch.credit;
+        let filter = watch.filter.clone();
         let armed = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
@@ -386,7 +388,8 @@ impl RemoteServer {
             routes.unwatch(before, node);
         }
         routes.watch(watch, Watching::Connection(id, number));
-        let (zxid, lineage) = (view.zxid(), view.lineage());
+        let zxid = view.zxid();
+        let lineage = view.lineage();
         if content {
             client.contents.insert(number, (Contents::new(view, &filter), credit));
         }
@@ -400,8 +403,10 @@ impl RemoteServer {
     fn send_contents(&mut self, id: ConnectionId, number: u64, node: &mut Node) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let Some((contents, credit)) = client.contents.get_mut(&number) else { return };
-        let (zxid, credit) = (contents.zxid(), *credit);
-        let (mut nodes, mut bytes) = (Vec::new(), 0);
+        let zxid = contents.zxid();
+        let credit = *credit;
+        let mut nodes = Vec::new();
+        let mut bytes = 0;
         let last = loop {
             if nodes.len() >= CONTENT_NODES || bytes >= CONTENT_BYTES {
                 break false;
@@ -483,7 +488,7 @@ impl RemoteClient {
         request: Request,
         node: &mut Node,
     ) -> Result<Option<crate::request::Ticket>, SubmitError> {
-        let its = self.sessions.get_mut(&session).filter(|it| it.epoch == epoch);
+        let its = self.sessions.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let its = its.ok_or(not_attached(session, epoch))?;
         let ttl = match lease {
             None => its.ttl,
@@ -522,7 +527,7 @@ impl RemoteClient {
     }
 
     fn has(&self, session: SessionId, epoch: u64) -> bool {
-        self.sessions.get(&session).is_some_and(|it| it.epoch == epoch)
+        self.sessions.get(&session).is_some_and(|attached| attached.epoch == epoch)
     }
 
     /// Restricts `caller` to the client's own identities and sessions.

@@ -58,7 +58,7 @@ impl Recipe for Owner {
                 if client
                     .exists(&self.path, Consistency::Local)
                     .await?
-                    .is_some_and(|it| it.owner.is_none())
+                    .is_some_and(|stat| stat.owner.is_none())
                 {
                     return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
                 }

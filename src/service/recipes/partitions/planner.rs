@@ -45,7 +45,7 @@ impl Planner<'_> {
         self.members.changed().await?;
         let own = self.term.fence().path;
         loop {
-            let (Some(old), Some(stored)) = (self.plan.get(), self.count.get()) else {
+            let Some((old, stored)) = self.plan.get().zip(self.count.get()) else {
                 return self.service.sleep(RETRY_DELAY).await;
             };
             let count = parse_count(&self.paths.owners, &stored)?.value;
