@@ -26,7 +26,13 @@ use crate::{
     tcp::TcpHandle,
 };
 
+/// # Health
 impl Member {
+    /// Returns the reason why the instance cannot serve yet, with the remedy.
+    pub fn waiting(&self) -> Option<String> {
+        self.controller.lock().waiting().map(str::to_owned)
+    }
+
     /// Returns the liveness and readiness of this member. Blocks for at most 1 s, or for 2 s the
     /// first time that the member is ready. In async code use [`health_async`](Self::health_async).
     ///

@@ -22,6 +22,9 @@ impl Deref for Member {
     }
 }
 
+/// # Coordination
+///
+/// These are the most common calls. [`Service`] has the others, which work on a member too.
 impl Member {
     /// Returns the service that this member dereferences to. Clone it for other threads and tasks.
     pub fn service(&self) -> &Service {

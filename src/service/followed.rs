@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    Service,
+    Registration, Service,
     snapshots::{Snapshots, Znodes},
     with_path,
 };
@@ -73,6 +73,7 @@ struct Source {
     znodes: Mutex<Snapshots>,
 }
 
+/// # Following values
 impl Service {
     /// Follows the value at `path`, which is `None` while there is no znode.
     ///
@@ -117,6 +118,35 @@ impl Service {
         path: impl AsRef<str>,
     ) -> Completion<Followed<Arc<BTreeMap<Path, Bytes>>>> {
         with_path(path, |path| Followed::load(self.client(), path, Scope::Subtree, Arc::clone))
+    }
+}
+
+/// # Service discovery
+impl Service {
+    /// Creates an ephemeral znode with `data` below `parent`, which [`living`](Self::living) lists.
+    /// It is created again after a lost session, and deleted when the [`Registration`] is dropped.
+    ///
+    /// Waits for a quorum without a timeout. Dropping the completion cancels the registration.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `parent` is invalid, an ACL, quota or limit refuses the znode, the service is
+    /// closed or the member has stopped.
+    ///
+    /// ```no_run
+    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
+    /// let here = service.register("/workers", "10.0.0.1:8080").wait()?;
+    /// here.update("10.0.0.1:8081").wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "ephemeral", alias = "PersistentNode", alias = "registerService")]
+    pub fn register(
+        &self,
+        parent: impl AsRef<str>,
+        data: impl Into<Bytes>,
+    ) -> Completion<Registration> {
+        with_path(parent, |parent| Registration::create(&self.inner, parent, data.into()))
     }
 
     /// Follows the data of the [registrations](Self::register) below `parent`, oldest session

@@ -15,7 +15,9 @@ use crate::{
     path::Path,
 };
 
-/// Typed values. A znode without data, such as the parent of another one, counts as absent.
+/// # Typed values
+///
+/// A znode without data, such as the parent of another one, counts as absent.
 impl Service {
     /// Like [`put`](Self::put), for a value that is stored as JSON.
     ///

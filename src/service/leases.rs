@@ -10,6 +10,7 @@ use crate::{
     task::unless,
 };
 
+/// # Leases
 impl Service {
     /// Grants a lease in this service's session, as
     /// [`Session::grant_lease`](crate::Session::grant_lease) does. Put znodes under it with

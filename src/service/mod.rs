@@ -28,43 +28,49 @@
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
 //! [`Completion`].
 
+// Rustdoc lists the methods of `Service` in the order of these modules, and this file's last.
+// The blank lines keep rustfmt from sorting them.
+mod values;
+
+mod update;
+
+mod followed;
+
+mod recipes;
+
+mod subtrees;
+
+#[cfg(feature = "serde")]
+mod json;
+
 mod drain;
 mod drain_marker;
 mod failure;
 mod fenced;
 mod fitness;
-mod followed;
 mod inner;
 mod job;
-#[cfg(feature = "serde")]
-mod json;
 mod leases;
 mod meter;
 mod name;
 #[doc(hidden)]
 pub mod operating;
 mod operation;
-mod recipes;
 mod registration;
 mod registry;
 mod reporter;
 mod session;
 mod snapshots;
-mod subtrees;
 mod term;
 #[cfg(test)]
 mod tests;
 mod time;
 mod turns;
-mod update;
-mod values;
 mod while_held;
 mod writer;
 mod writes;
 
 use std::{fmt, sync::Arc, time::Duration};
-
-use bytes::Bytes;
 
 use crate::{
     client::{Client, Completion, Error, state::services::Shutdown},
@@ -86,11 +92,60 @@ pub use registration::Registration;
 pub use term::Term;
 pub use while_held::WhileHeld;
 
-/// A handle for the coordination calls of one instance; see the [module](self). Clones are cheap,
-/// and share one session.
+/// A handle for the coordination calls of one instance: shared values, elections, locks and more.
+///
+/// A `Member` dereferences to its service. For any other [`Client`], create one with
+/// [`new`](Self::new). Clones are cheap, and share one session. If the session expires, the service
+/// opens another, campaigns again and restores its registrations.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// # async fn migrate_the_schema() {}
+/// # async fn poll_the_queue() {}
+/// // Every instance sees the same values.
+/// service.put("/config/price", "12").await?;
+/// println!("the price is {:?}", service.get("/config/price").await?);
+///
+/// // Runs once, while no other instance holds the lock.
+/// service.with_lock("/locks/schema", |_term| migrate_the_schema()).await?;
+///
+/// // Runs on one instance at a time, and moves to another if that one fails.
+/// service.lead("/leader", |_term| poll_the_queue()).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Without an async runtime, call `.wait()` on a request instead of awaiting it, and run jobs with
+/// the methods that end in `_blocking`.
+///
+/// # Methods by purpose
+///
+/// | purpose | start with |
+/// |---|---|
+/// | [values](#values) | [`put`](Self::put), [`get`](Self::get), [`txn`](Self::txn) |
+/// | [conditional writes](#conditional-writes) | [`update`](Self::update) |
+/// | [following values](#following-values) | [`follow`](Self::follow) |
+/// | [discovery](#service-discovery) | [`register`](Self::register), [`living`](Self::living) |
+/// | [leader election](#leader-election) | [`lead`](Self::lead) |
+/// | [locks](#locks) | [`with_lock`](Self::with_lock), [`lock`](Self::lock) |
+/// | [semaphores](#semaphores) | [`semaphore`](Self::semaphore) |
+/// | [partitions](#partitions) | [`partitions`](Self::partitions) |
+/// | [scheduled jobs](#scheduled-jobs) | [`schedule`](Self::schedule) |
+/// | [counters](#counters) | [`counter`](Self::counter) |
+/// | [unique ids](#unique-ids) | [`ids`](Self::ids) |
+/// | [barriers](#barriers) | [`barrier`](Self::barrier) |
+/// | [lists and subtrees](#lists-and-subtrees) | [`list`](Self::list), [`scan`](Self::scan) |
+/// | [creating a service](#creating-a-service) | [`new`](Self::new), [`with_ttl`](Self::with_ttl) |
+/// | [startup, shutdown](#startup-and-shutdown) | [`ready`](Self::ready), [`close`](Self::close) |
+///
+/// # Paths
 ///
 /// Paths are strings or [`Path`]s. An invalid path is an error of the call, and missing parents are
 /// created.
+///
+/// # The end of the session
 ///
 /// The session is closed once all clones, registrations and job futures have been dropped and all
 /// writes have completed. [`close`](Self::close) closes it while clones still exist.
@@ -101,6 +156,7 @@ pub struct Service {
     failure_policy: Option<Arc<FailurePolicy>>,
 }
 
+/// # Creating a service
 impl Service {
     /// The default TTL of the session. Other instances take over this long after a crash.
     pub const TTL: Duration = Duration::from_secs(10);
@@ -196,7 +252,10 @@ impl Service {
     pub fn with_layout(&self, layout: Layout) -> Self {
         Self { layout, ..self.clone() }
     }
+}
 
+/// # Startup and shutdown
+impl Service {
     /// Waits, without a timeout, until the cluster has a quorum and this service has a session.
     ///
     /// Other calls need not wait for this. Use it at startup, so that they do not time out while
@@ -221,32 +280,6 @@ impl Service {
                 }
             }
         })
-    }
-
-    /// Creates an ephemeral znode with `data` below `parent`, which [`living`](Self::living) lists.
-    /// It is created again after a lost session, and deleted when the [`Registration`] is dropped.
-    ///
-    /// Waits for a quorum without a timeout. Dropping the completion cancels the registration.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `parent` is invalid, an ACL, quota or limit refuses the znode, the service is
-    /// closed or the member has stopped.
-    ///
-    /// ```no_run
-    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
-    /// let here = service.register("/workers", "10.0.0.1:8080").wait()?;
-    /// here.update("10.0.0.1:8081").wait()?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[doc(alias = "ephemeral", alias = "PersistentNode", alias = "registerService")]
-    pub fn register(
-        &self,
-        parent: impl AsRef<str>,
-        data: impl Into<Bytes>,
-    ) -> Completion<Registration> {
-        with_path(parent, |parent| Registration::create(&self.inner, parent, data.into()))
     }
 
     /// Shuts down this service and its clones, so that other instances take over.
@@ -279,7 +312,10 @@ impl Service {
     pub fn close(&self) -> Completion<()> {
         Arc::clone(&self.inner).shut_down(Error::ServiceClosed).session
     }
+}
 
+/// # The underlying client
+impl Service {
     /// Returns the client that this service uses.
     pub fn client(&self) -> &Client {
         &self.inner.client

@@ -6,6 +6,7 @@ use crate::{
     platform::system::host_name,
 };
 
+/// # The name of the instance
 impl Service {
     /// Sets the name under which `quorate jobs` shows this instance, and by which `quorate drain`
     /// selects it. The default is the name of the host.

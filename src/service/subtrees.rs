@@ -7,6 +7,7 @@ use crate::{
     request::Consistency,
 };
 
+/// # Lists and subtrees
 impl Service {
     /// Returns the names of all children of `path`, in byte order and from one snapshot. A missing
     /// znode has none.

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::{Operation, Service};
 use crate::client::Error;
 
+/// # Time
 impl Service {
     /// Waits until `duration` has passed since this call. It needs no runtime, and uses virtual
     /// time in a simulation.

@@ -19,6 +19,7 @@ use crate::{
     request::SubmitError,
 };
 
+/// # Conditional writes
 impl Service {
     /// Atomically replaces the value at `path` with `change(old)`, and returns the new value. `old`
     /// is `None` if there is no znode, which is then created as by [`put`](Self::put).

@@ -13,6 +13,7 @@ use crate::{
     task::unless,
 };
 
+/// # Values
 impl Service {
     /// Writes `data` to `path`, creating the znode and its parents if they do not exist.
     ///

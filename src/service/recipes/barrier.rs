@@ -27,6 +27,7 @@ use crate::{
     task::unless,
 };
 
+/// # Barriers
 impl Service {
     /// Waits, without a timeout, until `participants` calls are waiting at `path`. All of them then
     /// return the number of the round, which grows by one each time, and the barrier can be used

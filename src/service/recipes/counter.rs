@@ -11,6 +11,7 @@ use crate::{
     service::{Operation, Service, parse_path, writer::Writer},
 };
 
+/// # Counters
 impl Service {
     /// Returns the counter at `path`, which starts at 0.
     #[doc(alias = "DistributedAtomicLong", alias = "increment")]

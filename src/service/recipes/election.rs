@@ -15,6 +15,7 @@ use crate::{
     },
 };
 
+/// # Leader election
 impl Service {
     /// Runs `job` whenever this instance is the leader of the election at `path`.
     ///

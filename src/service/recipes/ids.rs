@@ -23,6 +23,7 @@ use crate::{
     task::unless,
 };
 
+/// # Unique ids
 impl Service {
     /// Returns a source of unique ids, which reserves `block` of them with each write to `path`.
     /// If more callers than that are waiting, one write reserves as many blocks as they need.

@@ -23,6 +23,7 @@ use crate::{
     task::unless,
 };
 
+/// # Locks
 impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///

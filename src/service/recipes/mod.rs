@@ -3,15 +3,24 @@
 //! A recipe that runs jobs implements [`Recipe`]: it gets a [`Claim`] in one session. Retries, new
 //! sessions, timeouts, cancellation, fencing and the release are the same for all of them.
 
-mod barrier;
-mod counter;
-mod definition;
+// Rustdoc lists the methods of `Service` in the order of these modules. The blank lines keep
+// rustfmt from sorting them.
 mod election;
-mod ids;
+
 mod lock;
-mod partitions;
-mod schedule;
+
 mod semaphore;
+
+mod partitions;
+
+mod schedule;
+
+mod counter;
+
+mod ids;
+
+mod barrier;
+mod definition;
 mod timeout;
 
 use std::{convert::identity, sync::Arc, time::Duration};

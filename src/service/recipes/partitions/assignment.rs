@@ -6,35 +6,9 @@ use bytes::Bytes;
 
 use super::{Paths, parse_count};
 use crate::{
-    client::{Completion, state::followed::Scope},
-    service::{Followed, Service, snapshots::Znodes},
+    client::{Client, Completion, state::followed::Scope},
+    service::{Followed, snapshots::Znodes},
 };
-
-impl Service {
-    /// Follows the owners of the [partitions](Self::partitions) at `path`. The caller need not own
-    /// any. Waits as [`follow`](Self::follow) does.
-    ///
-    /// An owner that has crashed is shown until its session expires, so the receiver of a request
-    /// must check that it still owns the partition.
-    ///
-    /// # Errors
-    ///
-    /// Fails as [`follow`](Self::follow) does.
-    ///
-    /// ```no_run
-    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// let routes = service.follow_partitions("/ingest").await?;
-    /// println!("partition 7 is at {:?}", routes.latest().owner(7));
-    /// # Ok(()) }
-    /// ```
-    pub fn follow_partitions(&self, path: impl AsRef<str>) -> Completion<Followed<Assignment>> {
-        let select = |znodes: &Znodes| Assignment(Arc::clone(znodes));
-        match Paths::new(path) {
-            Ok(paths) => Followed::load(self.client(), paths.owners, Scope::Subtree, select),
-            Err(error) => Completion::ready(Err(error)),
-        }
-    }
-}
 
 /// The owners of all partitions at one time. It is cheap to get and to clone.
 #[derive(Clone, PartialEq, Eq)]
@@ -44,6 +18,14 @@ pub struct Assignment(
 );
 
 impl Assignment {
+    pub(super) fn follow(client: &Client, path: impl AsRef<str>) -> Completion<Followed<Self>> {
+        let select = |znodes: &Znodes| Self(Arc::clone(znodes));
+        match Paths::new(path) {
+            Ok(paths) => Followed::load(client, paths.owners, Scope::Subtree, select),
+            Err(error) => Completion::ready(Err(error)),
+        }
+    }
+
     /// Returns the number of partitions, or 0 before the first instance has joined.
     pub fn count(&self) -> u32 {
         let count = self.0.first_key_value().and_then(|(path, data)| parse_count(path, data).ok());

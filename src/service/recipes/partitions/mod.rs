@@ -27,12 +27,16 @@ use super::{
     definition::{Size, conflict},
 };
 use crate::{
-    client::Error,
+    client::{Completion, Error},
     path::Path,
     service::operating::Part,
-    service::{FailurePolicy, Operation, Service, Term, job::JobGuard, parse_path, writer::Writer},
+    service::{
+        FailurePolicy, Followed, Operation, Service, Term, job::JobGuard, parse_path,
+        writer::Writer,
+    },
 };
 
+/// # Partitions
 impl Service {
     /// Shares numbered partitions among the instances that make this call, and runs `job` for each
     /// partition that this instance owns.
@@ -182,6 +186,26 @@ impl Service {
     /// as [`update`](Self::update) does.
     pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
         self.writer().grow_partitions(path, count)
+    }
+
+    /// Follows the owners of the [partitions](Self::partitions) at `path`. The caller need not own
+    /// any. Waits as [`follow`](Self::follow) does.
+    ///
+    /// An owner that has crashed is shown until its session expires, so the receiver of a request
+    /// must check that it still owns the partition.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`follow`](Self::follow) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let routes = service.follow_partitions("/ingest").await?;
+    /// println!("partition 7 is at {:?}", routes.latest().owner(7));
+    /// # Ok(()) }
+    /// ```
+    pub fn follow_partitions(&self, path: impl AsRef<str>) -> Completion<Followed<Assignment>> {
+        Assignment::follow(self.client(), path)
     }
 }
 

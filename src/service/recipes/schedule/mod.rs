@@ -45,6 +45,7 @@ use crate::{
     task::{guarded, unless},
 };
 
+/// # Scheduled jobs
 impl Service {
     /// Runs `job` at each time of `schedule`, on one of the instances that make this call.
     ///

@@ -31,6 +31,7 @@ use crate::{
     task::unless,
 };
 
+/// # Semaphores
 impl Service {
     /// Returns one permit of the semaphore at `path`, which has `limit` permits in the whole
     /// cluster.
