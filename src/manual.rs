@@ -5,81 +5,120 @@
 // The pages are written for a Markdown viewer as well.
 #![allow(rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags, rustdoc::bare_urls)]
 
+/// Expands to the script that makes a page's links to files work in rustdoc.
+///
+/// It is part of each page because a package cannot pass `--html-in-header` to `cargo doc`.
+macro_rules! link_script {
+    () => {
+        concat!(
+            "\n<script data-package=\"",
+            env!("CARGO_MANIFEST_DIR"),
+            "\" data-version=\"",
+            env!("CARGO_PKG_VERSION"),
+            "\">\n",
+            include_str!("manual/links.js"),
+            "</script>"
+        )
+    };
+}
+
 /// The README, so that its examples are tested.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 pub mod readme {}
 
 #[doc = include_str!("../docs/concepts.md")]
+#[doc = link_script!()]
 pub mod concepts {}
 
 // The programs of this page and of `observing` are tested in examples/service.
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/service.md")]
+#[doc = link_script!()]
 pub mod service {}
 
 #[doc = include_str!("../docs/jobs.md")]
+#[doc = link_script!()]
 pub mod jobs {}
 
 #[doc = include_str!("../docs/on-call.md")]
+#[doc = link_script!()]
 pub mod on_call {}
 
 #[doc = include_str!("../docs/recipes.md")]
+#[doc = link_script!()]
 pub mod recipes {}
 
 #[doc = include_str!("../docs/data-model.md")]
+#[doc = link_script!()]
 pub mod data_model {}
 
 #[doc = include_str!("../docs/clients.md")]
+#[doc = link_script!()]
 pub mod clients {}
 
 #[doc = include_str!("../docs/embedding.md")]
+#[doc = link_script!()]
 pub mod embedding {}
 
 #[doc = include_str!("../docs/members.md")]
+#[doc = link_script!()]
 pub mod members {}
 
 #[cfg(feature = "zookeeper")]
 #[doc = include_str!("../docs/sharing.md")]
+#[doc = link_script!()]
 pub mod sharing {}
 
 #[cfg(feature = "sim")]
 #[doc = include_str!("../docs/testing.md")]
+#[doc = link_script!()]
 pub mod testing {}
 
 #[doc = include_str!("../docs/configuration.md")]
+#[doc = link_script!()]
 pub mod configuration {}
 
 #[doc = include_str!("../docs/deploying.md")]
+#[doc = link_script!()]
 pub mod deploying {}
 
 #[cfg(feature = "tls-no-provider")]
 #[doc = include_str!("../docs/securing.md")]
+#[doc = link_script!()]
 pub mod securing {}
 
 #[doc = include_str!("../docs/storage.md")]
+#[doc = link_script!()]
 pub mod storage {}
 
 #[doc = include_str!("../docs/upgrading.md")]
+#[doc = link_script!()]
 pub mod upgrading {}
 
 #[doc = include_str!("../docs/split-brain.md")]
+#[doc = link_script!()]
 pub mod split_brain {}
 
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/observing.md")]
+#[doc = link_script!()]
 pub mod observing {}
 
 #[doc = include_str!("../docs/problems.md")]
+#[doc = link_script!()]
 pub mod problems {}
 
 #[doc = include_str!("../docs/building.md")]
+#[doc = link_script!()]
 pub mod building {}
 
 #[doc = include_str!("../docs/performance.md")]
+#[doc = link_script!()]
 pub mod performance {}
 
 #[doc = include_str!("../docs/comparison.md")]
+#[doc = link_script!()]
 pub mod comparison {}
 
 // These pages have moved to the package `quorate-cli`, and their paths remain.
