@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn l3_a_long_append_is_cut_into_appends_that_fit_together() {
+    fn a_long_append_is_cut_into_appends_that_fit_together() {
         let mut raft = eraftpb::Message::default();
         raft.set_msg_type(eraftpb::MessageType::MsgAppend);
         (raft.to, raft.term, raft.index, raft.log_term) = (2, 9, 4, 3);

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn l2_a_snapshot_waits_until_the_change_that_names_its_receiver_is_applied() {
+    fn a_snapshot_waits_until_the_change_that_names_its_receiver_is_applied() {
         let mut store = store();
         let unavailable = StorageError::SnapshotTemporarilyUnavailable.into();
         assert_eq!(store.snapshot(0, 3), Err(unavailable));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn c2_the_tail_is_cut_at_both_ends_and_counted() {
+    fn the_tail_is_cut_at_both_ends_and_counted() {
         let mut store = store();
         assert_eq!(store.bytes(), 800);
         store.append(vec![Entry { index: 7, term: 3, ..Entry::default() }]);

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h20_timeouts_are_in_range_repeat_and_use_the_whole_range() {
+    fn timeouts_are_in_range_repeat_and_use_the_whole_range() {
         let mut seen = [0u32; 10];
         for term in 0..1000 {
             for id in 1..=5 {
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn h20_voters_rarely_time_out_together() {
+    fn voters_rarely_time_out_together() {
         for (ids, together_max) in [
             ([1, 2, 3], 100),
             ([1, 4, 6], 250),

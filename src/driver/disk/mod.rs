@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn s12_files_are_read_back_at_once_after_an_opening_and_then_slowly() {
+    fn files_are_read_back_at_once_after_an_opening_and_then_slowly() {
         let (mut worker, mut ends) = (worker(&MemoryFs::new()), VecDeque::new());
         let large = LogEntry::new(2, 2, EntryKind::Normal, vec![7; 1 << 20].into());
         let large = Write { entries: vec![large], ..Write::default() };

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rule_9_a_frame_is_taken_once_however_many_have_overtaken_it() {
+    fn a_frame_is_taken_once_however_many_have_overtaken_it() {
         let (mut windows, from) = (ReplayWindows::default(), NodeId::new(2).expect("not 0"));
         let mut takes = |number| windows.accept(1, from, 1, number);
         // The first ones went to an earlier leader, or are late.

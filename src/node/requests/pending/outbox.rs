@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_7_a_session_that_is_being_answered_sends_nothing_again() {
+    fn a_session_that_is_being_answered_sends_nothing_again() {
         let (mut pending, session) = attached();
         for now in 1..=100 {
             tick(&mut pending, now);
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_7_a_repeat_has_each_command_once_and_one_gap_asks_for_one() {
+    fn a_repeat_has_each_command_once_and_one_gap_asks_for_one() {
         let (mut pending, session) = attached();
         (1..=3).for_each(|seq| push(&mut pending, session, seq));
         assert_eq!(sent(&mut pending), [1, 2, 3]);
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_9_a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
+    fn a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
         let (mut pending, _) = attached();
         for ticket in 1..=3 {
             pending.push_sessionless(Ticket(ticket), Bytes::copy_from_slice(&[ticket as u8]));
