@@ -17,6 +17,8 @@
 
 pub(crate) mod contender;
 mod election;
+#[cfg(feature = "driver")]
+pub(crate) mod gaps;
 pub(crate) mod layout;
 mod listing;
 mod lock;

@@ -3,8 +3,7 @@
 //!
 //! Without it, each contender lists the whole queue when it joins and when its predecessor leaves.
 //!
-//! The copy must never miss a contender. ACLs can hide events, but children are numbered
-//! consecutively, so a hidden creation shows as a gap. The queue is then listed again.
+//! The copy must never miss a contender, so it is listed again after a [gap](super::gaps).
 
 use std::{collections::VecDeque, mem};
 
@@ -15,6 +14,7 @@ use crate::{
     path::Path,
     recipes::{
         Action, Failure, Input,
+        gaps::GapDetector,
         layout::{is_curator_writer, is_reader, sequence},
         listing::Position,
     },
@@ -35,8 +35,7 @@ pub(crate) struct SharedQueue {
     listed_at: Zxid,
     /// The zxid of its last page.
     listed_until: Zxid,
-    /// The number that the next child gets, once a creation has been seen.
-    next_number: Option<i128>,
+    gaps: GapDetector,
     /// The events that have arrived during the listing.
     backlog: Vec<Event>,
     is_watching: bool,
@@ -68,7 +67,7 @@ impl SharedQueue {
             zxid: Zxid::ZERO,
             listed_at: Zxid::ZERO,
             listed_until: Zxid::ZERO,
-            next_number: None,
+            gaps: GapDetector::default(),
             backlog: Vec::new(),
             is_watching: false,
             actions: VecDeque::new(),
@@ -168,18 +167,18 @@ impl SharedQueue {
             return;
         }
         let entry = Entry::new(event.path.name().to_owned());
+        let number = entry.as_ref().map(|entry| entry.number);
+        let has_gap = event.kind == EventKind::Created && self.gaps.created(number);
+        if has_gap && event.zxid > self.listed_at {
+            return self.load(event.zxid);
+        }
         match (event.kind, entry) {
             (EventKind::Created, Some(entry)) => {
-                let expected = self.next_number.replace(entry.number + 1);
-                if expected != Some(entry.number) && event.zxid > self.listed_at {
-                    return self.load(event.zxid);
-                }
                 if !is_reader(&entry.name) {
                     entry.clone().insert_into(&mut self.exclusive);
                 }
                 entry.insert_into(&mut self.entries);
             }
-            (EventKind::Created, None) => self.next_number = self.next_number.map(|next| next + 1),
             (EventKind::Deleted, Some(entry)) => {
                 entry.remove_from(&mut self.exclusive);
                 entry.remove_from(&mut self.entries);

@@ -24,6 +24,7 @@ use crate::{
     id::Zxid,
     op::{Children, Event, EventKind, Filter, List, Stat},
     path::Path,
+    recipes::gaps::GapDetector,
     request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
     service::{
         RETRY_DELAY,
@@ -164,8 +165,8 @@ struct Task {
 /// The progress of the watches.
 struct Cursor {
     zxid: Zxid,
-    /// The number that the next child of the mutex gets, once a creation has been seen.
-    next_number: Option<i128>,
+    /// For the children of the mutex.
+    gaps: GapDetector,
 }
 
 impl Task {
@@ -195,7 +196,7 @@ impl Task {
     /// Returns `true` after waiting for a milestone instead.
     async fn follow(&self) -> Result<bool, Error> {
         let path = &self.znodes.definition.path;
-        let mut cursor = Cursor { zxid: Zxid::ZERO, next_number: None };
+        let mut cursor = Cursor { zxid: Zxid::ZERO, gaps: GapDetector::default() };
         let mut watchers = Vec::new();
         let outside = Some(&self.znodes.mutex).filter(|mutex| !path.contains(mutex));
         for root in [path].into_iter().chain(outside) {
@@ -377,7 +378,7 @@ impl Replica {
     ) -> bool {
         if event.path == znodes.mutex {
             // The numbers start again if the mutex is created again.
-            cursor.next_number = None;
+            cursor.gaps = GapDetector::default();
         }
         let part = match event.path.parent_str() {
             Some(parent) if parent == znodes.mutex.as_str() => Part::Mutex,
@@ -385,12 +386,8 @@ impl Replica {
             _ => return event.path != znodes.definition.path || event.zxid <= self.stored_at,
         };
         let key = Key::new(part, event.path.name());
-        let mut has_gap = false;
-        if part == Part::Mutex && event.kind == EventKind::Created {
-            let number = key.as_ref().and_then(|key| key.number);
-            has_gap = number.is_some() && number != cursor.next_number;
-            cursor.next_number = number.or(cursor.next_number).map(|number| number + 1);
-        }
+        let is_new_place = part == Part::Mutex && event.kind == EventKind::Created;
+        let has_gap = is_new_place && cursor.gaps.created(key.as_ref().and_then(|key| key.number));
         if event.zxid <= self.listed_at[part as usize] {
             return true;
         }
