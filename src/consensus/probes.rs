@@ -64,7 +64,7 @@ impl Consensus {
     }
 }
 
-/// The size of a probe that is repeated at most once per tick. It is about 5 Mbit/s by default.
-const BYTES_PER_TICK: usize = 32 << 10;
+/// The size of a probe that is repeated at most once per tick.
+const BYTES_PER_TICK: usize = crate::flow::LinkSpeed::REPETITIONS.bytes_per_tick();
 /// The largest probe that is repeated for every heartbeat on a congested link.
 const CONGESTED_BYTES_MAX: usize = 4 << 10;

@@ -1,6 +1,7 @@
 //! The parts of flow control that members and remote clients share (docs/design/flow-control.md).
 
 mod budget;
+mod link;
 mod queue;
 mod throughput;
 
@@ -8,8 +9,9 @@ mod throughput;
 pub(crate) use self::budget::TURN_WORK_MAX;
 pub(crate) use self::{
     budget::{Budget, Stage},
+    link::LinkSpeed,
     queue::{Admission, FairQueue},
-    throughput::{Throughput, WINDOW_BYTES_MIN, slowest_link_time},
+    throughput::{Throughput, WINDOW_BYTES_MIN},
 };
 use crate::id::SessionId;
 

@@ -2,6 +2,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use super::LinkSpeed;
+
 /// The bytes that a hop has recently carried.
 ///
 /// A sender that has no more than that in flight causes a queue of about that recent time. The
@@ -43,7 +45,7 @@ impl Throughput {
     /// disk that has become slow would leave the window at its minimum. The queue may cross two
     /// links, as a follower's command does.
     pub(crate) fn observe(&mut self, time: Duration, in_flight: u64) {
-        let least = time.saturating_sub(2 * slowest_link_time(in_flight.max(self.bytes)));
+        let least = time.saturating_sub(2 * LinkSpeed::ISOLATING.time(in_flight.max(self.bytes)));
         self.latency = Some(self.latency.map_or(time, |latency| latency.clamp(least, time)));
     }
 
@@ -69,13 +71,7 @@ impl Throughput {
     }
 }
 
-/// Returns the time that `bytes` take on the slowest link for which clients are isolated from each
-/// other, which has 10 Mbit/s.
-pub(crate) fn slowest_link_time(bytes: u64) -> Duration {
-    Duration::from_nanos(bytes.saturating_mul(800))
-}
-
-/// The window of an idle hop. It takes 0.1 s on the slowest link.
+/// The window of an idle hop. It takes 0.1 s on an [isolating](super::LinkSpeed::ISOLATING) link.
 pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
 /// A write can meet two full windows, and must still take less than a second longer.
 const HORIZON_MIN: Duration = Duration::from_millis(300);

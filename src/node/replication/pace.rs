@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    flow::{Throughput, slowest_link_time},
+    flow::{LinkSpeed, Throughput},
     id::NodeId,
     mutant::Mutant,
 };
@@ -56,7 +56,7 @@ impl Pace {
         let start = self.bytes;
         self.bytes += bytes;
         self.entries.push_back(Proposed { index, start, end: self.bytes, at: now });
-        self.due_at = self.due_at.max(now.saturating_add(2 * slowest_link_time(bytes)));
+        self.due_at = self.due_at.max(now.saturating_add(2 * LinkSpeed::ISOLATING.time(bytes)));
     }
 
     /// Records that `follower` has clients.
@@ -128,7 +128,7 @@ impl Follower {
         self.acknowledged = next.start;
         // A member that has stopped must not hold up the others, and one that catches up counts
         // only once it is close.
-        let patience = self.throughput.horizon() + slowest_link_time(next.end - next.start);
+        let patience = self.throughput.horizon() + LinkSpeed::ISOLATING.time(next.end - next.start);
         let is_moving = now.saturating_sub(self.acknowledged_at.max(next.at)) <= patience;
         let is_close = self.is_awaited || now.saturating_sub(next.at) <= 2 * patience;
         let is_recorded = held > 0 || next.index <= matched + 1 + UNRECORDED_MAX;

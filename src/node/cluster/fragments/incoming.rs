@@ -12,6 +12,7 @@ use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, stale::StaleIds
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, check_total, ensure};
 use crate::{
+    flow::LinkSpeed,
     id::NodeId,
     node::Message,
     wire::{Fragment, MISSING_MAX, Split},
@@ -340,8 +341,7 @@ impl Pull {
 
 /// An estimate of the memory that a piece uses besides its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 96;
-/// What a link of 5 Mbit/s carries in a default tick.
-const TICK_BYTES: usize = 32 << 10;
+const TICK_BYTES: usize = LinkSpeed::REPETITIONS.bytes_per_tick();
 /// It leaves most of the time for which a frame is kept to its repair.
 const EXTRA_TICKS_MAX: u64 = RETAINED_TICKS / 4;
 const WINDOW_MAX: usize = 32 * MISSING_MAX;

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use self::{incoming::Incoming, outgoing::Outgoing};
 use crate::{
+    flow::LinkSpeed,
     id::NodeId,
     node::{Message, cluster::numbered::Addressing},
     wire::{FRAME_BYTES_MAX, Fragment, FrameError},
@@ -101,9 +102,9 @@ impl Fragments {
     }
 }
 
-/// Returns the time that `bytes` take on a link of 1 Mbit/s, with the default tick.
+/// Returns the time that `bytes` take on the slowest link, with the default tick.
 fn transfer_ticks(bytes: usize) -> u64 {
-    (bytes / 6_400) as u64
+    (bytes / LinkSpeed::SLOWEST.bytes_per_tick()) as u64
 }
 
 /// The bound on the size of retained frames, and on that of incomplete ones. The largest frame fits

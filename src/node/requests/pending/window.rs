@@ -7,7 +7,7 @@
 
 use std::{mem, time::Duration};
 
-use crate::flow::{Throughput, WINDOW_BYTES_MIN};
+use crate::flow::{LinkSpeed, Throughput, WINDOW_BYTES_MIN};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 
@@ -65,7 +65,7 @@ impl Window {
     pub(super) fn admits(&self, bytes: u64) -> bool {
         // What is in flight may be lost. If it is not, a silence adds to it at a low rate.
         self.in_flight() < self.answered.window()
-            || self.silence() >= SILENCE + narrow_link_time(bytes)
+            || self.silence() >= SILENCE + LinkSpeed::SLOWEST.time(bytes)
     }
 
     /// Returns whether a command with `work` may be sent, if applying it takes `reading` longer on
@@ -151,11 +151,7 @@ impl Window {
 /// Returns the time that a narrow link takes for the part of `bytes` that exceeds the window of an
 /// idle member.
 pub(super) fn excess_time(bytes: usize) -> Duration {
-    narrow_link_time((bytes as u64).saturating_sub(WINDOW_BYTES_MIN))
-}
-
-fn narrow_link_time(bytes: u64) -> Duration {
-    Duration::from_secs_f64(bytes as f64 / NARROW_BYTES_PER_SECOND)
+    LinkSpeed::SLOWEST.time((bytes as u64).saturating_sub(WINDOW_BYTES_MIN))
 }
 
 /// The work in flight from which further work waits. The commands of all members are applied in one
@@ -163,8 +159,6 @@ fn narrow_link_time(bytes: u64) -> Duration {
 const WORK_MAX: Duration = Duration::from_millis(200);
 /// The time without an answer after which a shut window admits a small command.
 const SILENCE: Duration = Duration::from_millis(250);
-/// The rate that is assumed for a link while nothing is answered: 1 Mbit/s.
-const NARROW_BYTES_PER_SECOND: f64 = 128_000.0;
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,28 @@
+//! The speeds that are assumed for a link whose speed has not been measured.
+
+use std::time::Duration;
+
+/// The speed of a link, in bytes per second.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkSpeed(u64);
+
+impl LinkSpeed {
+    /// The slowest supported link, 1 Mbit/s. Timeouts allow for it.
+    pub(crate) const SLOWEST: Self = Self(128_000);
+    /// The slowest link on which clients are isolated from each other, 10 Mbit/s.
+    pub(crate) const ISOLATING: Self = Self(1_250_000);
+    /// The pace of repetitions, about 5 Mbit/s. They leave half of an isolating link to new data.
+    pub(crate) const REPETITIONS: Self = Self(640 << 10);
+
+    /// Returns the time that `bytes` take.
+    pub(crate) fn time(self, bytes: u64) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.0 as f64)
+    }
+
+    /// Returns the bytes that it carries in a default tick.
+    pub(crate) const fn bytes_per_tick(self) -> usize {
+        (self.0 / TICKS_PER_SECOND) as usize
+    }
+}
+
+const TICKS_PER_SECOND: u64 = 20;
