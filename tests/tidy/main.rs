@@ -3,6 +3,7 @@
 //! Each finding gives the file, the line and the remedy. Every check is also tested on small
 //! samples that violate its rule, to show that it can fail.
 
+mod habits;
 mod imports;
 mod invariants;
 mod manual;
@@ -128,6 +129,11 @@ fn references_lead_somewhere() {
     let files = all_code().iter().chain(&documents).filter(checked);
     found.extend(files.flat_map(|it| references::pages(it, read)));
     report(found);
+}
+
+#[test]
+fn production_code_names_its_values() {
+    report(all_code().iter().flat_map(habits::habits).collect());
 }
 
 #[test]

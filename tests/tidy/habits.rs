@@ -1,0 +1,101 @@
+//! Forms that make production code harder to read than its alternatives.
+
+use super::{Finding, source::Source};
+
+/// Finds the name `it`, several bindings in one statement, and a `match` on a `bool`.
+pub(super) fn habits(file: &Source) -> Vec<Finding> {
+    if !is_production(&file.path) {
+        return Vec::new();
+    }
+    let tests = file.inline_tests().map(|(first, last)| first..=last);
+    let finding = |at: usize| {
+        let what = match file.word(at) {
+            "it" => "`it` says nothing: name the value",
+            "true" if is_arm(file, at) => "use `if` for a `bool`",
+            "(" if is_packed(file, at) => "bind each value in a statement of its own",
+            _ => return None,
+        };
+        Some(Finding { file: file.path.clone(), line: file.line(at), what: what.to_owned() })
+    };
+    let is_in_tests = |line: usize| tests.as_ref().is_some_and(|tests| tests.contains(&line));
+    (0..file.tokens.len()).filter_map(finding).filter(|found| !is_in_tests(found.line)).collect()
+}
+
+fn is_production(path: &str) -> bool {
+    let is_for_tests = |part: &str| matches!(part, "tests" | "fuzz") || part.ends_with("tests.rs");
+    (path.starts_with("src/") || path.starts_with("cli/src/")) && !path.split('/').any(is_for_tests)
+}
+
+/// Returns whether the token at `at` is the whole pattern of an arm.
+fn is_arm(file: &Source, at: usize) -> bool {
+    let begins_pattern = at > 0 && matches!(file.word(at - 1), "{" | "," | "}");
+    begins_pattern && file.word(at + 1) == "=" && file.word(at + 2) == ">"
+}
+
+/// Returns whether a statement assigns a literal tuple to the tuple that opens at `open`.
+fn is_packed(file: &Source, open: usize) -> bool {
+    let begins_statement = open > 0 && matches!(file.word(open - 1), "let" | ";" | "{" | "}");
+    // A refutable pattern tests several values at once.
+    let is_condition = open > 1 && matches!(file.word(open - 2), "if" | "while");
+    let Some(close) = tuple_end(file, open).filter(|_| begins_statement && !is_condition) else {
+        return false;
+    };
+    let is_assigned = file.word(close + 1) == "=" && file.word(close + 2) == "(";
+    is_assigned && tuple_end(file, close + 2).is_some_and(|end| file.word(end + 1) == ";")
+}
+
+/// Returns the index of the parenthesis that closes the one at `open`, if they enclose a tuple.
+fn tuple_end(file: &Source, open: usize) -> Option<usize> {
+    let mut depth = 0;
+    let mut has_comma = false;
+    for at in open..file.tokens.len() {
+        match file.word(at) {
+            "(" | "[" | "{" => depth += 1,
+            ")" | "]" | "}" => depth -= 1,
+            "," => has_comma |= depth == 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return has_comma.then_some(at);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(path: &str, body: &str) -> usize {
+        habits(&Source::new(path, &format!("fn f() {{ {body} }}"))).len()
+    }
+
+    #[test]
+    fn each_habit_is_found_in_production_code_only() {
+        for body in [
+            "all.map(|it| 1);",
+            "let (a, mut b) = (f(1, 2), [3, 4]);",
+            "(self.a, self.b) = (1, 2);",
+            "match a { true => 1, false => 2 }",
+            "match a { false => 1, true => 2 }",
+        ] {
+            assert_eq!(count("cli/src/a.rs", body), 1, "{body}");
+            assert_eq!(count("src/a/tests.rs", body) + count("examples/a.rs", body), 0, "{body}");
+            assert_eq!(count("src/a.rs", &format!("mod tests {{ {body} }}")), 0, "{body}");
+        }
+    }
+
+    #[test]
+    fn other_tuples_and_matches_are_allowed() {
+        for body in [
+            "let (a, b) = pair();",
+            "let (a, b) = (x + y).split();",
+            "let (Some(a), Some(b)) = (x, y) else { return };",
+            "if let (Some(a), 1) = (x, y) {}",
+            "match (a, b) { (true, _) => 1, _ => 2 }",
+            "f(\"it\"); // it",
+        ] {
+            assert_eq!(count("src/a.rs", body), 0, "{body}");
+        }
+    }
+}
