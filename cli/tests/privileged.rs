@@ -57,8 +57,16 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
     let script = r#"sleep 100 >/dev/null 2>&1 & echo $! > "$0""#;
     let terminal = fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     assert_exit(&lock("env", script).arg(&file).stdin(terminal).output().unwrap(), 0, "");
-    let child = fs::read_to_string(file).unwrap();
-    assert!(!Path::new("/proc").join(child.trim()).exists());
+    let is_gone = || {
+        let child = fs::read_to_string(&file).unwrap();
+        let stat = fs::read_to_string(Path::new("/proc").join(child.trim()).join("stat"));
+        stat.map_or(true, |stat| stat.contains(") Z "))
+    };
+    assert!(is_gone());
+
+    let script = format!("{script}; sleep 1; kill -KILL $PPID");
+    assert_exit(&lock("env", &script).arg(&file).output().unwrap(), 125, "supervisor");
+    wait::until("the end of the child", is_gone);
 }
 
 #[test]

@@ -177,3 +177,35 @@ fn a_job_that_reads_without_a_shell_to_continue_it_does_not_keep_the_lock() {
     shell.step(&format!("($Q lock /a --ttl 900s -- sh -c '{job}' &)\n"), "ready");
     shell.step("touch go; $Q lock /a -- echo next\n", "next");
 }
+
+#[test]
+fn a_job_gets_the_terminal_even_if_its_command_does_not_stop_for_it() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    for wrapper in ["timeout 900", "$Q lock /inner --"] {
+        shell.step(&format!("$Q lock /a -- {wrapper} {READER}\n"), "ready");
+        shell.step("first\n", "got first");
+        shell.step("\x04", "[0]");
+    }
+}
+
+#[test]
+fn a_job_that_stops_its_own_group_is_suspended() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let job = "echo ready; read line; sleep 1; kill -STOP 0; echo continued";
+    shell.step(&format!("$Q lock /a --ttl 100s -- sh -c '{job}'\n"), "ready");
+    shell.step("line\n", "[148]");
+    shell.step("fg >/dev/null\n", "continued\r\n[0]");
+}
+
+#[test]
+fn a_script_gets_the_terminal_back_from_a_job_whose_supervisor_is_killed() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let job = "echo ready; read line; kill -KILL $PPID; sleep 900";
+    std::fs::write(server.path("job"), job).unwrap();
+    shell.step("sh -c '$Q lock /a -- sh job; echo code $?; read line; echo got $line'\n", "ready");
+    shell.step("first\n", "code 125");
+    shell.step("second\n", "got second");
+}

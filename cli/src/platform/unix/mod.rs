@@ -24,6 +24,8 @@ pub(crate) enum JobCommand {
     Supervise(job::Supervise),
     #[command(hide = true)]
     Supervised(job::Exec),
+    #[command(hide = true)]
+    Sentinel,
 }
 
 impl JobCommand {
@@ -33,6 +35,7 @@ impl JobCommand {
             Self::Lead(command) => command.run(cluster)?,
             Self::Supervise(command) => command.run()?,
             Self::Supervised(command) => return Err(command.run()),
+            Self::Sentinel => job::sentinel::run()?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -20,7 +20,7 @@ use rustix::{
         RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
         SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
     },
-    process::Signal,
+    process::{Pid, Signal},
 };
 
 use super::Lease;
@@ -37,6 +37,8 @@ pub(super) enum Message {
     Resume { has_stopped: bool },
     /// From the holder: a process in its group has tried to use the terminal.
     TerminalWanted,
+    /// From the supervisor: the command runs in this process group.
+    Started(Pid),
     /// From the supervisor: no process is left, and the command exited with this status.
     Exited(ExitStatus),
     /// From the supervisor: no process is left, because the lease was about to expire.
@@ -131,6 +133,7 @@ impl Message {
             Self::Suspend => "suspend\n".to_owned(),
             Self::Resume { has_stopped } => format!("resume {has_stopped}\n"),
             Self::TerminalWanted => "terminal\n".to_owned(),
+            Self::Started(group) => format!("started {}\n", group.as_raw_nonzero()),
             Self::Exited(status) => format!("exited {}\n", status.into_raw()),
             Self::Expired => "expired\n".to_owned(),
         }
@@ -146,6 +149,9 @@ impl Message {
             ["suspend"] => Self::Suspend,
             ["resume", has_stopped] => Self::Resume { has_stopped: has_stopped.parse().ok()? },
             ["terminal"] => Self::TerminalWanted,
+            ["started", group] => {
+                Self::Started(Pid::from_raw(group.parse().ok().filter(|id| *id > 1)?)?)
+            }
             ["exited", status] => Self::Exited(ExitStatus::from_raw(status.parse().ok()?)),
             ["expired"] => Self::Expired,
             _ => return None,

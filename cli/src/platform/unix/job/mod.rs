@@ -6,7 +6,7 @@
 //!     the command, and its descendants: a process group that can borrow the terminal
 //! ```
 //!
-//! The supervisor ends the job if the holder is stopped or killed. On Linux, the holder does the
+//! The supervisor ends the job if the holder is stopped or killed. The holder does the
 //! same if the supervisor is. This module is the holder's side.
 
 mod channel;
@@ -15,6 +15,7 @@ mod exec;
 mod lease;
 mod processes;
 mod relay;
+pub(super) mod sentinel;
 mod signals;
 mod supervisor;
 mod suspension;
@@ -36,6 +37,7 @@ use channel::{Channel, Message};
 use descendants::Descendants;
 pub(crate) use exec::Exec;
 pub(crate) use lease::Lease;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 pub(crate) use signals::Signals;
 pub(crate) use supervisor::Supervise;
 use suspension::Suspension;
@@ -54,6 +56,8 @@ pub(crate) struct Job {
     channel: Channel,
     descendants: Option<Descendants>,
     suspension: Suspension,
+    /// The process group of the command, once the supervisor's report has been read.
+    group: Option<Pid>,
     /// Whether the supervisor has reported that no process is left.
     finished: bool,
 }
@@ -77,13 +81,13 @@ impl Job {
         channel.send(Message::Lease(lease))?;
         let mut supervisor = internal_command("supervise")?;
         supervisor.arg(format!("--grace-ms={}", grace.as_millis().min(u64::MAX.into())));
-        supervisor.process_group(0);
+        supervisor.arg("--report-group").process_group(0);
         supervisor.arg("--").args(command).env("QUORATE_TOKEN", token.to_string());
         let sender = channel.sender()?;
         let supervisor = supervisor.stdin(OwnedFd::from(remote)).spawn()?;
         let suspension = signals.suspension.clone();
         suspension.set_job(Some(sender));
-        Ok(Self { supervisor, channel, descendants, suspension, finished: false })
+        Ok(Self { supervisor, channel, descendants, suspension, group: None, finished: false })
     }
 
     /// Passes on renewals of the lease and signals, until all processes of the job have exited.
@@ -113,13 +117,23 @@ impl Job {
     }
 
     fn outcome(&mut self, supervisor: ExitStatus) -> io::Result<Exit> {
-        let exit = match self.channel.receive() {
-            Ok(Some(Message::Exited(status))) => Exit::Exited(status),
-            Ok(Some(Message::Expired)) => Exit::Lost,
+        let exit = match self.receive() {
+            Some(Message::Exited(status)) => Exit::Exited(status),
+            Some(Message::Expired) => Exit::Lost,
             _ => return Err(io::Error::other(format!("its supervisor ended ({supervisor})"))),
         };
         self.finished = true;
         Ok(exit)
+    }
+
+    /// Returns the supervisor's last message, if that has arrived.
+    fn receive(&mut self) -> Option<Message> {
+        loop {
+            match self.channel.receive().ok()?? {
+                Message::Started(group) => self.group = Some(group),
+                last => return Some(last),
+            }
+        }
     }
 }
 
@@ -132,6 +146,14 @@ impl Drop for Job {
             Some(descendants) => descendants.kill(),
             None => {
                 let _ = self.channel.send(Message::Lease(Lease::LOST));
+                // The supervisor may have been stopped or killed.
+                let has_ended = self.receive().is_some();
+                if let Some(group) = self.group.filter(|_| !has_ended) {
+                    let _ = kill_process_group(group, Signal::KILL);
+                }
+                if self.supervisor.try_wait().is_ok_and(|status| status.is_none()) {
+                    let _ = kill_process(Pid::from_child(&self.supervisor), Signal::CONT);
+                }
                 let _ = self.supervisor.wait();
             }
         }

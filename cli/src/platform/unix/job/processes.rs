@@ -5,58 +5,122 @@ use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 use rustix::{
     io::Errno,
     process::{
-        Pid, Signal, WaitOptions, getpgid, kill_process, kill_process_group,
+        Pid, Signal, WaitOptions, WaitStatus, getpgid, kill_process, kill_process_group,
         test_kill_process_group, wait,
     },
 };
 
-use super::{Descendants, terminal::Terminal};
+use super::{
+    Descendants,
+    sentinel::{Sentinel, keyboard_signal},
+    terminal::Terminal,
+};
 
 pub(super) struct Processes {
     /// The id of the command, and of its process group.
     pid: Pid,
     descendants: Option<Descendants>,
-    pub(super) terminal: Option<Terminal>,
+    terminal: Option<Terminal>,
+    /// Runs beside the command if there is a terminal.
+    sentinel: Option<Sentinel>,
     /// The exit status of the command, once it has been reaped.
     status: Option<ExitStatus>,
-    /// The signal that has stopped a child since the supervisor last asked.
-    stopped_by: Option<Signal>,
+    /// The signals from the keyboard that were passed on to the holder, which will report them.
+    echoes: Vec<Signal>,
 }
 
 impl Processes {
     pub(super) fn new(pid: Pid, descendants: Option<Descendants>) -> Self {
-        Self { pid, descendants, terminal: Terminal::of_job(pid), status: None, stopped_by: None }
+        let terminal = Terminal::of_job(pid);
+        let mut processes =
+            Self { pid, descendants, terminal, sentinel: None, status: None, echoes: Vec::new() };
+        processes.keep_sentinel();
+        processes
     }
 
     pub(super) fn is_command_running(&self) -> bool {
         self.status.is_none()
     }
 
-    pub(super) fn take_stop(&mut self) -> Option<Signal> {
-        self.stopped_by.take()
+    /// Returns whether the job has received this signal of the holder from the keyboard.
+    pub(super) fn take_echo(&mut self, signal: Signal) -> bool {
+        let at = self.echoes.iter().position(|echo| *echo == signal);
+        at.map(|at| self.echoes.remove(at)).is_some()
     }
 
-    /// Reaps the children that have exited. Returns the command's status if no process is left.
+    /// Handles the children that have exited or stopped. Returns the command's status if no process
+    /// is left.
     pub(super) fn reap(&mut self) -> Option<ExitStatus> {
-        loop {
+        let mut stops = Vec::new();
+        let has_children = loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
-                // An adopted process may reuse the command's id.
-                Ok(Some((pid, status))) if pid == self.pid && self.status.is_none() => {
-                    if let Some(signal) = status.stopping_signal() {
-                        self.stopped_by = Signal::from_named_raw(signal);
-                        continue;
-                    }
-                    self.status = Some(ExitStatus::from_raw(status.as_raw()));
-                    self.terminal.iter_mut().for_each(Terminal::take_back);
-                }
-                Ok(Some(_)) => {}
-                Err(Errno::CHILD) => break,
-                Ok(None) | Err(_) => return None,
+                Ok(Some((pid, status))) => stops.extend(self.changed(pid, status)),
+                Err(Errno::CHILD) => break false,
+                Ok(None) | Err(_) => break true,
             }
+        };
+        // A program's own SIGSTOP says least about the reason.
+        let stop = stops.into_iter().min_by_key(|signal| *signal == Signal::STOP);
+        let terminal = self.terminal.as_mut().filter(|_| self.status.is_none());
+        if stop.zip(terminal).is_some_and(|(signal, terminal)| terminal.job_stopped(signal)) {
+            self.signal_group(Signal::CONT);
         }
+        self.keep_sentinel();
         // Orphans that this process has not adopted can be found only through their group.
-        let has_orphans = self.descendants.is_none() && test_kill_process_group(self.pid).is_ok();
-        self.status.filter(|_| !has_orphans)
+        let has_orphans =
+            || self.descendants.is_none() && test_kill_process_group(self.pid).is_ok();
+        self.status.filter(|_| !has_children && !has_orphans())
+    }
+
+    /// Returns the signal, if the command or the sentinel has stopped.
+    fn changed(&mut self, pid: Pid, status: WaitStatus) -> Option<Signal> {
+        // An adopted process may reuse the command's id.
+        let is_command = pid == self.pid && self.status.is_none();
+        let is_sentinel = self.sentinel.as_ref().is_some_and(|sentinel| sentinel.pid == pid);
+        if let Some(number) = status.stopping_signal() {
+            return Signal::from_named_raw(number).filter(|_| is_command || is_sentinel);
+        }
+        if is_sentinel {
+            self.sentinel = None;
+            self.interrupt_holder(keyboard_signal(status));
+        } else if is_command {
+            self.status = Some(ExitStatus::from_raw(status.as_raw()));
+            // Ctrl-C may have ended the command.
+            let signal = self.sentinel.take().and_then(Sentinel::finish);
+            self.interrupt_holder(signal);
+            self.terminal.iter_mut().for_each(Terminal::take_back);
+        }
+        None
+    }
+
+    fn interrupt_holder(&mut self, signal: Option<Signal>) {
+        let Some((signal, terminal)) = signal.zip(self.terminal.as_ref()) else { return };
+        self.echoes.extend(terminal.interrupt_holder(signal).then_some(signal));
+    }
+
+    fn keep_sentinel(&mut self) {
+        if self.terminal.is_some() && self.sentinel.is_none() && self.status.is_none() {
+            // Without one, the stops of the command still show.
+            self.sentinel = Sentinel::start(self.pid).ok();
+        }
+    }
+
+    pub(super) fn suspend(&mut self) {
+        self.terminal.iter_mut().for_each(Terminal::holder_suspends);
+        self.signal_group(Signal::TSTP);
+    }
+
+    pub(super) fn resume(&mut self, has_holder_stopped: bool) {
+        let terminal = self.terminal.as_mut();
+        if terminal.is_some_and(|terminal| !terminal.holder_resumes(has_holder_stopped)) {
+            // The kernel sends the same signals to a stopped job that has lost its shell.
+            self.signal_group(Signal::HUP);
+        }
+        self.signal_group(Signal::CONT);
+    }
+
+    pub(super) fn serve_holder_group(&mut self) {
+        self.terminal.iter_mut().for_each(Terminal::serve_holder_group);
     }
 
     pub(super) fn signal_command(&self, signal: Signal) {
@@ -66,39 +130,30 @@ impl Processes {
     }
 
     /// Sends a signal for job control to the command's group, as a terminal would.
-    pub(super) fn signal_group(&self, signal: Signal) {
+    fn signal_group(&self, signal: Signal) {
         if self.status.is_none() {
-            self.outside_of_job(|| {
-                let _ = kill_process_group(self.pid, signal);
-            });
+            let _ = kill_process_group(self.pid, signal);
         }
     }
 
     /// Sends the signals to every process. One that has exited or is not ours is skipped.
-    pub(super) fn signal_all(&self, signals: &[Signal]) {
+    pub(super) fn signal_all(&mut self, signals: &[Signal]) {
+        // It would take them for those of the keyboard.
+        self.sentinel.take().into_iter().for_each(Sentinel::kill);
         let listed = self.descendants.as_ref().map(Descendants::list);
-        self.outside_of_job(|| {
-            // A process that keeps forking is faster than the listing, but cannot escape its group.
-            if signals.contains(&Signal::KILL) {
-                kill_group_of_job(self.pid, listed.as_deref().unwrap_or_default());
-            }
-            for &signal in signals {
-                match &listed {
-                    Some(pids) => pids.iter().for_each(|&pid| {
-                        let _ = kill_process(pid, signal);
-                    }),
-                    None => {
-                        let _ = kill_process_group(self.pid, signal);
-                    }
+        // A process that keeps forking is faster than the listing, but cannot escape its group.
+        if signals.contains(&Signal::KILL) {
+            kill_group_of_job(self.pid, listed.as_deref().unwrap_or_default());
+        }
+        for &signal in signals {
+            match &listed {
+                Some(pids) => pids.iter().for_each(|&pid| {
+                    let _ = kill_process(pid, signal);
+                }),
+                None => {
+                    let _ = kill_process_group(self.pid, signal);
                 }
             }
-        });
-    }
-
-    fn outside_of_job(&self, signal: impl FnOnce()) {
-        match &self.terminal {
-            Some(terminal) => terminal.outside_of_job(signal),
-            None => signal(),
         }
     }
 }

@@ -15,7 +15,6 @@ use super::{
     relay::{BROADCAST_TIME, Decision, Relay},
     signals::{Handlers, is_stop_request},
     suspension,
-    terminal::Terminal,
 };
 use crate::ended::Failure;
 
@@ -27,6 +26,9 @@ pub(crate) struct Supervise {
     /// No effect; a holder of release 0.4 passes it if the program was replaced while it ran
     #[arg(long = "share-group")]
     _share_group: bool,
+    /// Tell the holder the process group of the command
+    #[arg(long)]
+    report_group: bool,
     /// Command to run
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -53,6 +55,10 @@ impl Supervise {
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
         command.process_group(0);
         let pid = Pid::from_child(&command.stdin(stdin).spawn()?);
+        // The holder may be gone. One of release 0.4 would take this for the outcome.
+        if self.report_group {
+            let _ = channel.send(Message::Started(pid));
+        }
         // Close this copy of the job's input, so that a writer notices when the job closes it.
         drop(command);
         // These may have been sent before the command existed.
@@ -63,9 +69,6 @@ impl Supervise {
             withheld: None,
             is_under_systemd: env::var_os("INVOCATION_ID").is_some(),
             processes: Processes::new(pid, descendants),
-            echoes: Vec::new(),
-            had_terminal: false,
-            awaits_terminal: false,
             lease,
             grace: Duration::from_millis(self.grace_ms),
             grace_start: None,
@@ -74,7 +77,6 @@ impl Supervise {
             expired: false,
         };
         let outcome = supervisor.run(&mut channel);
-        // The holder may be gone.
         let _ = channel.send(outcome);
         Ok(())
     }
@@ -87,12 +89,6 @@ struct Supervisor {
     withheld: Option<(Signal, Duration)>,
     is_under_systemd: bool,
     processes: Processes,
-    /// The signals from the keyboard that were passed on to the holder, which will report them.
-    echoes: Vec<Signal>,
-    /// Whether the job has had the terminal since the signals were last taken.
-    had_terminal: bool,
-    /// Whether the job has stopped because it needs the terminal in the background.
-    awaits_terminal: bool,
     lease: Lease,
     grace: Duration,
     /// The time at which the command or the holder exited.
@@ -109,15 +105,11 @@ impl Supervisor {
     /// Returns the message for the holder once no process is left.
     fn run(&mut self, channel: &mut Channel) -> Message {
         loop {
-            // In this order, a Ctrl-C that has ended the command still reaches the holder.
-            let status = self.processes.reap();
-            self.take_signals();
-            if let Some(status) = status {
+            if let Some(status) = self.processes.reap() {
                 return if self.expired { Message::Expired } else { Message::Exited(status) };
             }
             let has_holder = self.receive(channel).is_ok();
             self.relay_signals();
-            self.handle_stop();
             if !has_holder || !self.processes.is_command_running() {
                 self.grace_start.get_or_insert_with(now);
             }
@@ -130,84 +122,24 @@ impl Supervisor {
         while let Some(message) = channel.receive()? {
             match message {
                 Message::Lease(lease) => self.lease = lease,
-                Message::Signal(signal) => {
-                    match self.echoes.iter().position(|own| *own == signal) {
-                        Some(at) => {
-                            self.echoes.remove(at);
-                        }
-                        None => self.relay.holder_received(signal, now()),
-                    }
+                Message::Signal(signal) if self.processes.take_echo(signal) => {
+                    self.interrupted = true
                 }
-                Message::Suspend => {
-                    self.processes.terminal.iter_mut().for_each(Terminal::take_back);
-                    self.processes.signal_group(Signal::TSTP);
-                }
-                Message::Resume { has_stopped } => self.resume(has_stopped),
-                Message::TerminalWanted => self.return_terminal(),
-                Message::Exited(_) | Message::Expired => {}
+                Message::Signal(signal) => self.relay.holder_received(signal, now()),
+                Message::Suspend => self.processes.suspend(),
+                Message::Resume { has_stopped } => self.processes.resume(has_stopped),
+                Message::TerminalWanted => self.processes.serve_holder_group(),
+                Message::Started(_) | Message::Exited(_) | Message::Expired => {}
             }
         }
         Ok(())
     }
 
-    fn take_signals(&mut self) {
-        for signal in self.signals.take() {
-            let terminal = self.processes.terminal.as_ref().filter(|_| self.had_terminal);
-            match terminal.filter(|_| matches!(signal, Signal::INT | Signal::QUIT)) {
-                // The keyboard has reached only the job, but a script or `lead` must end too.
-                Some(terminal) => {
-                    terminal.signal_holder_group(signal);
-                    self.interrupted = true;
-                    self.echoes.push(signal);
-                }
-                None => self.relay.supervisor_received(signal, now()),
-            }
-        }
-        self.had_terminal = self.processes.terminal.as_ref().is_some_and(Terminal::is_lent);
-    }
-
-    /// Gives the terminal to a job that has stopped for it, or stops the holder's group too.
-    fn handle_stop(&mut self) {
-        let stopped_by = self.processes.take_stop();
-        let Some((signal, terminal)) = stopped_by.zip(self.processes.terminal.as_mut()) else {
-            return;
-        };
-        match signal {
-            Signal::TTIN | Signal::TTOU if terminal.lend() => {
-                self.had_terminal = true;
-                self.processes.signal_group(Signal::CONT);
-            }
-            Signal::TTIN | Signal::TTOU => {
-                self.awaits_terminal = true;
-                terminal.signal_holder_group(Signal::TSTP);
-            }
-            Signal::TSTP if terminal.is_lent() => {
-                terminal.take_back();
-                terminal.signal_holder_group(Signal::TSTP);
-            }
-            _ => {}
-        }
-    }
-
-    fn resume(&mut self, has_stopped: bool) {
-        if std::mem::take(&mut self.awaits_terminal) && !has_stopped {
-            // No shell will ever bring the holder to the foreground. The kernel sends the same
-            // signals to a stopped job that has lost its shell.
-            self.processes.signal_group(Signal::HUP);
-        }
-        self.processes.signal_group(Signal::CONT);
-    }
-
-    /// Handles a process of the holder's group that has stopped for the terminal.
-    fn return_terminal(&mut self) {
-        let Some(terminal) = &mut self.processes.terminal else { return };
-        terminal.take_back();
-        let signal = if terminal.is_with_holder() { Signal::CONT } else { Signal::TSTP };
-        terminal.signal_holder_group(signal);
-    }
-
     fn relay_signals(&mut self) {
         let now = now();
+        for signal in self.signals.take() {
+            self.relay.supervisor_received(signal, now);
+        }
         while let Some(decision) = self.relay.decide(now) {
             match decision {
                 Decision::Forward(signal) if is_stop_request(signal) => self.stop(signal),

@@ -1,81 +1,110 @@
 //! The controlling terminal, which the supervisor lends to a job that tries to use it.
 //!
 //! Until then it stays with the holder's process group, where a pager in the same pipeline may need
-//! it. While the job has it, the supervisor is in the job's group, so that it receives Ctrl-C too.
+//! it.
 
-use std::{fs::File, io};
+use std::{fs::File, io, time::Duration};
 
 use rustix::{
     io::Errno,
     process::{
-        Pid, Signal, getpgid, getpgrp, getppid, kill_process_group, setpgid,
-        test_kill_process_group,
+        Pid, Signal, getpgid, getpgrp, getppid, kill_process_group, test_kill_process_group,
     },
     termios::{tcgetpgrp, tcsetpgrp},
 };
+
+use super::lease::now;
 
 /// The supervisor's view of the terminal. The signals for job control must be blocked.
 pub(super) struct Terminal {
     file: File,
     holder: Pid,
     job: Pid,
-    is_lent: bool,
+    /// The time at which the job has got the terminal, while it has it.
+    lent_at: Option<Duration>,
+    suspension: Option<Suspended>,
+}
+
+/// The state of a job that is stopped together with its holder.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Suspended {
+    Plainly,
+    WithTerminal,
+    /// It has tried to use the terminal in the background.
+    ForTerminal,
 }
 
 impl Terminal {
     /// Returns `None` without a controlling terminal. `job` is the group of the command.
     pub(super) fn of_job(job: Pid) -> Option<Self> {
         let holder = getpgid(Some(getppid()?)).ok()?;
-        Some(Self { file: open().ok()?, holder, job, is_lent: false })
+        Some(Self { file: open().ok()?, holder, job, lent_at: None, suspension: None })
     }
 
-    pub(super) fn is_lent(&self) -> bool {
-        self.is_lent
-    }
-
-    /// Returns whether the holder's group is in the foreground.
-    pub(super) fn is_with_holder(&self) -> bool {
-        tcgetpgrp(&self.file) == Ok(self.holder)
-    }
-
-    /// Lends the terminal. Returns `false` if the holder is in the background.
-    pub(super) fn lend(&mut self) -> bool {
-        let may_lend =
-            tcgetpgrp(&self.file).is_ok_and(|owner| [self.holder, self.job].contains(&owner));
-        self.is_lent = may_lend
-            && setpgid(None, Some(self.job)).is_ok()
-            && tcsetpgrp(&self.file, self.job).is_ok();
-        if !self.is_lent {
-            leave_group();
+    /// Handles the stop of a process in the job's group. Returns whether the group must continue.
+    pub(super) fn job_stopped(&mut self, signal: Signal) -> bool {
+        match (signal, self.lent_at) {
+            _ if self.suspension.is_some() => false,
+            (Signal::STOP, Some(at)) if now().saturating_sub(at) < OWN_STOP_DELAY_MAX => true,
+            (Signal::STOP, None) => false,
+            (Signal::STOP | Signal::TSTP, Some(_)) => self.suspend_holder(Suspended::WithTerminal),
+            // A nested `quorate lock` asks with SIGTSTP.
+            _ => self.lend() || self.suspend_holder(Suspended::ForTerminal),
         }
-        self.is_lent
+    }
+
+    /// Passes on a signal that the job's group has received, if the keyboard may have sent it,
+    /// because a script or `lead` must end too. Returns whether it has.
+    pub(super) fn interrupt_holder(&self, signal: Signal) -> bool {
+        self.lent_at.is_some() && kill_process_group(self.holder, signal).is_ok()
+    }
+
+    pub(super) fn holder_suspends(&mut self) {
+        let state =
+            if self.lent_at.is_some() { Suspended::WithTerminal } else { Suspended::Plainly };
+        self.suspension.get_or_insert(state);
+        self.take_back();
+    }
+
+    /// Returns `false` if the job needs the terminal, and no shell will ever provide it.
+    pub(super) fn holder_resumes(&mut self, has_stopped: bool) -> bool {
+        match self.suspension.take() {
+            Some(Suspended::WithTerminal | Suspended::ForTerminal) if self.lend() => true,
+            Some(Suspended::ForTerminal) => has_stopped,
+            _ => true,
+        }
+    }
+
+    /// Handles a process of the holder's group that has stopped for the terminal.
+    pub(super) fn serve_holder_group(&mut self) {
+        self.take_back();
+        let is_in_foreground = tcgetpgrp(&self.file) == Ok(self.holder);
+        let signal = if is_in_foreground { Signal::CONT } else { Signal::TSTP };
+        let _ = kill_process_group(self.holder, signal);
     }
 
     /// Returns the terminal to the holder, unless a shell has taken it meanwhile.
     pub(super) fn take_back(&mut self) {
-        if !std::mem::take(&mut self.is_lent) {
-            return;
-        }
-        if tcgetpgrp(&self.file) == Ok(self.job) {
+        if self.lent_at.take().is_some() && tcgetpgrp(&self.file) == Ok(self.job) {
             let _ = tcsetpgrp(&self.file, self.holder);
         }
-        leave_group();
     }
 
-    /// Calls `signal` while this process is outside the job's group.
-    pub(super) fn outside_of_job(&self, signal: impl FnOnce()) {
-        if !self.is_lent {
-            return signal();
-        }
-        leave_group();
-        signal();
-        // This fails if the group has just ended.
-        let _ = setpgid(None, Some(self.job));
+    /// Returns `false` if the holder is in the background.
+    fn lend(&mut self) -> bool {
+        let may_lend =
+            tcgetpgrp(&self.file).is_ok_and(|owner| [self.holder, self.job].contains(&owner));
+        let is_lent = may_lend && tcsetpgrp(&self.file, self.job).is_ok();
+        self.lent_at = is_lent.then(now);
+        is_lent
     }
 
-    /// Signals the holder, and the pipeline or script that it is a part of.
-    pub(super) fn signal_holder_group(&self, signal: Signal) {
-        let _ = kill_process_group(self.holder, signal);
+    /// Stops the holder's group, so that the shell notices. The job stays stopped.
+    fn suspend_holder(&mut self, state: Suspended) -> bool {
+        self.suspension = Some(state);
+        self.take_back();
+        let _ = kill_process_group(self.holder, Signal::TSTP);
+        false
     }
 }
 
@@ -96,7 +125,6 @@ fn open() -> io::Result<File> {
     File::open("/dev/tty")
 }
 
-fn leave_group() {
-    let left = setpgid(None, None);
-    debug_assert!(left.is_ok(), "only the leader of a session cannot start a group: {left:?}");
-}
+/// The time in which a program such as `su` or `top` turns the signal with which it has asked for
+/// the terminal into a SIGSTOP of its own. That is no request to suspend the job.
+const OWN_STOP_DELAY_MAX: Duration = Duration::from_millis(250);
