@@ -33,10 +33,13 @@ pub struct ConnectionOptions {
     /// The superuser's digest: `super:` followed by the Base64 of the SHA-1 of `super:password`.
     /// Default: none.
     pub super_digest: Option<String>,
-    /// Whether every client may do what ACLs forbid, including `reconfig`. Default: `false`.
+    /// Whether every ZooKeeper client may do what ACLs forbid, such as deleting another client's
+    /// lock, or a `reconfig` if the listener [allows](ListenerOptions::allows_reconfig) that.
+    /// Default: `false`.
     ///
     /// ACLs still apply to reads at and below `/quorate`. Only the superuser may then write there,
-    /// or directly to `/zookeeper/config`. Other kinds of client are not affected.
+    /// set a quota there, or write directly to `/zookeeper/config`. ACLs also stay in force for
+    /// the handles of this crate, including remote ones.
     #[doc(alias = "skipACL")]
     pub skips_acls: bool,
 }
@@ -84,7 +87,7 @@ pub struct ListenerOptions {
     /// one with a wildcard host. Members that are missing here are published by their own
     /// listeners. Default: empty.
     pub servers: BTreeMap<NodeId, ServerAddress>,
-    /// A separate port for TLS clients. Default: none.
+    /// The TLS settings, for a separate port or for the plaintext ones. Default: none.
     #[cfg(feature = "tls-no-provider")]
     pub secure: Option<crate::zookeeper::SecurePort>,
     /// The member's data directory, as reported by the four-letter word `conf`. Default: none.

@@ -21,7 +21,10 @@ pub struct SecurePort {
     /// `ssl.clientAuth=want`. Default: `false`.
     pub takes_anybody: bool,
     /// Whether the plaintext ports accept TLS clients too, like ZooKeeper's
-    /// `client.portUnification`. `addresses` may then be empty. Default: `false`.
+    /// `client.portUnification`. Default: `false`.
+    ///
+    /// `addresses` may then be empty, and [`secure_addrs`](super::Listener::secure_addrs) lists
+    /// only those. A client that chooses plaintext needs no certificate.
     #[doc(alias = "portUnification")]
     pub shares_plain_ports: bool,
     /// The logger for warnings about failed handshakes, an expiring certificate, and renewed files

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
 # zkCli.sh of Debian's package against running servers: cli.sh HOSTS.
 set -euo pipefail
-cli=${ZKCLI:-/usr/share/zookeeper/bin/zkCli.sh}
-said=$("$cli" -server "$1" 2>&1 <<'COMMANDS' || true
+cli=("${ZKCLI:-/usr/share/zookeeper/bin/zkCli.sh}")
+# The script's class path lacks Netty, which TLS needs.
+[ -z "${INTEROP_TLS:-}" ] ||
+    cli=(java -cp "$INTEROP_TLS_JARS" org.apache.zookeeper.ZooKeeperMain -waitforconnection)
+said=$("${cli[@]}" -server "$1" 2>&1 <<'COMMANDS' || true
 create /cli one
 create -s /cli/n- two
 create -e /cli/mine mine

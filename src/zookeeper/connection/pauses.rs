@@ -20,7 +20,8 @@ impl Connection {
     /// Authenticates an additional identity, and reattaches the session with it.
     pub(super) fn identify(&mut self, xid: i32, proof: (&str, &[u8])) {
         let digest = self.options.super_digest.as_deref();
-        let Some(identities) = with_proof(&self.identities, proof, digest) else {
+        let proven = with_proof(&self.identities, proof, digest);
+        let Some(identities) = proven.filter(|proven| self.has_room_for(proven)) else {
             self.identified(xid, ErrorCode::AuthFailed);
             return self.leave();
         };

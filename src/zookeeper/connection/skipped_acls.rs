@@ -18,8 +18,13 @@ impl Connection {
             return self.identities.clone();
         }
         let all = self.identities.as_slice().iter().cloned().chain([Identity::Super]);
-        // A client with the maximum number of identities keeps only those.
-        Identities::new(all).unwrap_or_else(|_| self.identities.clone())
+        Identities::new(all).expect("`has_room_for` has left a place")
+    }
+
+    /// Returns whether the session can have these identities.
+    pub(super) fn has_room_for(&self, proven: &Identities) -> bool {
+        let all = proven.as_slice().iter().cloned().chain([Identity::Super]);
+        !self.options.skips_acls || proven.is_super() || Identities::new(all).is_ok()
     }
 
     /// Returns the identities against which the ACL of `path` is checked.
@@ -42,7 +47,7 @@ impl Connection {
 
 fn concerns_own_znode(request: &Request<'_>) -> bool {
     let changes = |path: &str| {
-        is_own(path) || path == CONFIG || path.strip_prefix(QUOTAS).is_some_and(is_own)
+        is_own(path) || is_within(CONFIG, path) || path.strip_prefix(QUOTAS).is_some_and(is_own)
     };
     match request {
         Request::Create(_, request) => changes(request.path),
@@ -75,7 +80,11 @@ fn concerns_own_znode(request: &Request<'_>) -> bool {
 }
 
 fn is_own(path: &str) -> bool {
-    path.strip_prefix(reserved::ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    is_within(reserved::ROOT, path)
+}
+
+fn is_within(root: &str, path: &str) -> bool {
+    path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 const QUOTAS: &str = "/zookeeper/quota";

@@ -24,6 +24,11 @@ fn set(path: &str) -> Request<'_> {
     Request::SetData(SetDataRequest { path, data: Some(b"new"), version: -1 })
 }
 
+fn open(path: &str) -> Request<'_> {
+    let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
+    Request::SetAcl(SetAclRequest { path, acl, version: -1 })
+}
+
 fn create(path: &str) -> Request<'_> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     Request::Create(OpCode::Create, CreateRequest { path, data: Some(b"count=1"), acl, flags: 0 })
@@ -69,6 +74,9 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
         (Request::GetChildren(WatchedRequest { path: "/quorate/private", watch: false }), NO_AUTH),
         (set("/quorate/private"), NO_AUTH),
         (set("/zookeeper/config"), NO_AUTH),
+        (create("/zookeeper/config/child"), NO_AUTH),
+        (open("/quorate/private"), NO_AUTH),
+        (open("/zookeeper/config"), NO_AUTH),
         (create("/quorate/other"), NO_AUTH),
         (create("/zookeeper/quota/quorate"), NO_AUTH),
         (delete.clone(), NO_AUTH),

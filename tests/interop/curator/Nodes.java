@@ -117,6 +117,10 @@ final class Nodes {
         byte[] proof = "ann:secret".getBytes(UTF_8);
         CuratorFramework ann = it.client(options -> options.authorization("digest", proof));
         ann.create().withACL(ZooDefs.Ids.CREATOR_ALL_ACL).forPath(hers, DATA);
+        // Over TLS, the creator also has the certificate that all clients share.
+        var entries = ann.getACL().forPath(hers);
+        entries.removeIf(entry -> entry.getId().getScheme().equals("x509"));
+        ann.setACL().withACL(entries).forPath(hers);
         it.outage();
         Trial.fails(KeeperException.NoAuthException.class, () -> it.two.getData().forPath(hers));
         Trial.fails(KeeperException.NoAuthException.class,

@@ -16,7 +16,7 @@ use quorate::{
 use slog::Logger;
 
 use super::{
-    CLUSTER, Failure, Options,
+    CLUSTER, Failure, Options, Recorded,
     existing::{self, ZooKeeperData},
     ids::{self, Deployment, StartCause, StoreState},
     listen::{listen, look_up},
@@ -46,10 +46,20 @@ pub(super) enum Start {
     Replacing(Ended),
 }
 
+impl Options {
+    /// Returns whether the server gives up its store for this reason. ZooKeeper's servers keep
+    /// running after their removal, and operators add them again.
+    pub(super) fn rejoins_after(&self, why: &Ended) -> bool {
+        matches!(why, Ended::Removed { .. }) && self.reconfig == Some(true)
+    }
+}
+
 impl Member {
+    /// `recorded` has the addresses that the previous member of this process has last known.
     pub(super) fn start(
         options: &Options,
         start: Start,
+        recorded: &Recorded,
         logger: &Logger,
         stop: &AtomicBool,
     ) -> Result<Self, Failure> {
@@ -81,6 +91,11 @@ impl Member {
         let transport = listen(address.parts(), stop, look_up, bind)?;
         let mut given = options.servers();
         given.entry(options.id()?).or_insert_with(|| address.value.clone());
+        for (&other, address) in recorded {
+            if !given.keys().any(|listed| ids::is_same_server(*listed, other)) {
+                given.insert(other, address.peer.clone());
+            }
+        }
         // An address that is only for listening leads to no other machine.
         let own =
             options.peers.iter().flatten().find(|(other, _)| ids::is_same_server(**other, id));
@@ -129,15 +144,15 @@ fn open_store(
     let unimported = zookeeper.filter(|_| !has_state && store.id == id);
     let deployment = Deployment {
         has_peer_address: options.peer.is_some(),
-        joins: options.join.is_some() || options.is_observer(id) || unimported.is_some(),
+        joins: options.join.is_some()
+            || options.is_observer(id)
+            || unimported.is_some()
+            || store::was_removed(data),
     };
     let (cause, rejection) = match &start {
         Start::AsConfigured => (StartCause::Process, None),
         Start::Joining => (StartCause::ExistingCluster, None),
-        // ZooKeeper's servers keep running after their removal, and operators add them again.
-        Start::Replacing(Ended::Removed { .. }) if options.reconfig == Some(true) => {
-            (StartCause::Removed, None)
-        }
+        Start::Replacing(why) if options.rejoins_after(why) => (StartCause::Removed, None),
         Start::Replacing(why) => (StartCause::Rejected, Some(why)),
     };
     match ids::choose_start(state, cause, deployment) {

@@ -67,7 +67,8 @@ pub(crate) fn run(
     stop: &AtomicBool,
     observe: &mut dyn FnMut(Option<Observation<'_>>),
 ) -> Result<(), Failure> {
-    let mut server = Server { options, stop, observe, logger: log::logger() };
+    let mut server =
+        Server { options, stop, observe, logger: log::logger(), recorded: Recorded::new() };
     let mut next = Some(Start::AsConfigured);
     while let Some(start) = next {
         next = server.run_member(start)?;
@@ -80,6 +81,8 @@ struct Server<'a> {
     stop: &'a AtomicBool,
     observe: &'a mut dyn FnMut(Option<Observation<'_>>),
     logger: Logger,
+    /// The addresses that a member has last known. The options may lack some of them.
+    recorded: Recorded,
 }
 
 impl Server<'_> {
@@ -87,7 +90,7 @@ impl Server<'_> {
     fn run_member(&mut self, start: Start) -> Result<Option<Start>, Failure> {
         let Self { options, stop, ref logger, .. } = *self;
         let served = options.listener(logger)?;
-        let mut member = Member::start(options, start, logger, stop)?;
+        let mut member = Member::start(options, start, &self.recorded, logger, stop)?;
         let client = member.driver.client().clone();
         let mut limits = LimitUpdater::new(client.clone(), options);
         limits.wait_for_first_update();
@@ -105,10 +108,15 @@ impl Server<'_> {
         process::check_file_limit(served.connections_max);
         let next = self.serve(&mut member, &listener, &mut limits);
         (self.observe)(None);
+        self.recorded.extend(listener.servers());
         listener.stop();
+        let has_peers = options.data.as_deref().is_some_and(store::was_removed);
         match member.driver.stop() {
             None => Ok(next),
-            Some(why) if ids::needs_new_id(&why) && options.has_other_servers() => {
+            Some(why)
+                if options.rejoins_after(&why)
+                    || ids::needs_new_id(&why) && (options.has_other_servers() || has_peers) =>
+            {
                 Ok(Some(Start::Replacing(why)))
             }
             Some(why) => Err(waits::stopped(&why, options).into()),

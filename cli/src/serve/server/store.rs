@@ -77,6 +77,12 @@ pub(crate) fn exists(dir: &Path) -> bool {
     entries.any(|entry| entry.file_name().to_str().is_some_and(is_store_file))
 }
 
+/// Returns `true` if the server in `dir` has been removed from a cluster. That shows before the
+/// store is moved, so that no crash leaves an empty directory in which a founder would bootstrap.
+pub(crate) fn was_removed(dir: &Path) -> bool {
+    dir.join(REMOVED).is_dir()
+}
+
 /// Takes the lock that an open store holds.
 pub(crate) fn lock(dir: &Path) -> io::Result<Box<dyn FsFile>> {
     OsFs.lock(&dir.join(LOCK)).map_err(|error| match error.kind() {

@@ -19,7 +19,11 @@ impl Servers {
 
     /// Sends a `reconfig` to server 1, without credentials.
     fn reconfig(&self, joining: &str, leaving: &str) -> String {
-        let mut socket = TcpStream::connect(("127.0.0.1", self.clients[1])).unwrap();
+        self.reconfig_at(1, ReconfigRequest { joining, leaving, members: "", config_id: -1 })
+    }
+
+    fn reconfig_at(&self, n: usize, request: ReconfigRequest<'_>) -> String {
+        let mut socket = TcpStream::connect(("127.0.0.1", self.clients[n])).unwrap();
         let mut call = |packet: &[u8]| {
             let mut length = (packet.len() as u32).to_be_bytes();
             socket.write_all(&[&length[..], packet].concat()).unwrap();
@@ -39,8 +43,7 @@ impl Servers {
         }
         .encode(&mut packet);
         call(&packet);
-        let request =
-            Request::Reconfig(ReconfigRequest { joining, leaving, members: "", config_id: -1 });
+        let request = Request::Reconfig(request);
         packet.clear();
         request.encode(1, &mut packet);
         wait::until_ok("the reconfig", || {
@@ -52,7 +55,7 @@ impl Servers {
                 // NewConfigNoQuorum and ReconfigInProgress.
                 (header, _) if [-13, -14].contains(&header.err) => Err(header.err),
                 (header, _) => {
-                    panic!("{header:?} for {joining:?} and {leaving:?}: {}", self.log(1))
+                    panic!("{header:?} for {request:?}: {}", self.log(n))
                 }
             }
         })
@@ -102,6 +105,9 @@ fn an_observer_is_promoted_by_removing_and_adding_its_number() {
     );
     servers.reconfig(&servers.line(2, "participant"), "");
     servers.wait_for_voters(&[1, 2]);
+    let members = &[1, 2].map(|n| servers.line(n, "participant")).join(",");
+    let all = ReconfigRequest { joining: "", leaving: "", members, config_id: -1 };
+    assert!(servers.reconfig_at(1, all).contains(&format!("{}:0:participant", servers.peers[2])));
 
     // The number still names the server, also while that is down.
     assert!(!servers.reconfig("", "2").contains(&servers.peers[2]));
@@ -120,4 +126,31 @@ fn skip_acl_leaves_the_member_port_closed() {
     let output =
         command.args(["--connect", &servers.peers[1], "members", "add", "2"]).output().unwrap();
     assert!(!output.status.success() && stderr(&output).contains("superuser"), "{output:?}");
+}
+
+#[test]
+fn a_removed_first_server_never_bootstraps_again_and_can_be_added() {
+    let mut servers = first_server();
+    servers.start_with(2, &[ONE, (2, "observer")]);
+    servers.reconfig(&servers.line(2, "participant"), "");
+    servers.wait_for_voters(&[1, 2]);
+    let change =
+        |joining, leaving| ReconfigRequest { joining, leaving, members: "", config_id: -1 };
+    let line = servers.line(1, "participant");
+    servers.reconfig_at(2, change("", "1"));
+    servers.wait_for_log(1, "waiting to be added again");
+    servers.reconfig_at(2, change(&line, ""));
+    servers.wait_for_voters(&[1, 2]);
+
+    // A crash just after the store was moved leaves the directory like this.
+    [1, 2].into_iter().for_each(|n| servers.kill(n));
+    for entry in fs::read_dir(servers.path("1/quorate")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_file() {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    servers.start_with(1, &[ONE]);
+    servers.wait_for_log(1, "quorate members add 1");
+    assert!(!servers.log(1).contains("bootstrapping"));
 }
