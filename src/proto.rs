@@ -1489,6 +1489,9 @@ pub struct IntroductionRecord {
     /// Whether it has lost the tail of its log, and so does not vote.
     #[prost(bool, tag = "21")]
     pub cannot_vote: bool,
+    /// The voter that has permission to stop, or 0.
+    #[prost(uint64, tag = "22")]
+    pub stopping: u64,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -28,8 +28,11 @@ impl Consensus {
     pub(super) fn tick_raft(&mut self) {
         let LateTicks { missed, timer, unconfirmed } = std::mem::take(&mut self.late_ticks);
         // The leader's messages may have been waiting at the late tick. By the next they are taken.
-        if self.follows_leader() && timer == Some(self.raw.raft.election_elapsed) {
-            self.raw.raft.election_elapsed += unconfirmed;
+        let is_silent = self.follows_leader() && timer == Some(self.raw.raft.election_elapsed);
+        let mut unconfirmed = if is_silent { unconfirmed } else { 0 };
+        // A single late tick may be a pause of all machines, from which the leader returns last.
+        if missed > 0 {
+            self.raw.raft.election_elapsed += std::mem::take(&mut unconfirmed);
         }
         self.call("tick", |raw| raw.tick());
         let since_heartbeat = self.raw.raft.heartbeat_elapsed();
@@ -40,7 +43,7 @@ impl Consensus {
             self.call("ping", |raw| raw.ping());
         }
         self.late_ticks.timer = self.follows_leader().then_some(self.raw.raft.election_elapsed);
-        self.late_ticks.unconfirmed = missed;
+        self.late_ticks.unconfirmed = unconfirmed + missed;
     }
 
     fn follows_leader(&self) -> bool {

@@ -50,6 +50,8 @@ pub(super) struct Introduction {
     pub(super) is_serving: bool,
     /// Whether it has lost the tail of its log, and so does not vote.
     pub(super) cannot_vote: bool,
+    /// The voter that has permission to stop.
+    pub(super) stopping: Option<NodeId>,
     pub(super) log_end: LogPosition,
     pub(super) peers: Vec<PeerEntry>,
     /// Asks for proof of a quorum; see [`repair`](super::repair).
@@ -120,6 +122,7 @@ impl Introduction {
             predecessors: predecessors.flat_map(Lineage::as_bytes).copied().collect(),
             serving: self.is_serving,
             cannot_vote: self.cannot_vote,
+            stopping: self.stopping.map_or(0, NodeId::as_u64),
             challenge: self.challenge.unwrap_or(0),
             confirmed: self.confirmed.unwrap_or(0),
         };
@@ -161,6 +164,7 @@ impl Introduction {
             succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect(),
             is_serving: record.serving,
             cannot_vote: record.cannot_vote,
+            stopping: NodeId::new(record.stopping),
             log_end: LogPosition { term: record.last_term, index: record.last_index },
             peers,
             challenge: Some(record.challenge).filter(|challenge| *challenge != 0),
@@ -228,6 +232,7 @@ mod tests {
             succeeded: [lineage(3)].into(),
             is_serving: true,
             cannot_vote: true,
+            stopping: NodeId::new(3),
             log_end: LogPosition { term: 3, index: 9 },
             peers: vec![peer; 3],
             challenge: Some(5),

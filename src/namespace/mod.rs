@@ -343,6 +343,12 @@ impl Namespace {
         self.state.clock_us
     }
 
+    /// Returns the voter that has permission to stop.
+    pub(crate) fn stopping_member(&self) -> Option<crate::id::NodeId> {
+        let holder = self.state.tree.get(crate::op::reserved::STOPPING)?;
+        crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
+    }
+
     /// Returns the release whose rules are active.
     pub(crate) fn release(&self) -> Release {
         self.state.release

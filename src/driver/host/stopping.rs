@@ -19,7 +19,7 @@ impl Host {
     /// Tells the probes whether the disk hangs, and keeps a member that may stop for that reason
     /// from taking part again.
     pub(super) fn follow_permission(&mut self, now: Duration) {
-        self.node.set_withdrawn(self.permission.is_withdrawn(now));
+        self.node.set_withdrawn(self.permission.withdrawal_left(now).is_some());
         self.permission.set_disk_hung(self.node.blocked_for() >= self.request_timeout / 2);
         if let Some(probes) = self.probes.get() {
             self.inbox.take_reports().into_iter().for_each(|report| probes.receive(report));

@@ -73,6 +73,8 @@ struct Report {
     asked_at: Duration,
     /// The voters that have caught up, if the sender leads.
     synced: Option<BTreeSet<NodeId>>,
+    /// The one of them that has permission to stop.
+    stopping: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -214,14 +216,15 @@ impl Probes {
 
     /// Records the report of another voter, if it answers a request of this boot.
     pub(super) fn receive(&self, message: ReportMessage) {
-        let ReportMessage { nonce, asked_at, response: Some((id, synced)), .. } = message else {
+        let ReportMessage { nonce, asked_at, response: Some((id, synced)), stopping, .. } = message
+        else {
             return;
         };
         let mut state = self.shared.state.lock();
         let State { status, reports, .. } = &mut *state;
         let is_newer = reports.get(&id).is_none_or(|known| known.asked_at <= asked_at);
         if nonce == status.incarnation.boot.nonce && is_newer {
-            reports.insert(id, Report { asked_at, synced });
+            reports.insert(id, Report { asked_at, synced, stopping });
             reports.retain(|id, _| status.members.contains_key(id));
         }
     }
@@ -239,9 +242,15 @@ impl Voters for Probes {
         let state = self.shared.state.lock();
         let status = &state.status;
         let report = |id| state.reports.get(&id).filter(|report| report.asked_at >= since);
-        let synced = if status.waiting == Some(Waiting::Disk) {
-            // It does not learn of elections.
-            stopping::voters(status).filter_map(report).find_map(|report| report.synced.as_ref())
+        let staying;
+        let synced = if status.waits_for_disk() {
+            // It does not learn of elections. It cannot ask for the permission either, so it must
+            // not count on the holder.
+            staying = stopping::voters(status).filter_map(report).find_map(|report| {
+                let synced = report.synced.as_ref()?.iter().copied();
+                Some(synced.filter(|id| report.stopping != Some(*id)).collect())
+            });
+            staying.as_ref()
         } else if status.role == Role::Leader {
             (state.observed_at >= since).then_some(&status.synced)
         } else {

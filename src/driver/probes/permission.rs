@@ -109,8 +109,10 @@ impl Permission {
         self.is_disk_hung.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn is_withdrawn(&self, now: Duration) -> bool {
-        as_micros(now) < self.withdrawn_until_us.load(Ordering::SeqCst)
+    /// Returns the time for which the member still takes no part.
+    pub(crate) fn withdrawal_left(&self, now: Duration) -> Option<Duration> {
+        let until = Duration::from_micros(self.withdrawn_until_us.load(Ordering::SeqCst));
+        Some(until.saturating_sub(now)).filter(|left| !left.is_zero())
     }
 }
 
@@ -146,3 +148,22 @@ fn is_holder(data: &[u8], id: NodeId) -> bool {
 /// The znode that names the holder.
 pub(super) static STOPPING: LazyLock<Path> =
     LazyLock::new(|| Path::new(reserved::STOPPING).expect("the constant is a valid path"));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_permission_is_wanted_during_a_request_and_after_a_grant() {
+        let permission = Permission::default();
+        let is_wanted = || permission.state.lock().is_wanted();
+        for is_granted in [false, true] {
+            assert!(!is_wanted());
+            let asking = permission.ask();
+            assert!(is_wanted());
+            asking.set_granted(is_granted);
+            drop(asking);
+            assert_eq!(is_wanted(), is_granted);
+        }
+    }
+}

@@ -6,6 +6,9 @@
 //!           32 8 time of the request in microseconds            all numbers little-endian
 //! response  the same, then   40 8 the sender's id   48 .. from the leader, the synced voters' ids
 //! ```
+//!
+//! The leader repeats the id of a synced voter that has permission to stop at the end. Releases
+//! before 0.5 read the ids as a set.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -27,13 +30,21 @@ pub(in crate::driver) struct ReportMessage {
     pub(super) asked_at: Duration,
     /// The responder's id and, if it leads, the voters that have caught up.
     pub(super) response: Option<(NodeId, Option<BTreeSet<NodeId>>)>,
+    /// The one of those voters that has permission to stop.
+    pub(super) stopping: Option<NodeId>,
 }
 
 impl ReportMessage {
     /// Returns a request to each other voter.
     pub(super) fn requests(node: &Node, status: &Status, now: Duration) -> Vec<Message> {
         let nonce = status.incarnation.boot.nonce;
-        let request = Self { cluster: node.cluster_id(), nonce, asked_at: now, response: None };
+        let request = Self {
+            cluster: node.cluster_id(),
+            nonce,
+            asked_at: now,
+            response: None,
+            stopping: None,
+        };
         let others = voters(status).map(|id| node.address_of(id));
         let others = others.filter(|address| *address != node.address_of(status.id));
         others.map(|address| Message::new(address, request.encode())).collect()
@@ -51,8 +62,10 @@ impl ReportMessage {
         let status = node.status();
         let others = voters(&status).filter(|id| status.synced.contains(id));
         let synced = [status.id].into_iter().chain(others).take(SYNCED_MAX);
-        let synced = (status.role == Role::Leader).then(|| synced.collect());
-        Some(Self { response: Some((status.id, synced)), ..self.clone() }.encode())
+        let synced: Option<BTreeSet<_>> = (status.role == Role::Leader).then(|| synced.collect());
+        let stopping =
+            status.stopping.filter(|id| synced.as_ref().is_some_and(|ids| ids.contains(id)));
+        Some(Self { response: Some((status.id, synced)), stopping, ..self.clone() }.encode())
     }
 
     /// Returns `None` if `message` is anything else, such as a frame for the node.
@@ -69,7 +82,9 @@ impl ReportMessage {
         let response = ids.split_first().map(|(sender, synced)| {
             (*sender, (!synced.is_empty()).then(|| synced.iter().copied().collect()))
         });
-        Some(Self { cluster, nonce, asked_at, response })
+        let last = ids.get(1..).and_then(<[_]>::split_last);
+        let stopping = last.filter(|(last, before)| before.contains(last)).map(|(last, _)| *last);
+        Some(Self { cluster, nonce, asked_at, response, stopping })
     }
 
     fn encode(&self) -> Bytes {
@@ -80,7 +95,11 @@ impl ReportMessage {
         out.put_u64_le(as_micros(self.asked_at));
         if let Some((sender, synced)) = &self.response {
             out.put_u64_le(sender.as_u64());
-            synced.iter().flatten().for_each(|id| out.put_u64_le(id.as_u64()));
+            synced
+                .iter()
+                .flatten()
+                .chain(&self.stopping)
+                .for_each(|id| out.put_u64_le(id.as_u64()));
         }
         let checksum = crc32c::crc32c(&out[8..]);
         out[4..8].copy_from_slice(&checksum.to_le_bytes());
@@ -90,7 +109,7 @@ impl ReportMessage {
 
 const MAGIC: &[u8; 4] = b"QRV1";
 /// The number of ids that fit the smallest size limit. Omitted voters do not count as up.
-const SYNCED_MAX: usize = (FRAME_LIMIT_MIN - 48) / 8;
+const SYNCED_MAX: usize = (FRAME_LIMIT_MIN - 48) / 8 - 1;
 
 #[cfg(test)]
 mod tests {
@@ -100,10 +119,18 @@ mod tests {
     fn messages_survive_encoding_and_damaged_ones_are_ignored() {
         let id = NodeId::new(7).unwrap();
         let most = (1..=SYNCED_MAX as u64).filter_map(NodeId::new).collect();
-        for response in [None, Some((id, None)), Some((id, Some(most)))] {
+        let all = Some((id, Some(most)));
+        for (response, stopping) in
+            [(None, None), (Some((id, None)), None), (all.clone(), None), (all, Some(id))]
+        {
             let asked_at = Duration::from_micros(5);
-            let message =
-                ReportMessage { cluster: ClusterId::named("a"), nonce: 9, asked_at, response };
+            let message = ReportMessage {
+                cluster: ClusterId::named("a"),
+                nonce: 9,
+                asked_at,
+                response,
+                stopping,
+            };
             let encoded = message.encode();
             assert_eq!(ReportMessage::decode(&encoded), Some(message));
             assert!((0..encoded.len()).all(|end| ReportMessage::decode(&encoded[..end]).is_none()));

@@ -78,6 +78,13 @@ impl<V: Voters> StopRequest<V> {
                 return Ok(());
             }
         }
+        if let Some(left) = permission.withdrawal_left(self.client.now()) {
+            return Err(format!(
+                "this member was allowed to stop while its disk hung, and takes no part for {} s \
+                 more: retry",
+                left.as_secs() + 1
+            ));
+        }
         let result = self.obtain(id, permission).await;
         if result.is_err() && self.is_disk_stalled().await {
             return Err(format!("{}; retry", Waiting::Disk));
@@ -116,15 +123,20 @@ impl<V: Voters> StopRequest<V> {
         let own = id.to_string();
         // The writes travel together, and the second fails if the first has not had its effect.
         let _root = self.znodes.create(reserved::ROOT, "", CreateMode::Persistent);
-        let create = self.znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION));
-        match self.in_time(create).await? {
-            Ok(_) => return Ok(()),
-            Err(error) if ReservedZnodes::already_exists(&error) => {}
-            Err(error) => return Err(format!("cannot record the permission to stop: {error}")),
-        }
-        let read = self.znodes.client().get(&STOPPING, Consistency::Linearizable);
-        let (holder, stat) =
-            self.in_time(read).await?.map_err(|error| format!("retry: {error}"))?;
+        let (holder, stat) = loop {
+            let create = self.znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION));
+            match self.in_time(create).await? {
+                Ok(_) => return Ok(()),
+                Err(error) if ReservedZnodes::already_exists(&error) => {}
+                Err(error) => return Err(format!("cannot record the permission to stop: {error}")),
+            }
+            let read = self.znodes.client().get(&STOPPING, Consistency::Linearizable);
+            match self.in_time(read).await? {
+                // The previous holder has just released it.
+                Err(error) if error.is_no_node() => {}
+                found => break found.map_err(|error| format!("retry: {error}"))?,
+            }
+        };
         // A client of a 0.2 member could create a znode there that never expires.
         if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
             let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };

@@ -146,6 +146,7 @@ impl Controller {
             succeeded: node.map(|node| node.succeeded.clone()).unwrap_or_default(),
             is_serving: self.is_serving(),
             cannot_vote: status.is_some_and(rescue::cannot_vote),
+            stopping: status.and_then(|status| status.stopping),
             log_end: log_end.unwrap_or_default(),
             peers: entries.map(entry).collect(),
             challenge: match &self.lifecycle {

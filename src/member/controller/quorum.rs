@@ -10,7 +10,7 @@ use crate::{
     driver::probes::stopping::{Remainder, StopRequest, Voters, voters},
     id::NodeId,
     member::peers::Responder,
-    node::{Role, Status, Waiting},
+    node::{Role, Status},
 };
 
 /// Creates an instance's request to stop. `wake` makes its controller take a turn.
@@ -79,7 +79,7 @@ impl Controller {
     /// Returns the members that have caught up, if the leader has reported them since `since`.
     fn synced(&self, status: &Status, since: Duration) -> Option<BTreeSet<NodeId>> {
         // A member whose disk hangs does not learn of elections.
-        let knows_leader = status.waiting != Some(Waiting::Disk);
+        let knows_leader = !status.waits_for_disk();
         if knows_leader && status.role == Role::Leader {
             return Some(status.synced.clone());
         }
@@ -91,7 +91,9 @@ impl Controller {
         };
         let leader = report.id?;
         let synced = report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id);
-        Some(synced.chain([leader]).collect())
+        // Such a member cannot ask for the permission, so it must not count on the holder.
+        let stays = |id: &NodeId| knows_leader || report.stopping != Some(*id);
+        Some(synced.chain([leader]).filter(stays).collect())
     }
 
     /// Returns whether a probe since `since` has missed the member, and no address leads to it.

@@ -118,6 +118,8 @@ pub struct Status {
     pub(crate) awaits_promotion: bool,
     /// The applicants whose servers have been removed.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
+    /// The voter that has permission to stop, according to the local tree.
+    pub(crate) stopping: Option<NodeId>,
     /// Whether this is an empty founder whose peers have a cluster that it has not founded.
     pub(crate) is_late_founder: bool,
     /// Ids that are equal modulo this number belong to one server.
@@ -125,6 +127,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns whether the member pauses for its disk, and so learns nothing from the others.
+    #[cfg(feature = "driver")]
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        matches!(self.waiting, Some(Waiting::Disk | Waiting::DiskFull))
+    }
+
     /// Returns the number of the server on which `member` runs, such as the
     /// [`leader`](Self::leader). Without [self-healing](crate::driver::HostBuilder::self_healing),
     /// that is the id itself.
@@ -498,6 +506,7 @@ impl Node {
             promotable: self.promotable(),
             awaits_promotion: self.awaits_promotion(),
             removed_applicants: self.removed_applicants(),
+            stopping: self.namespace.stopping_member(),
             is_late_founder: self.is_late_founder(),
             id_modulus: self.config.id_modulus,
         }

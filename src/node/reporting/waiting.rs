@@ -134,7 +134,8 @@ impl Waiting {
             ),
             Self::Disk => f.write_str(
                 "a disk write has taken longer than an election timeout: check the disk and the \
-                 limit of open files; this member resumes automatically when the write completes",
+                 limit of open files; this member resumes automatically when the write completes, \
+                 or a minute after it was allowed to stop",
             ),
             Self::DiskFull => f.write_str(
                 "the disk is full and the log cannot grow: free space; this member pauses until \

@@ -173,6 +173,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         promotable: BTreeSet::new(),
         awaits_promotion: false,
         removed_applicants: BTreeSet::new(),
+        stopping: None,
         is_late_founder: false,
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,

@@ -22,6 +22,8 @@ pub(in crate::node) struct Clock {
     /// The time up to which leases have been charged. A host keeps it within one tick of the
     /// arrival of any input.
     pub(in crate::node) counted_until: Duration,
+    /// Whether the last gap between two readings was too long for a slow turn.
+    pub(in crate::node) has_paused: bool,
 }
 
 impl Clock {
@@ -66,11 +68,19 @@ impl Node {
     pub(in crate::node) fn count_time(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.clock.counted_until);
         self.clock.counted_until += passed;
+        let is_pause = passed > self.config.turn_time_max();
+        // One pause after another is a very slow loop, on which leases must still expire.
+        let is_isolated_pause = is_pause && !self.clock.has_paused;
+        // A late turn reads the clock twice.
+        if passed >= self.config.tick_interval / 2 {
+            self.clock.has_paused = is_pause;
+        }
         // The owner of a bare node does not say when its input has arrived.
-        let counts_all = self.mistakes.is_hosted
-            && passed <= self.config.turn_time_max()
-            && !Mutant::CountsOneTick.active();
-        let counted = if counts_all { passed } else { passed.min(self.config.tick_interval) };
+        let counts_all =
+            self.mistakes.is_hosted && !is_isolated_pause && !Mutant::CountsOneTick.active();
+        let counted_max =
+            if counts_all { self.config.turn_time_max() } else { self.config.tick_interval };
+        let counted = passed.min(counted_max);
         if let Some(leadership) = &mut self.leadership {
             leadership.elapse(as_micros(counted), &self.config);
         }

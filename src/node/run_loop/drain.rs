@@ -160,10 +160,12 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the time for which one write has blocked the node.
+    /// Returns the time for which one write has blocked the node. A withdrawal alone does not
+    /// count.
     #[cfg(feature = "driver")]
     pub(crate) fn blocked_for(&self) -> std::time::Duration {
-        self.disk.blocked_for()
+        let is_writing = self.disk.writes_out() > 0;
+        if is_writing { self.disk.blocked_for() } else { std::time::Duration::ZERO }
     }
 
     /// Sets whether the node stays blocked, whatever its disk does.

@@ -54,6 +54,33 @@ fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
 }
 
 #[test]
+fn a_voter_whose_disk_hangs_does_not_count_on_one_that_may_stop() {
+    for holder in [0, 1] {
+        let mut world = World::ready();
+        let roles = world.roles();
+        world.may_stop(roles[holder]).unwrap();
+        world.server(roles[2]).is_disk_hung = true;
+        for _ in 0..2 {
+            world.may_stop(roles[2]).unwrap_err();
+        }
+    }
+}
+
+#[test]
+fn asking_again_does_not_keep_a_voter_out_whose_disk_has_recovered() {
+    let mut world = World::ready();
+    let [_, hung, _] = world.roles();
+    world.server(hung).is_disk_hung = true;
+    world.may_stop(hung).unwrap_err();
+    world.may_stop(hung).unwrap();
+    world.server(hung).is_disk_hung = false;
+    world.run_for(45 * SECOND);
+    assert!(world.may_stop(hung).unwrap_err().contains("takes no part for"));
+    world.run_for(20 * SECOND);
+    world.status(hung).check_ready().unwrap();
+}
+
+#[test]
 fn a_voter_whose_disk_hangs_may_not_stop_without_a_quorum() {
     let mut world = World::ready();
     let [_, hung, down] = world.roles();

@@ -43,6 +43,37 @@ fn a_lease_ends_after_its_ttl_however_slow_the_loops_are() {
 }
 
 #[test]
+fn a_lease_ends_even_if_every_turn_is_as_long_as_a_pause() {
+    let mut world = World::ready();
+    let [leader, follower, _] = world.roles();
+    let live = world.finish(world.client(follower).open_session(30 * SECOND)).unwrap();
+    let asked_at = world.now();
+    let key = world.finish(world.client(follower).open_session(20 * SECOND)).unwrap().leave();
+    slow_down(&mut world, SECOND + SECOND / 20);
+    let lease = key.session.lease();
+    let lifetime =
+        world.until(|world| world.servers[&leader].host.node().view().lease(lease).is_none());
+    assert!(world.now() >= asked_at + 20 * SECOND && lifetime <= 35 * SECOND, "{lifetime:?}");
+    assert!(live.over().is_none());
+}
+
+#[test]
+fn a_pause_of_all_processes_deposes_no_leader_that_resumes_last() {
+    for pause_ms in [700, 950, 1_500] {
+        for phase in 0..4 {
+            let mut world = World::ready();
+            let [leader, ..] = world.roles();
+            world.run_for(SECOND + phase * SECOND / 40);
+            let term = world.status(leader).term;
+            world.micros.fetch_add(pause_ms * 1_000, SeqCst);
+            world.server(leader).busy_until = world.now() + SECOND / 5;
+            world.run_for(3 * SECOND);
+            assert_eq!(world.status(leader).term, term, "{pause_ms} ms, {phase}");
+        }
+    }
+}
+
+#[test]
 fn a_slow_leader_keeps_its_fast_followers() {
     let mut world = World::ready();
     let [leader, ..] = world.roles();
@@ -87,11 +118,12 @@ fn a_pause_of_all_processes_expires_no_session() {
     }
 }
 
-/// A store whose next commit takes 900 ms, at whose end a request arrives.
+/// A store whose next commit takes `commit_us`, at whose end a request arrives.
 #[derive(Clone)]
 struct Blocking {
     store: MemoryStore,
     micros: Arc<AtomicU64>,
+    commit_us: u64,
     request: Arc<Mutex<Option<Job>>>,
 }
 
@@ -102,7 +134,7 @@ impl Store for Blocking {
 
     fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
         if let Some(request) = self.request.lock().unwrap().take() {
-            self.micros.fetch_add(900_000, SeqCst);
+            self.micros.fetch_add(self.commit_us, SeqCst);
             request();
         }
         self.store.commit(batch)
@@ -111,11 +143,19 @@ impl Store for Blocking {
 
 #[test]
 fn a_ttl_does_not_include_the_commit_that_preceded_its_request() {
+    for commit_ms in [100, 200, 300, 400, 900] {
+        let lifetime = lifetime_after_a_commit_of(commit_ms * 1_000);
+        assert!((5 * SECOND..6 * SECOND).contains(&lifetime), "{commit_ms} ms: {lifetime:?}");
+    }
+}
+
+/// Returns the time for which a znode with a TTL of 5 s exists.
+fn lifetime_after_a_commit_of(commit_us: u64) -> Duration {
     let world = World::default();
     let [id, ..] = numbers();
     let config = Config::founding(ClusterId::named("alone"), id, [id]).found_at_once(true);
     let micros = Arc::clone(&world.micros);
-    let store = Blocking { store: MemoryStore::new(), micros, request: Arc::default() };
+    let store = Blocking { store: MemoryStore::new(), micros, commit_us, request: Arc::default() };
     let builder = Host::builder(config.build().unwrap()).simulated(world.clock(), world.entropy());
     let mut host = builder.open(store.clone()).unwrap();
     let client = host.client();
@@ -142,6 +182,5 @@ fn a_ttl_does_not_include_the_commit_that_preceded_its_request() {
     }));
     run_until(&exists);
     run_until(&|host| !exists(host));
-    let lifetime = world.now() - Duration::from_micros(asked_at.load(SeqCst));
-    assert!((5 * SECOND..6 * SECOND).contains(&lifetime), "{lifetime:?}");
+    world.now() - Duration::from_micros(asked_at.load(SeqCst))
 }

@@ -1,7 +1,7 @@
 //! Workers: their routes, their options, and the hint of a closed connection.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
@@ -35,6 +35,17 @@ fn a_server_names_its_workers_and_forgets_their_routes() {
     assert!(Arc::strong_count(&world.routes) > 1);
     world.workers.clear();
     world.until(|world| Arc::strong_count(&world.routes) == 1);
+}
+
+#[test]
+fn a_server_replies_through_the_latest_connection_of_a_worker() {
+    let mut world = World::ready();
+    let worker = world.start_worker("worker");
+    world.finish(worker.set(&Path::root(), "old", None)).unwrap();
+    world.reconnections.fetch_add(1, SeqCst);
+    let start = world.now();
+    world.finish(worker.set(&Path::root(), "new", None)).unwrap();
+    assert!(world.now() - start <= SECOND / 4, "{:?}", world.now() - start);
 }
 
 struct Messages(Arc<Mutex<String>>);

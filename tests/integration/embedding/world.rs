@@ -35,6 +35,8 @@ pub(super) struct World {
     pub(super) drops_above: Option<usize>,
     /// Each reply callback that a server still has holds a clone.
     pub(super) routes: Arc<()>,
+    /// The number of times that the workers have reconnected. Earlier callbacks lead nowhere.
+    pub(super) reconnections: Arc<AtomicU64>,
 }
 
 pub(super) struct Server {
@@ -188,9 +190,13 @@ impl World {
             for (to, bytes) in turn(worker) {
                 let Some(server) = self.servers.get(&to) else { continue };
                 let back = (worker.inbox(), Arc::clone(&self.routes));
+                let reconnections = Arc::clone(&self.reconnections);
+                let connection = reconnections.load(SeqCst);
                 let reply = move |bytes| {
                     let (inbox, _route) = &back;
-                    inbox.deliver(to, bytes);
+                    if reconnections.load(SeqCst) == connection {
+                        inbox.deliver(to, bytes);
+                    }
                 };
                 server.host.inbox().deliver_from_worker(name, Identities::none(), bytes, reply);
             }

@@ -51,3 +51,18 @@ impl StaleIds {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_frames_of_one_boot_do_not_make_those_of_another_stale() {
+        let from = NodeId::new(1).unwrap();
+        let mut stale = StaleIds::default();
+        stale.note(from, (9 << 32) + 5, 0);
+        (1..=2 * RETAINED_TICKS).for_each(|tick| stale.tick(tick));
+        assert!(stale.contains(from, (9 << 32) + 4));
+        assert!(!stale.contains(from, (9 << 32) + 5) && !stale.contains(from, (3 << 32) + 4));
+    }
+}
