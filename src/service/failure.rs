@@ -171,6 +171,8 @@ impl fmt::Display for JobFailure {
         }
         write!(f, " {cause} (failure {failures}")?;
         if !delay.is_zero() {
+            // After a timeout, it is the rest of a lease.
+            let delay = Duration::new(delay.as_secs(), delay.subsec_millis() * 1_000_000);
             write!(f, "; it restarts in {delay:?}")?;
         }
         f.write_str(")")

@@ -221,7 +221,12 @@ impl Writer {
             let owners = paths?.owners;
             check_range("number of partitions", count, COUNT_MAX)?;
             let change = |old: Option<Bytes>| {
-                let current = parse_count(&owners, &old.unwrap_or_default())?.value;
+                let old = old.ok_or_else(|| Error::Conflict {
+                    path: owners.clone(),
+                    found: "nothing".into(),
+                    expected: "the partitions of a running `partitions` call".into(),
+                })?;
+                let current = parse_count(&owners, &old)?.value;
                 if count < current {
                     let allowed = format!("at least the current {current}");
                     return Err(Error::invalid("number of partitions", count, allowed));

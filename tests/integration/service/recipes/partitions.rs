@@ -66,6 +66,8 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
         expect(&mut sim, [0, 6, 6], 4);
         assert!(by_a() >= 10);
 
+        let missing = sim.wait(b.grow_partitions("/unused", 16)).unwrap_err();
+        assert!(missing.to_string().contains("holds nothing"), "{missing}");
         sim.wait(b.grow_partitions("/ingest", 16)).unwrap();
         expect(&mut sim, [0, 8, 8], 4);
         assert!(matches!(
