@@ -79,7 +79,9 @@ impl Scenario {
             _ if mutant.source() == "flow-control" => return Self::Offender,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
-            Mutant::ReadyWhileBehind => Setup::Progress,
+            Mutant::ReadyWhileBehind | Mutant::CountsOneTick | Mutant::SkipsLateHeartbeat => {
+                Setup::Progress
+            }
             Mutant::AbandonsReadRound => Setup::Harsh,
             Mutant::SplitsVotes | Mutant::DialsOneByOne | Mutant::PaceStaysLow => {
                 Setup::HarshAndCalm
