@@ -195,7 +195,9 @@ impl Offense {
             }
             Self::RetryLoop => {
                 crowd.connect(4).await?;
-                crowd.set_data(FOLLOWED, &[1; 500_000], 8).await
+                // At 10 Mbit/s, one round takes 7 s. A write that times out closes its connection.
+                crowd.set_data(FOLLOWED, &[1; 500_000], 4).await?;
+                crowd.set_data(FOLLOWED, &[1; 500_000], 4).await
             }
             Self::Flood => {
                 crowd.connect(40).await?;

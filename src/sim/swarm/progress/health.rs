@@ -144,9 +144,12 @@ impl Health {
         let Some(leader) = self.leader.map(|at| cluster.machines[at].id) else {
             return false;
         };
+        // The link may have failed since the leader has heard of that term.
+        let has_heard =
+            cluster.node(leader).is_some_and(|node| node.basic_status().term > self.term);
         cluster.machines.iter().zip(&self.timelines).any(|(machine, timeline)| {
             let term = machine.node().map(|node| node.basic_status().term);
-            let is_heard = cluster.network.passes((machine.id, leader));
+            let is_heard = has_heard || cluster.network.passes((machine.id, leader));
             timeline.caught_up > cluster.now()
                 && machine.id != leader
                 && is_heard
