@@ -271,6 +271,12 @@ impl Link {
                 let Some(secret) = drawn else { return };
                 ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
             }
+            // It would pass a close that waits, which then had an outdated epoch.
+            Operation::Request(Request::Attach { session, .. })
+                if self.sessions.get(&session).is_some_and(|own| own.closed_by.is_some()) =>
+            {
+                return;
+            }
             Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
                 return self.take_up(number, session, secret, epoch);
             }

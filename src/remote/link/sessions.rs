@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Link, keep_alives::KeptLease};
+use super::{Link, keep_alives::KeptLease, requests::Operation};
 use crate::{
     id::{LeaseId, Secret, SessionId},
     mutant::Mutant,
@@ -227,6 +227,19 @@ impl Link {
             self.emit(Output::WatchEnded { watch: WatchId(watch), cause: WatchEnd::Detached });
         }
         self.emit(Output::Detached { session, epoch: its.reported_epoch(), cause });
+        if its.closed_by.is_some() {
+            self.send_attaches_of(session);
+        }
+    }
+
+    /// Sends the requests to attach `session` that have waited for its close.
+    fn send_attaches_of(&mut self, session: SessionId) {
+        let attaches = self.pending.iter().filter(|(_, pending)| {
+            matches!(pending.what, Operation::Request(Request::Attach { session: own, .. }) if own == session)
+        });
+        for number in attaches.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.send_request(number);
+        }
     }
 
     /// Forgets a session without closing it, so that it can be attached elsewhere.

@@ -414,6 +414,22 @@ fn a_close_that_takes_the_number_of_a_refused_write_is_awaited_under_it() {
     assert_eq!(link.acked_max(session), 0);
 }
 
+#[test]
+fn an_attach_does_not_pass_the_close_of_its_session() {
+    let mut link = link();
+    let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
+    let seq = |seq| Seq { session, epoch: 1, seq, acked: 0 };
+    let txn = Op::Get { path: path("/a") }.into();
+    let write = link.submit(Request::SessionTxn { seq: seq(1), txn }).unwrap();
+    link.submit(Request::CloseSession { seq: seq(2) }).unwrap();
+    let secret = Secret::from_bytes([1; 16]);
+    let attach = Request::Attach { session, secret, epoch: 2, identities: Identities::none() };
+    let attach = link.submit(attach).unwrap();
+    assert_eq!(sent(&mut link), [write]);
+    tell(&mut link, 0, ServerPayload::Detached { session, epoch: 1, cause: Detach::Closed });
+    assert_eq!(sent(&mut link), [attach]);
+}
+
 /// Rule 4 of docs/design/remote.md.
 #[test]
 fn a_delayed_response_does_not_extend_a_lease() {
