@@ -102,6 +102,12 @@ impl Watches {
         self.streams.get(name).is_some_and(|stream| stream.last >= zxid)
     }
 
+    /// Returns the number of known transactions that the watch has yet to deliver.
+    pub(in crate::sim) fn backlog(&self, name: &str) -> usize {
+        let last = self.streams.get(name).map_or(Zxid::ZERO, |stream| stream.last);
+        self.known.keys().rev().take_while(|zxid| **zxid > last).count()
+    }
+
     /// Returns the number of progress notifications of all watches.
     pub fn marks(&self) -> u64 {
         self.marks

@@ -5,10 +5,11 @@ use std::{cell::RefCell, time::Duration};
 use super::{
     limits::small,
     progress::{Bounds, Progress},
-    records::Records,
+    records::{Records, watch_of},
     responsiveness,
     services::Workload,
     single_faults, slow_turns, stops,
+    worker::CREDIT,
 };
 use crate::{
     client::{Completion, Error, Written},
@@ -162,6 +163,15 @@ impl Recovery<'_> {
         })
     }
 
+    /// Returns the round trips in which a remote watch with little credit delivers its backlog.
+    fn credit_trips(&self, cluster: &Cluster) -> u32 {
+        let records = self.records.borrow();
+        let backlogs =
+            self.live(cluster).into_iter().map(|node| records.watches.backlog(&watch_of(node)));
+        let backlog = backlogs.max().filter(|_| records.marks).unwrap_or(0);
+        u32::try_from(backlog).unwrap_or(u32::MAX) / CREDIT
+    }
+
     /// Waits until every request has a response, and every watch has caught up.
     fn settle(&self, cluster: &mut Cluster) -> Result<(), Violation> {
         let awaited = |cluster: &Cluster| {
@@ -171,7 +181,7 @@ impl Recovery<'_> {
             core.or_else(|| live.into_iter().find_map(|node| self.services.unsettled(node)))
         };
         // The contenders of a lock are served one after another.
-        let limit = ANSWER_MAX + self.bounds.sum(0, 100, 100);
+        let limit = ANSWER_MAX + self.bounds.sum(0, 100 + self.credit_trips(cluster), 100);
         let settled = cluster.run_until(limit, |cluster| awaited(cluster).is_none().then_some(()));
         match awaited(cluster) {
             Some(what) if settled.as_ref().is_err_and(|found| found.check == "progress") => {

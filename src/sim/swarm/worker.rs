@@ -467,7 +467,7 @@ const RESOURCES: [Resource; 2] = [
 pub(super) const REGISTERS: u64 = 5;
 const IN_FLIGHT_MAX: usize = 6;
 /// The credit of a watch that requests progress notifications.
-const CREDIT: u32 = 8;
+pub(super) const CREDIT: u32 = 8;
 /// A credit that no burst of events uses up, so that no response may overtake the watch.
 const AMPLE: u32 = 1 << 16;
 const MARK_TICKS: u32 = 4;
