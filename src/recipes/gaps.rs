@@ -1,7 +1,7 @@
 //! Detection of contenders that a copy of a queue has missed.
 //!
-//! An ACL can hide the event of a creation. Every child takes the next number of its parent, so that
-//! shows as a gap, and the queue must be listed again.
+//! An ACL can hide the event of a creation. Every child takes the next number of its parent, so
+//! that shows as a gap, and the queue must be listed again.
 
 /// The numbers of the children that a watch has reported.
 #[derive(Debug, Default)]

@@ -203,3 +203,24 @@ fn a_shared_port_takes_both_kinds_of_client_and_no_bad_certificate() {
     let _ = expired.write_all(&[0; 8]);
     assert!(is_closed(&mut expired));
 }
+
+#[test]
+fn records_that_the_peer_does_not_read_are_bounded() {
+    let certificates = Certificates::sample(&Authority::new(), &["localhost"], "a", 2040);
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = dial_secure(port.local_addr().unwrap(), &certificates);
+    let (mut socket, _) = port.accept().unwrap();
+    let mut session = certificates.accept(false).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| client.conn.complete_io(&mut client.sock).unwrap());
+        session.complete_io(&mut socket).unwrap();
+    });
+    socket.set_nonblocking(true).unwrap();
+    let mut stream = crate::net::Stream::new(mio::net::TcpStream::from_std(socket));
+    stream.secure(session);
+    let part = [7; 16 << 10];
+    // This is 64 MiB, far more than the buffers of a socket.
+    let writes = (0..1_024).map(|_| stream.write_records([&part[..]; 4].into_iter()));
+    assert!(writes.filter_map(Result::ok).sum::<usize>() < 48 << 20);
+    assert!(stream.has_unsent() && !stream.is_writable());
+}
