@@ -120,7 +120,7 @@ fn ctrl_c_reaches_the_job_once_and_ends_lead_whoever_has_the_terminal() {
             r#"trap "echo interrupted; n=1" INT; echo started; {first}; echo ready
             until test -n "$n"; do sleep 0.1; done; sleep 1; echo over"#
         );
-        shell.step(&format!("$Q lead /a -- sh -c '{job}'\n"), "started");
+        shell.step(&format!("$Q lead /a -- sh -c '{job}' 2>log\n"), "started");
         shell.step(if first == "true" { "" } else { "line\n" }, "ready");
         let output = shell.step(CTRL_C, "[0]");
         assert!(output.matches("interrupted").count() == 1 && output.contains("over"), "{output}");
@@ -149,7 +149,7 @@ fn ctrl_z_stops_the_job_and_fg_continues_it_whoever_has_the_terminal() {
     shell.step("\x04", "[0]");
 
     let job = "echo $$ > pid; echo ready; exec sleep 100";
-    shell.step(&format!("$Q lock /a --ttl 100s -- sh -c '{job}'\n"), "ready");
+    shell.step(&format!("$Q lock /a --ttl 100s -- sh -c '{job}' 2>log\n"), "ready");
     shell.step(CTRL_Z, "[148]");
     let pid = crate::wait_for(&server.folder.path().join("pid"));
     let is_stopped =
@@ -183,7 +183,8 @@ fn a_job_gets_the_terminal_even_if_its_command_does_not_stop_for_it() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
     for wrapper in ["timeout 900", "$Q lock /inner --"] {
-        shell.step(&format!("$Q lock /a -- {wrapper} {READER}\n"), "ready");
+        // With the redirection, the job gets the terminal only when it asks.
+        shell.step(&format!("$Q lock /a -- {wrapper} {READER} 2>log\n"), "ready");
         shell.step("first\n", "got first");
         shell.step("\x04", "[0]");
     }
@@ -208,4 +209,13 @@ fn a_script_gets_the_terminal_back_from_a_job_whose_supervisor_is_killed() {
     shell.step("sh -c '$Q lock /a -- sh job; echo code $?; read line; echo got $line'\n", "ready");
     shell.step("first\n", "code 125");
     shell.step("second\n", "got second");
+}
+
+#[test]
+fn a_simple_command_has_the_terminal_without_asking() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    let job = r#"trap "" TTIN; echo ready; sleep 1; read line; echo got $line"#;
+    shell.step(&format!("$Q lock /a -- sh -c '{job}'\n"), "ready");
+    shell.step("first\n", "got first");
 }

@@ -30,11 +30,15 @@ pub(super) struct Processes {
 }
 
 impl Processes {
-    pub(super) fn new(pid: Pid, descendants: Option<Descendants>) -> Self {
+    /// `is_interactive` is whether all standard streams of the command are terminals.
+    pub(super) fn new(pid: Pid, descendants: Option<Descendants>, is_interactive: bool) -> Self {
         let terminal = Terminal::of_job(pid);
         let mut processes =
             Self { pid, descendants, terminal, sentinel: None, status: None, echoes: Vec::new() };
         processes.keep_sentinel();
+        if is_interactive {
+            processes.terminal.iter_mut().for_each(Terminal::lend_if_unshared);
+        }
         processes
     }
 

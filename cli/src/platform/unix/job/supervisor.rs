@@ -2,7 +2,12 @@
 //! the holder exits.
 
 use std::{
-    env, ffi::OsString, io, os::unix::process::CommandExt as _, process, thread, time::Duration,
+    env,
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    os::unix::process::CommandExt as _,
+    process, thread,
+    time::Duration,
 };
 
 use clap::Args;
@@ -50,6 +55,8 @@ impl Supervise {
             Some(Message::Lease(lease)) if !lease.must_terminate() => lease,
             _ => return channel.send(Message::Expired),
         };
+        let is_interactive =
+            stdin.is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
         let descendants = Descendants::track();
         let mut command = internal_command("supervised")?;
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
@@ -68,7 +75,7 @@ impl Supervise {
             relay: Relay::default(),
             withheld: None,
             is_under_systemd: env::var_os("INVOCATION_ID").is_some(),
-            processes: Processes::new(pid, descendants),
+            processes: Processes::new(pid, descendants, is_interactive),
             lease,
             grace: Duration::from_millis(self.grace_ms),
             grace_start: None,

@@ -41,6 +41,14 @@ impl Terminal {
         Some(Self { file: open().ok()?, holder, job, lent_at: None, suspension: None })
     }
 
+    /// Lends the terminal at once if the holder leads its group, as a shell's simple command does.
+    /// Some programs fail instead of stopping when they find themselves in the background.
+    pub(super) fn lend_if_unshared(&mut self) {
+        if getppid() == Some(self.holder) {
+            self.lend();
+        }
+    }
+
     /// Handles the stop of a process in the job's group. Returns whether the group must continue.
     pub(super) fn job_stopped(&mut self, signal: Signal) -> bool {
         match (signal, self.lent_at) {
