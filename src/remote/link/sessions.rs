@@ -234,8 +234,9 @@ impl Link {
 
     /// Sends the requests to attach `session` that have waited for its close.
     fn send_attaches_of(&mut self, session: SessionId) {
-        let attaches = self.pending.iter().filter(|(_, pending)| {
-            matches!(pending.what, Operation::Request(Request::Attach { session: own, .. }) if own == session)
+        let attaches = self.pending.iter().filter(|(_, pending)| match pending.what {
+            Operation::Request(Request::Attach { session: own, .. }) => own == session,
+            _ => false,
         });
         for number in attaches.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.send_request(number);
