@@ -18,7 +18,7 @@
 pub(crate) mod contender;
 mod election;
 #[cfg(feature = "driver")]
-pub(crate) mod gaps;
+pub(crate) mod follower;
 pub(crate) mod layout;
 mod listing;
 mod lock;

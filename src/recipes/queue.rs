@@ -2,19 +2,17 @@
 //! queues").
 //!
 //! Without it, each contender lists the whole queue when it joins and when its predecessor leaves.
-//!
-//! The copy must never miss a contender, so it is listed again after a [gap](super::gaps).
 
 use std::{collections::VecDeque, mem};
 
 use crate::{
     id::Zxid,
     mutant::Mutant,
-    op::{Event, EventKind, Filter},
+    op::{Event, Filter},
     path::Path,
     recipes::{
         Action, Failure, Input,
-        gaps::GapDetector,
+        follower::{Change, PageRequest, QueueFollower},
         layout::{is_curator_writer, is_reader, sequence},
         listing::Position,
     },
@@ -22,20 +20,14 @@ use crate::{
 
 #[derive(Debug)]
 pub(crate) struct SharedQueue {
-    path: Path,
+    follower: QueueFollower,
     phase: Phase,
     /// Sorted by number.
     entries: VecDeque<Entry>,
     /// The entries that are not readers.
     exclusive: VecDeque<Entry>,
-    /// The zxid of the newest event or listing. Each entry has all its live predecessors in
-    /// `entries` if it was created at or before this.
-    zxid: Zxid,
-    /// The zxid of the first page of the last listing.
-    listed_at: Zxid,
-    /// The zxid of its last page.
+    /// The zxid of the last page of the latest listing.
     listed_until: Zxid,
-    gaps: GapDetector,
     /// The events that have arrived during the listing.
     backlog: Vec<Event>,
     is_watching: bool,
@@ -44,8 +36,7 @@ pub(crate) struct SharedQueue {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    FirstPage,
-    LaterPage,
+    Listing,
     Current,
     Failed,
 }
@@ -60,14 +51,11 @@ impl SharedQueue {
     /// Starts to load the queue at `path` from a tree that has applied `at_least`.
     pub(crate) fn new(path: Path, at_least: Zxid) -> Self {
         let mut queue = Self {
-            path,
-            phase: Phase::FirstPage,
+            follower: QueueFollower::new(path),
+            phase: Phase::Listing,
             entries: VecDeque::new(),
             exclusive: VecDeque::new(),
-            zxid: Zxid::ZERO,
-            listed_at: Zxid::ZERO,
             listed_until: Zxid::ZERO,
-            gaps: GapDetector::default(),
             backlog: Vec::new(),
             is_watching: false,
             actions: VecDeque::new(),
@@ -90,7 +78,7 @@ impl SharedQueue {
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.path
+        self.follower.parent()
     }
 
     /// Returns whether the listing or the watch has failed. The copy is then useless.
@@ -100,7 +88,7 @@ impl SharedQueue {
 
     /// Returns the zxid that the copy has reached, unless it is loading or has failed.
     pub(crate) fn zxid(&self) -> Option<Zxid> {
-        (self.phase == Phase::Current).then_some(self.zxid)
+        (self.phase == Phase::Current).then_some(self.follower.complete_to())
     }
 
     /// Returns the position of a contender that was created at or before [`zxid`](Self::zxid).
@@ -122,9 +110,15 @@ impl SharedQueue {
     }
 
     fn load(&mut self, at_least: Zxid) {
-        self.phase = Phase::FirstPage;
+        self.phase = Phase::Listing;
         self.entries.clear();
-        self.actions.push_back(Action::List { path: self.path.clone(), after: None, at_least });
+        let page = self.follower.start_listing(at_least);
+        self.request(page);
+    }
+
+    fn request(&mut self, page: PageRequest) {
+        let PageRequest { after, at_least } = page;
+        self.actions.push_back(Action::List { path: self.path().clone(), after, at_least });
     }
 
     fn listed(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
@@ -132,19 +126,14 @@ impl SharedQueue {
             self.phase = Phase::Failed;
             return;
         };
-        if mem::replace(&mut self.phase, Phase::LaterPage) == Phase::FirstPage {
-            self.zxid = zxid;
-            self.listed_at = zxid;
-        }
         if !mem::replace(&mut self.is_watching, true) {
-            let filter = Filter::Children(self.path.clone());
+            let filter = Filter::Children(self.path().clone());
             self.actions.push_back(Action::Watch { filter, from: zxid });
         }
-        let after = names.last().filter(|_| has_more).cloned();
+        let resume = names.last().filter(|_| has_more).cloned();
         self.entries.extend(names.into_iter().filter_map(Entry::new));
-        if after.is_some() {
-            self.actions.push_back(Action::List { path: self.path.clone(), after, at_least: zxid });
-            return;
+        if let Some(page) = self.follower.listed(zxid, resume) {
+            return self.request(page);
         }
         self.entries.make_contiguous().sort_unstable();
         let exclusive = self.entries.iter().filter(|entry| !is_reader(&entry.name));
@@ -161,31 +150,21 @@ impl SharedQueue {
         if self.phase != Phase::Current {
             return self.backlog.push(event);
         }
-        if event.path == self.path {
-            // The numbers start again if the lock's znode is created again.
-            self.phase = Phase::Failed;
-            return;
-        }
-        let entry = Entry::new(event.path.name().to_owned());
-        let number = entry.as_ref().map(|entry| entry.number);
-        let has_gap = event.kind == EventKind::Created && self.gaps.created(number);
-        if has_gap && event.zxid > self.listed_at {
-            return self.load(event.zxid);
-        }
-        match (event.kind, entry) {
-            (EventKind::Created, Some(entry)) => {
+        match (self.follower.follow(&event), Entry::new(event.path.name().to_owned())) {
+            (Change::Parent, _) => self.phase = Phase::Failed,
+            (Change::JoinedAfterGap, _) => self.load(event.zxid),
+            (Change::Joined, Some(entry)) => {
                 if !is_reader(&entry.name) {
                     entry.clone().insert_into(&mut self.exclusive);
                 }
                 entry.insert_into(&mut self.entries);
             }
-            (EventKind::Deleted, Some(entry)) => {
+            (Change::Left, Some(entry)) => {
                 entry.remove_from(&mut self.exclusive);
                 entry.remove_from(&mut self.entries);
             }
             _ => {}
         }
-        self.zxid = self.zxid.max(event.zxid);
     }
 }
 

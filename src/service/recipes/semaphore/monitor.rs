@@ -5,9 +5,8 @@
 //! in the queue, the task only waits for a [`Milestone`], so that a release does not reach every
 //! client.
 //!
-//! The copy may contain znodes that are gone, but must never miss a place that is ahead of a
-//! waiter. An ACL can hide a creation, which shows as a gap in the sequence numbers and causes a
-//! new listing. A missed permit is harmless, because the waiter's transaction counts them again.
+//! A [`QueueFollower`] ensures that the copy misses no place that is ahead of a waiter. A missed
+//! permit is harmless, because the waiter's transaction counts them again.
 
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -22,9 +21,9 @@ use super::{
 use crate::{
     client::{Client, Completion, Error, Watcher, ownership::Ownership},
     id::Zxid,
-    op::{Children, Event, EventKind, Filter, List, Stat},
+    op::{Children, Event, Filter, List, Stat},
     path::Path,
-    recipes::gaps::GapDetector,
+    recipes::follower::{Change, PageRequest, QueueFollower},
     request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
     service::{
         RETRY_DELAY,
@@ -62,8 +61,8 @@ struct Replica {
     /// The data of the semaphore's znode, and the zxid at which it was read.
     stored: Bytes,
     stored_at: Zxid,
-    /// By [`Part`], the zxid of the first page of the listing.
-    listed_at: [Zxid; 2],
+    /// The zxid of the first page of the places.
+    listed_at: Zxid,
     /// The zxid up to which no place is missing.
     complete_to: Zxid,
     /// The number of places that had been deleted at the time of the listing.
@@ -165,8 +164,8 @@ struct Task {
 /// The progress of the watches.
 struct Cursor {
     zxid: Zxid,
-    /// For the children of the mutex.
-    gaps: GapDetector,
+    places: QueueFollower,
+    permits: QueueFollower,
 }
 
 impl Task {
@@ -196,7 +195,11 @@ impl Task {
     /// Returns `true` after waiting for a milestone instead.
     async fn follow(&self) -> Result<bool, Error> {
         let path = &self.znodes.definition.path;
-        let mut cursor = Cursor { zxid: Zxid::ZERO, gaps: GapDetector::default() };
+        let mut cursor = Cursor {
+            zxid: Zxid::ZERO,
+            places: QueueFollower::new(self.znodes.mutex.clone()),
+            permits: QueueFollower::new(self.znodes.permits.clone()),
+        };
         let mut watchers = Vec::new();
         let outside = Some(&self.znodes.mutex).filter(|mutex| !path.contains(mutex));
         for root in [path].into_iter().chain(outside) {
@@ -206,7 +209,7 @@ impl Task {
             watchers.push(watcher);
         }
         while !self.client.is_stopped() {
-            let replica = self.load(cursor.zxid).await?;
+            let replica = self.load(&mut cursor).await?;
             let doubt = Latch::new();
             self.publish(|state| {
                 state.replica = Some(replica);
@@ -241,7 +244,7 @@ impl Task {
         let (place, position) = replica.queue.milestone(&first)?;
         let milestone = Milestone {
             place: self.znodes.mutex.join(&place.name).ok()?,
-            listed_at: replica.listed_at[Part::Mutex as usize],
+            listed_at: replica.listed_at,
             stored_at: replica.stored_at,
             departures: replica.departures + position,
         };
@@ -271,18 +274,20 @@ impl Task {
         Ok(())
     }
 
-    /// Reads the semaphore from a tree that has applied `at_least`.
-    async fn load(&self, at_least: Zxid) -> Result<Replica, Error> {
-        let Znodes { definition, mutex, permits } = &self.znodes;
+    /// Reads the semaphore from a tree that is no older than the watches.
+    async fn load(&self, cursor: &mut Cursor) -> Result<Replica, Error> {
+        let Znodes { definition, permits, .. } = &self.znodes;
+        let at_least = cursor.zxid;
         let persistent = List::of(permits.clone()).only(Children::Persistent).limit(1);
         let persistent = self.client.list(persistent, Consistency::AtLeast(at_least));
         // In this order, a place that becomes a permit meanwhile is counted twice, not missed. The
         // limit is read last, so that no waiter sees one that is older than its place.
         let mut keys = Vec::new();
-        let (mutex_at, departures) = self.list(Part::Mutex, mutex, at_least, &mut keys).await?;
-        let (permits_at, _) = self.list(Part::Permits, permits, mutex_at, &mut keys).await?;
+        let departures = self.list(Part::Mutex, &mut cursor.places, at_least, &mut keys).await?;
+        let listed_at = cursor.places.listed_at();
+        self.list(Part::Permits, &mut cursor.permits, listed_at, &mut keys).await?;
         let (stored_at, outcome) =
-            self.read(ReadOp::Get(definition.path.clone()), permits_at).await?;
+            self.read(ReadOp::Get(definition.path.clone()), cursor.permits.listed_at()).await?;
         let stored = match outcome {
             Some(ReadOutcome::Node { data, .. }) => data,
             _ => Bytes::new(),
@@ -295,34 +300,31 @@ impl Task {
         let mut queue = Queue::new(capacity(limit));
         keys.into_iter().for_each(|key| queue.insert(key));
         queue.settle(|_| {});
-        let listed_at = [permits_at, mutex_at];
-        Ok(Replica { queue, stored, stored_at, listed_at, complete_to: mutex_at, departures })
+        Ok(Replica { queue, stored, stored_at, listed_at, complete_to: listed_at, departures })
     }
 
-    /// Adds the children of `parent` to `keys`, and returns the zxid of the first page, with the
-    /// [departures] until then.
+    /// Adds the children of one part to `keys`, and returns the [departures] until the first page.
     async fn list(
         &self,
         part: Part,
-        parent: &Path,
+        follower: &mut QueueFollower,
         at_least: Zxid,
         keys: &mut Vec<Key>,
-    ) -> Result<(Zxid, u64), Error> {
-        let mut first_page_at = None;
+    ) -> Result<u64, Error> {
         let mut first_departures = None;
-        let mut after = None;
-        loop {
-            let list = ReadOp::List(List { after, ..List::of(parent.clone()) });
-            let (zxid, outcome) = self.read(list, first_page_at.unwrap_or(at_least)).await?;
-            let listed_at = *first_page_at.get_or_insert(zxid);
-            let Some(ReadOutcome::Listed(page)) = outcome else { return Ok((listed_at, 0)) };
-            let departures = *first_departures.get_or_insert(departures(&page.stat));
-            keys.extend(page.children.iter().filter_map(|child| Key::new(part, &child.name)));
-            if page.resume.is_none() {
-                return Ok((listed_at, departures));
+        let mut request = Some(follower.start_listing(at_least));
+        while let Some(PageRequest { after, at_least }) = request {
+            let list = ReadOp::List(List { after, ..List::of(follower.parent().clone()) });
+            let (zxid, outcome) = self.read(list, at_least).await?;
+            let mut resume = None;
+            if let Some(ReadOutcome::Listed(page)) = outcome {
+                first_departures.get_or_insert(departures(&page.stat));
+                keys.extend(page.children.iter().filter_map(|child| Key::new(part, &child.name)));
+                resume = page.resume;
             }
-            after = page.resume;
+            request = follower.listed(zxid, resume);
         }
+        Ok(first_departures.unwrap_or(0))
     }
 
     /// Returns the result of a read, or `None` for a missing znode, with a zxid that it reflects.
@@ -376,33 +378,26 @@ impl Replica {
         cursor: &mut Cursor,
         mut on_new_place: impl FnMut(&Key),
     ) -> bool {
-        if event.path == znodes.mutex {
-            // The numbers start again if the mutex is created again.
-            cursor.gaps = GapDetector::default();
-        }
-        let part = match event.path.parent_str() {
-            Some(parent) if parent == znodes.mutex.as_str() => Part::Mutex,
-            Some(parent) if parent == znodes.permits.as_str() => Part::Permits,
-            _ => return event.path != znodes.definition.path || event.zxid <= self.stored_at,
+        let (part, change) = match cursor.places.follow(event) {
+            Change::Unrelated => (Part::Permits, cursor.permits.follow(event)),
+            change => (Part::Mutex, change),
         };
-        let key = Key::new(part, event.path.name());
-        let is_new_place = part == Part::Mutex && event.kind == EventKind::Created;
-        let has_gap = is_new_place && cursor.gaps.created(key.as_ref().and_then(|key| key.number));
-        if event.zxid <= self.listed_at[part as usize] {
-            return true;
-        }
-        match (event.kind, key) {
-            (EventKind::Created, Some(key)) => {
+        self.complete_to = cursor.places.complete_to();
+        match (change, Key::new(part, event.path.name())) {
+            (Change::Parent | Change::Unrelated, _) => {
+                return event.path != znodes.definition.path || event.zxid <= self.stored_at;
+            }
+            (Change::JoinedAfterGap, _) if part == Part::Mutex => return false,
+            (Change::Joined | Change::JoinedAfterGap, Some(key)) => {
                 if part == Part::Mutex {
-                    self.complete_to = event.zxid;
                     on_new_place(&key);
                 }
                 self.queue.insert(key);
             }
-            (EventKind::Deleted, Some(key)) => self.queue.remove(&key),
+            (Change::Left, Some(key)) => self.queue.remove(&key),
             _ => {}
         }
-        !has_gap
+        true
     }
 }
 
