@@ -1,8 +1,11 @@
 //! Liveness, readiness and pre-stop probes.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
 };
 
 use crossbeam_channel::Sender;
@@ -10,7 +13,6 @@ use parking_lot::Mutex;
 
 use super::{
     Member,
-    background::Background,
     controller::{Controller, stop_request},
     runtime::Signal,
 };
@@ -18,7 +20,7 @@ use crate::{
     client::Client,
     driver::{
         Health, Unhealthy,
-        probes::{Permission, RESPONSE_TIMEOUT, stopping},
+        probes::{Permission, RESPONSE_TIMEOUT, shared_check::SharedCheck, stopping},
     },
     id::NodeId,
     mutant::Mutant,
@@ -58,7 +60,7 @@ impl Member {
     /// ```
     pub async fn health_async(&self) -> Health {
         let prober = self.prober();
-        self.probes.health.run(move || prober.health()).await
+        run_on_thread(&self.probes.health, move || prober.health()).await
     }
 
     /// Checks that the cluster keeps its quorum without this instance. For a pre-stop probe.
@@ -76,7 +78,9 @@ impl Member {
     ///
     /// Returns the reason why the instance should not stop yet. Retry later.
     pub fn may_stop(&self) -> Result<(), String> {
-        self.prober().may_stop()
+        let decision =
+            self.probes.may_stop.run(|reporter| reporter.report(self.prober().may_stop()));
+        self.client.block_on(decision).expect(NO_PANIC)
     }
 
     /// Checks as [`may_stop`](Self::may_stop) does, without blocking the caller.
@@ -89,7 +93,7 @@ impl Member {
     /// Returns the reason why the instance should not stop yet. Retry later.
     pub async fn may_stop_async(&self) -> Result<(), String> {
         let prober = self.prober();
-        self.probes.may_stop.run(move || prober.may_stop()).await
+        run_on_thread(&self.probes.may_stop, move || prober.may_stop()).await
     }
 
     fn prober(&self) -> Prober {
@@ -108,8 +112,8 @@ impl Member {
 pub(super) struct Probes {
     pub(super) permission: Arc<Permission>,
     has_been_ready: AtomicBool,
-    health: Background<Health>,
-    may_stop: Background<Result<(), String>>,
+    health: SharedCheck<Health>,
+    may_stop: SharedCheck<Result<(), String>>,
 }
 
 impl Probes {
@@ -176,6 +180,24 @@ impl Prober {
     }
 }
 
+/// Runs a blocking probe for an async caller.
+///
+/// The probe needs a thread: timers run on the node's thread, whose hang it has to report.
+async fn run_on_thread<T: Clone + Send + Sync + 'static>(
+    check: &SharedCheck<T>,
+    probe: impl FnOnce() -> T + Clone + Send + 'static,
+) -> T {
+    let result = check.run(|reporter| {
+        let work = move || reporter.report(probe());
+        let builder = thread::Builder::new().name("quorate-probe".to_owned());
+        if builder.spawn(work.clone()).is_err() {
+            // Blocking is better than reporting a failure that the member does not have.
+            work();
+        }
+    });
+    result.await.expect(NO_PANIC)
+}
+
 /// Applies the node's rule, and adds what only the instance knows: the addresses of the members,
 /// whether the connection to the leader is open at this moment, and whether it replaces a voter.
 pub(crate) fn readiness(
@@ -191,3 +213,5 @@ pub(crate) fn readiness(
     }
     Ok(())
 }
+
+const NO_PANIC: &str = "a probe does not panic";

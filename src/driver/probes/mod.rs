@@ -4,12 +4,13 @@ mod health;
 mod permission;
 mod reports;
 pub(crate) mod reserved;
+pub(crate) mod shared_check;
 pub(crate) mod stopping;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,14 +20,17 @@ pub(crate) use self::health::RESPONSE_TIMEOUT;
 pub use self::health::{Health, Unhealthy};
 pub(crate) use self::permission::Permission;
 pub(super) use self::reports::ReportMessage;
-use self::stopping::{Remainder, StopRequest, Voters};
+use self::{
+    shared_check::SharedCheck,
+    stopping::{Remainder, StopRequest, Voters},
+};
 use crate::{
     client::Client,
     driver::{Transport, numbered},
     id::NodeId,
     node::{Node, Role, Status, Waiting},
     request::listed,
-    task::{Clock, Notify},
+    task::Clock,
 };
 
 /// The liveness, readiness and pre-stop probes of a host. See
@@ -50,6 +54,7 @@ struct Shared {
     /// The longest time between two turns of a host that is alive.
     silence_max: Duration,
     permission: Arc<Permission>,
+    request_to_stop: SharedCheck<Result<(), String>>,
     state: Mutex<State>,
 }
 
@@ -64,8 +69,6 @@ struct State {
     wants_reports: bool,
     /// The latest report of each voter.
     reports: BTreeMap<NodeId, Report>,
-    /// The latest request to stop, which concurrent callers share.
-    request: Option<Arc<Decision>>,
 }
 
 #[derive(Debug)]
@@ -76,15 +79,6 @@ struct Report {
     /// The one of them that has permission to stop.
     stopping: Option<NodeId>,
 }
-
-#[derive(Debug, Default)]
-struct Decision {
-    result: OnceLock<Result<(), String>>,
-    made: Notify,
-}
-
-/// A guard that decides a request whose task is dropped with the host.
-struct Undecided(Arc<Decision>);
 
 impl Probes {
     /// Returns the liveness and readiness of the member, as of its last turn. Never blocks.
@@ -141,31 +135,27 @@ impl Probes {
     ///
     /// Returns the reason why the member should not stop yet. Retry later.
     pub async fn may_stop_async(&self) -> Result<(), String> {
-        let Some(decision) = self.request_to_stop()? else { return Ok(()) };
-        decision.made.wait_for(|| decision.result.get().cloned()).await
+        if !self.needs_permission()? {
+            return Ok(());
+        }
+        let decision = self.shared.request_to_stop.run(|reporter| {
+            let request = StopRequest::new(&self.client, self.clone());
+            let address = self.shared.address;
+            let permission = Arc::clone(&self.shared.permission);
+            self.client
+                .spawn(async move { reporter.report(request.run(address, &permission).await) });
+        });
+        // The task is dropped with the host.
+        decision.await.unwrap_or_else(|| Err("the member has stopped".to_owned()))
     }
 
-    /// Starts a request unless one is in progress. Returns `None` if this member needs none.
-    fn request_to_stop(&self) -> Result<Option<Arc<Decision>>, String> {
-        let mut state = self.shared.state.lock();
+    fn needs_permission(&self) -> Result<bool, String> {
+        let state = self.shared.state.lock();
         self.shared.check_alive(&state).map_err(|why| why.to_string())?;
         // A self-healing server may be promoted at any moment.
         let is_own = |id: &NodeId| numbered::server(*id) == self.shared.address.as_u64();
         let will_vote = self.shared.is_numbered && state.status.configured.iter().any(is_own);
-        if !will_vote && !stopping::voters(&state.status).any(|id| id == state.status.id) {
-            return Ok(None);
-        }
-        if let Some(open) = state.request.as_ref().filter(|open| open.result.get().is_none()) {
-            return Ok(Some(Arc::clone(open)));
-        }
-        let decision = Arc::clone(state.request.insert(Arc::default()));
-        drop(state);
-        let request = StopRequest::new(&self.client, self.clone());
-        let undecided = Undecided(Arc::clone(&decision));
-        let address = self.shared.address;
-        let permission = Arc::clone(&self.shared.permission);
-        self.client.spawn(async move { undecided.decide(request.run(address, &permission).await) });
-        Ok(Some(decision))
+        Ok(will_vote || stopping::voters(&state.status).any(|id| id == state.status.id))
     }
 }
 
@@ -188,10 +178,17 @@ impl Probes {
             stopped: None,
             wants_reports: false,
             reports: BTreeMap::new(),
-            request: None,
         });
         let silence_max = turn_interval_max + RESPONSE_TIMEOUT;
-        let shared = Shared { address, is_numbered, clock, silence_max, permission, state };
+        let shared = Shared {
+            address,
+            is_numbered,
+            clock,
+            silence_max,
+            permission,
+            request_to_stop: SharedCheck::default(),
+            state,
+        };
         Self { client, shared: Arc::new(shared) }
     }
 
@@ -321,20 +318,6 @@ impl Shared {
     fn name(&self, ids: &[NodeId]) -> String {
         let number = |id: &NodeId| NodeId::new(numbered::server(*id)).filter(|_| self.is_numbered);
         listed(&ids.iter().map(|id| number(id).unwrap_or(*id)).collect::<BTreeSet<_>>())
-    }
-}
-
-impl Undecided {
-    fn decide(&self, result: Result<(), String>) {
-        if self.0.result.set(result).is_ok() {
-            self.0.made.notify_all();
-        }
-    }
-}
-
-impl Drop for Undecided {
-    fn drop(&mut self) {
-        self.decide(Err("the member has stopped".to_owned()));
     }
 }
 

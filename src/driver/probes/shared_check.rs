@@ -1,0 +1,97 @@
+//! A check whose result all concurrent callers share.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+use crate::task::Notify;
+
+/// The latest run of a check. At most one is in progress.
+#[derive(Debug)]
+pub(crate) struct SharedCheck<T>(Mutex<Option<Arc<Run<T>>>>);
+
+/// The means to end a run. If all clones are dropped first, the run ends without a result.
+#[derive(Clone)]
+pub(crate) struct Reporter<T>(Arc<Unfinished<T>>);
+
+#[derive(Debug)]
+struct Run<T> {
+    result: OnceLock<Option<T>>,
+    finished: Notify,
+}
+
+struct Unfinished<T>(Arc<Run<T>>);
+
+impl<T: Clone> SharedCheck<T> {
+    /// Calls `start` unless a run is in progress, and returns the result of the run.
+    ///
+    /// `start` is called before this returns, and may block. Dropping the future does not end
+    /// the run.
+    pub(crate) fn run<F: FnOnce(Reporter<T>)>(
+        &self,
+        start: F,
+    ) -> impl Future<Output = Option<T>> + use<T, F> {
+        let mut latest = self.0.lock();
+        let in_progress = latest.clone().filter(|run| run.result.get().is_none());
+        let run = in_progress.unwrap_or_else(move || {
+            let run = Arc::new(Run { result: OnceLock::new(), finished: Notify::default() });
+            *latest = Some(Arc::clone(&run));
+            drop(latest);
+            start(Reporter(Arc::new(Unfinished(Arc::clone(&run)))));
+            run
+        });
+        async move { run.finished.wait_for(|| run.result.get().cloned()).await }
+    }
+}
+
+impl<T> Default for SharedCheck<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T> Reporter<T> {
+    pub(crate) fn report(self, result: T) {
+        self.0.finish(Some(result));
+    }
+}
+
+impl<T> Unfinished<T> {
+    fn finish(&self, result: Option<T>) {
+        if self.0.result.set(result).is_ok() {
+            self.0.finished.notify_all();
+        }
+    }
+}
+
+impl<T> Drop for Unfinished<T> {
+    fn drop(&mut self) {
+        self.finish(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn callers_share_a_run_until_it_has_ended() {
+        let check = SharedCheck::default();
+        let mut reporter = None;
+        let first = check.run(|new| reporter = Some(new));
+        drop(first);
+        let second = check.run(|_| panic!("a run is in progress"));
+        reporter.unwrap().report(1);
+        assert_eq!(check.run(|new| new.report(2)).now_or_never(), Some(Some(2)));
+        assert_eq!(second.now_or_never(), Some(Some(1)));
+    }
+
+    #[test]
+    fn an_abandoned_run_has_no_result_and_does_not_block_the_next() {
+        let check = SharedCheck::default();
+        assert_eq!(check.run(drop).now_or_never(), Some(None));
+        assert_eq!(check.run(|new| new.report(1)).now_or_never(), Some(Some(1)));
+    }
+}
