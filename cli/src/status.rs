@@ -64,7 +64,11 @@ impl Status {
             return print::say(&print::json(&line));
         }
         let leader = match status.leader {
-            Some(leader) => format!("member {leader}, in term {}", status.term),
+            Some(leader) => {
+                let place = statuses.address(leader).map(|address| format!(", at {address}"));
+                let place = print::line(&place.unwrap_or_default());
+                format!("member {leader}, in term {}{place}", status.term)
+            }
             None => "none is known".to_owned(),
         };
         let lineage = match predecessors.first() {
