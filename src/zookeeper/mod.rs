@@ -12,9 +12,8 @@
 //!   decoded fails with MarshallingError.
 //! - Over TLS, each packet ends a record.
 //! - The response to `sasl` has no token, as from a ZooKeeper server without SASL, and a listener
-//!   logs a warning. ZooKeeper's
-//!   mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made obsolete, and whose server
-//!   side no maintained library implements.
+//!   logs a warning. ZooKeeper's mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made
+//!   obsolete, and whose server side no maintained library implements.
 //! - Children are sorted bytewise, `whoAmI` lists identities in the order of authentication, and an
 //!   `ip` entry of an ACL is returned in its shortest form.
 //! - Deleting `/zookeeper`, `/zookeeper/config` or `/zookeeper/quota` fails with BadArguments.
@@ -29,6 +28,16 @@
 //!   [`Op::SetQuota`](crate::Op::SetQuota), but only if a ZooKeeper client writes them. A quota
 //!   that is set through quorate's own handles has no such znodes. A write that reduces usage is
 //!   never rejected.
+//!
+//! # Resumed sessions
+//!
+//! A session's previous connection is closed once its server learns of the move, and a client that
+//! is still running then takes the session back. A test that ends a session by closing it from a
+//! second client must therefore repeat that until the session is reported as expired.
+//!
+//! As with ZooKeeper, a delayed handshake can resume a session after its client has moved on to
+//! another server. That costs a reconnect. A server discards the writes behind such a handshake
+//! only if it sees the connection end before the session is resumed.
 //!
 //! # Membership
 //!
