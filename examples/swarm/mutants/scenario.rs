@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::{
     mutant::Mutant,
     sim::{
-        FaultKind, Faults, Plan, Violation, run_deployment, run_instances, run_numbered,
+        Cluster, FaultKind, Faults, Plan, Violation, run_deployment, run_instances, run_numbered,
         swarm::{MachineKind, Swarm, run_offender},
     },
 };
@@ -22,6 +22,8 @@ pub(super) enum Scenario {
     },
     /// The swarm on each kind of machine. Each must detect the mutant.
     EveryMachine,
+    /// A slow leader without clients. In the swarm, their writes take the place of heartbeats.
+    IdleLeader,
     Instances,
     Numbered,
     Deployments,
@@ -63,6 +65,7 @@ impl Scenario {
         let setup = match mutant {
             Mutant::ServerVotesTwice => return Self::Numbered,
             Mutant::HeldPastLease => return Self::EveryMachine,
+            Mutant::SkipsLateHeartbeat => return Self::IdleLeader,
             Mutant::HalfMayStop => Setup::EvenVoters,
             Mutant::VoteBeforeSync => Setup::PowerLosses,
             Mutant::TransferNotResumed => Setup::LostChunks,
@@ -79,9 +82,7 @@ impl Scenario {
             _ if mutant.source() == "flow-control" => return Self::Offender,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
-            Mutant::ReadyWhileBehind | Mutant::CountsOneTick | Mutant::SkipsLateHeartbeat => {
-                Setup::Progress
-            }
+            Mutant::ReadyWhileBehind | Mutant::CountsOneTick => Setup::Progress,
             Mutant::AbandonsReadRound => Setup::Harsh,
             Mutant::SplitsVotes | Mutant::DialsOneByOne | Mutant::PaceStaysLow => {
                 Setup::HarshAndCalm
@@ -104,6 +105,10 @@ impl Scenario {
             }
             Self::EveryMachine => {
                 let violation = on_every_machine(seed, is_mutated)?;
+                Some(failed(&violation.check, violation.why.into()))
+            }
+            Self::IdleLeader => {
+                let violation = slow_down_idle_leader(seed).err()?;
                 Some(failed(&violation.check, violation.why.into()))
             }
             Self::Offender => {
@@ -135,6 +140,24 @@ fn on_every_machine(seed: u64, is_mutated: bool) -> Option<Violation> {
     } else {
         failures.flatten().next()
     }
+}
+
+/// Checks that a leader stays if its turns are less than the election timeout apart.
+fn slow_down_idle_leader(seed: u64) -> Result<(), Violation> {
+    let builder = Cluster::builder().seed(seed).nodes(3).faults(Faults::none());
+    let mut cluster = builder.build().expect("the defaults are valid");
+    cluster.run_for(Duration::from_secs(10))?;
+    let leader = cluster.leader().ok_or_else(|| cluster.violation("slow turns", "no leader"))?;
+    let term = |cluster: &Cluster| cluster.status(leader).map(|status| status.term);
+    let first_term = term(&cluster);
+    for _ in 0..100 {
+        cluster.pause(leader, SLOW_TURN);
+        cluster.run_for(SLOW_TURN + Duration::from_millis(1))?;
+    }
+    if term(&cluster) == first_term {
+        return Ok(());
+    }
+    Err(cluster.violation("slow turns", format!("the idle leader {leader} was deposed")))
 }
 
 impl Setup {
@@ -203,3 +226,5 @@ impl Setup {
 }
 
 const SEEDS_PER_KIND: u64 = 4;
+/// Less than the election timeout, but two of them are more.
+const SLOW_TURN: Duration = Duration::from_millis(400);
