@@ -145,22 +145,22 @@ mod tests {
     #[test]
     fn a_skipped_number_is_a_gap_and_any_child_takes_a_number() {
         let mut follower = listed_at(1);
-        assert_eq!(follow(&mut follower, 1, Created, "/q/lock-0000000004"), Nothing);
-        assert_eq!(follow(&mut follower, 2, Created, "/q/lock-0000000005"), Joined);
+        assert_eq!(follow(&mut follower, 1, Created, "/q/a-lock-0000000004"), Nothing);
+        assert_eq!(follow(&mut follower, 2, Created, "/q/a-lock-0000000005"), Joined);
         assert_eq!(follow(&mut follower, 3, Created, "/q/notes"), Joined);
-        assert_eq!(follow(&mut follower, 4, Created, "/q/lock-0000000007"), Joined);
-        assert_eq!(follow(&mut follower, 5, Deleted, "/q/lock-0000000004"), Left);
-        assert_eq!(follow(&mut follower, 6, Created, "/q/notes/lock-0000000008"), Unrelated);
-        assert_eq!(follow(&mut follower, 8, Created, "/q/lock-0000000009"), JoinedAfterGap);
+        assert_eq!(follow(&mut follower, 4, Created, "/q/a-lock-0000000007"), Joined);
+        assert_eq!(follow(&mut follower, 5, Deleted, "/q/a-lock-0000000004"), Left);
+        assert_eq!(follow(&mut follower, 6, Created, "/q/notes/a-lock-0000000008"), Unrelated);
+        assert_eq!(follow(&mut follower, 8, Created, "/q/a-lock-0000000009"), JoinedAfterGap);
         assert_eq!(follower.complete_to(), Zxid::new(5));
     }
 
     #[test]
     fn the_first_creation_after_a_change_of_the_parent_is_a_gap() {
         let mut follower = listed_at(1);
-        assert_eq!(follow(&mut follower, 1, Created, "/q/lock-0000000000"), Nothing);
+        assert_eq!(follow(&mut follower, 1, Created, "/q/a-lock-0000000000"), Nothing);
         assert_eq!(follow(&mut follower, 2, Created, "/q"), Parent);
-        assert_eq!(follow(&mut follower, 4, Created, "/q/lock-0000000001"), JoinedAfterGap);
+        assert_eq!(follow(&mut follower, 4, Created, "/q/a-lock-0000000001"), JoinedAfterGap);
     }
 
     #[test]
