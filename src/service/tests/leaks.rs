@@ -52,6 +52,13 @@ impl Harness {
         for parent in ["/values", "/workers"] {
             world.wait(service.put(parent, "")).unwrap();
         }
+        // The first job adds the one record of the session, which stays until that ends.
+        let mut job = Box::pin(service.lead("/leader", |_| pending::<()>()));
+        for _ in 0..30 {
+            assert!(super::poll(&mut job.as_mut()).is_none());
+            world.run(Duration::from_millis(100));
+        }
+        drop(job);
         Self { world, service, wakes: Arc::default(), cancelled_steps: 12, rounds: round_count() }
     }
 
@@ -231,9 +238,9 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         };
         service.partitions("/kept/partitions", 3, job).await.unwrap();
     });
-    // Only values, and the definitions of recipes, remain: none of them is ephemeral.
+    // Only values, and the definitions of recipes, remain. The one ephemeral is the record.
     harness.counts();
-    assert_eq!(harness.world.wait(harness.world.client.status()).unwrap().ephemerals, 0);
+    assert_eq!(harness.world.wait(harness.world.client.status()).unwrap().ephemerals, 1);
     harness.world.wait(harness.service.txn(Op::DeleteTree { path: path("/kept") }.into())).unwrap();
     harness.check_back_at(start);
 }

@@ -211,6 +211,7 @@ impl Run {
         self.world.settle()?;
         self.crash(at);
         self.world.cluster.machines[at].replace_disk(copy);
+        self.world.cluster.machines[at].destroyed = true;
         self.report.damaged += 1;
         Ok(())
     }

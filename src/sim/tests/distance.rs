@@ -442,15 +442,15 @@ fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
 
 #[test]
 fn the_replies_to_writes_that_have_timed_out_do_not_block_their_session_for_long() {
-    let (mut cluster, leader, _) = ready(apart(2 * MILLISECOND));
+    let (mut cluster, leader, _) = ready(apart(100 * MILLISECOND));
     let client = cluster.client(leader).expect("it runs");
     let put = Op::Put { path: path("/large"), data: vec![7; 1_000_000].into() };
     finish(&mut cluster, client.txn(put.into()));
     let session = finish(&mut cluster, client.open_session(30 * SECOND));
     let get = || session.txn(Op::Get { path: path("/large") }.into());
-    let mut burst: Vec<_> = (0..100).map(|_| get()).collect();
+    let mut burst: Vec<_> = (0..300).map(|_| get()).collect();
     cluster.run_for(40 * SECOND).expect("nothing breaks");
-    assert!(burst[99].try_take().expect("it has ended").is_err());
+    assert!(burst[299].try_take().expect("it has ended").is_err());
     assert!(time(&mut cluster, session.set(&path("/"), "", None)) <= SECOND);
 }
 
