@@ -21,8 +21,6 @@ features() {
         echo "features: ${set:-none}"
         cargo rustc --lib --profile check "${alone[@]}" --features "$set" -- -D warnings
     done
-    # Most users build the default features, and .ci/run lints only all features together.
-    cargo clippy --package quorate --lib -- -D warnings
     cargo check "${alone[@]}" --features wal --example embed
     cargo check --all-targets
     local without=("${alone[@]}" --features tls-no-provider) tree

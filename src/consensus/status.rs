@@ -138,7 +138,6 @@ impl Consensus {
     }
 
     /// Returns the payloads of the command entries after `index`, committed or not.
-    #[cfg(feature = "tcp")]
     pub(crate) fn commands_after(&self, index: u64) -> Vec<bytes::Bytes> {
         let context = raft::GetEntriesContext::empty(false);
         let entries = self.raw.raft.raft_log.entries(index + 1, None, context).unwrap_or_default();

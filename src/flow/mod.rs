@@ -5,7 +5,7 @@ mod link;
 mod queue;
 mod throughput;
 
-#[cfg(feature = "driver")]
+#[cfg(feature = "tcp")]
 pub(crate) use self::budget::TURN_WORK_MAX;
 pub(crate) use self::{
     budget::{Budget, Stage},

@@ -497,6 +497,11 @@ impl Node {
         Ok(())
     }
 
+    #[cfg(feature = "driver")]
+    pub(crate) fn id(&self) -> NodeId {
+        self.config.id
+    }
+
     /// Starts a single leadership transfer to an up-to-date voter before shutdown. Returns `true`
     /// if this member is still the leader and has such a successor.
     #[cfg(feature = "driver")]

@@ -62,7 +62,6 @@ pub(crate) struct Leadership {
     /// The index of the last state comparison proposed.
     comparing: u64,
     /// The target of the leadership transfer that this member requested in order to shut down.
-    #[cfg(feature = "driver")]
     pub(in crate::node) heir: Option<NodeId>,
 }
 

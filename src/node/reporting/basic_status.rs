@@ -26,10 +26,6 @@ pub(crate) struct BasicStatus {
 }
 
 impl Node {
-    pub(crate) fn id(&self) -> NodeId {
-        self.config.id
-    }
-
     /// Returns the voters as of the last applied entry.
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.membership.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id)

@@ -30,7 +30,7 @@ pub(in crate::sim) struct HostLoop {
 }
 
 /// The way in which a host is run.
-#[expect(clippy::large_enum_variant, reason = "each machine has one")]
+#[allow(clippy::large_enum_variant, reason = "each machine has one")]
 enum Threads {
     /// As under a `Driver`, with a disk thread or without.
     Driver(Option<Writer>),

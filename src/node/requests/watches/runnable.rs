@@ -20,6 +20,7 @@ pub(super) struct Runnable {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Lane {
     /// Its holder goes on renewing until the watch tells it that its claim is gone.
+    #[cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only recipes have claims"))]
     Claim,
     Of(Flow),
 }
