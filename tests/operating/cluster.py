@@ -3,6 +3,7 @@
 QUORATE_BUILD names the directory with `quorate` and `examples/operated_instance`.
 """
 
+import atexit
 import json
 import os
 import shutil
@@ -23,8 +24,12 @@ Found = TypeVar("Found")
 
 
 def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    """Returns an address that Linux gives to nobody else, but that a server can listen on."""
+    reservation = socket.socket()
+    atexit.register(reservation.close)
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{reservation.getsockname()[1]}"
 
 
 def program(name: str, package: str) -> str:
@@ -57,6 +62,8 @@ class ClusterTest(unittest.TestCase):
         until("all instances", self.is_settled)
 
     def is_settled(self) -> bool:
+        for name, instance in self.instances.items():
+            self.assertIsNone(instance.poll(), self.log(name))
         lines = self.run_command("--json", "jobs").stdout.splitlines()
         jobs = {job["path"]: job for job in map(json.loads, lines)}
         claims = [jobs.get(path, {}).get("waiters", []) for path in ("/leader", "/report")]
