@@ -190,6 +190,26 @@ fn one_of_three_that_ask_together_may_stop() {
 }
 
 #[test]
+fn concurrent_callers_on_one_member_all_get_its_permission() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let all = at.each_ref().map(|address| world.start(address, address));
+    ready(&all.each_ref());
+    let start = std::sync::Barrier::new(8);
+    let ask = || {
+        start.wait();
+        all[0].may_stop()
+    };
+    until("it has permission", || {
+        let answers = std::thread::scope(|scope| {
+            [(); 8].map(|()| scope.spawn(ask)).map(|caller| caller.join().unwrap())
+        });
+        answers.iter().all(Result::is_ok).then_some(())
+    });
+    assert!(all[1].may_stop().is_err(), "the first has the permission");
+}
+
+#[test]
 fn messages_name_peers_by_address() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
