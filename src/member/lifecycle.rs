@@ -47,7 +47,7 @@ pub(super) enum Event {
     /// The store has a member's data, and its recorded addresses must be probed first.
     StoreFound(CopyCheck),
     BootstrapStarted,
-    JoinStarted,
+    JoinStarted(Option<Lineage>),
     /// A cluster to join was found.
     ClusterFound(Option<Lineage>),
     /// The node has the data of a member.
@@ -74,8 +74,8 @@ impl Lifecycle {
             (Self::Verifying(check), Event::Admitted) => {
                 check.rescue.map_or(Self::Active, Self::Rescuing)
             }
-            (Self::Discovering(_), Event::JoinStarted) => Self::Joining(None),
-            (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
+            (Self::Discovering(_), Event::JoinStarted(lineage))
+            | (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
             (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
             | (Self::Starting, Event::RescueCompleted) => Self::Active,
             (Self::Bootstrapping | Self::Active, Event::Superseded) => Self::Retiring,

@@ -82,7 +82,8 @@ impl Controller {
         };
         let is_undecided = |address: &String| self.peers.result(address).is_none();
         // After a restart, the directory tells whether the instance is a founder.
-        let is_new = self.node.as_ref().is_some_and(|node| node.start == NodeStart::Join);
+        let is_new =
+            self.node.as_ref().is_some_and(|node| matches!(node.start, NodeStart::Join(_)));
         if is_new
             && self.address.founder().is_none()
             && self.settings.founders.iter().any(is_undecided)

@@ -20,7 +20,7 @@ pub(crate) use self::quorum::stop_request;
 use super::{
     copy_check::{CopyCheck, Verdict},
     directory::{Directory, Location},
-    discovery::{self, Decision, Discovery, find_cluster},
+    discovery::{self, Cluster, Decision, Discovery, find_cluster},
     introduction::Stage,
     lifecycle::{Event, Lifecycle},
     own_address::OwnAddress,
@@ -51,8 +51,8 @@ pub(super) enum Action {
     Resume,
     /// Stop, because the store is a copy of that of the member at this address.
     RejectCopy(String),
-    /// Start a node that joins the cluster with these members.
-    Join(BTreeSet<NodeId>),
+    /// Start a node that joins this cluster.
+    Join(Cluster),
     /// Stop the node with this id. Repeated until it has stopped.
     StopNode(NodeId),
     /// Set the damaged store aside.
@@ -69,7 +69,8 @@ pub(super) enum Action {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NodeStart {
     Bootstrap,
-    Join,
+    /// It joins the cluster with this lineage. No other one may add it.
+    Join(Option<Lineage>),
     /// Its store has the data of a member.
     Resume,
     /// It is the first member of a rescued cluster.
@@ -282,7 +283,7 @@ impl Controller {
         self.dialed.clear();
         self.transition(match start {
             NodeStart::Bootstrap => Event::BootstrapStarted,
-            NodeStart::Join => Event::JoinStarted,
+            NodeStart::Join(lineage) => Event::JoinStarted(lineage),
             NodeStart::Resume => Event::Admitted,
             NodeStart::Rescue => Event::RescueCompleted,
         });
@@ -533,7 +534,7 @@ impl Controller {
                 actions.push(match self.discovery(now).decide() {
                     Decision::Wait(reason) => return Some(reason),
                     Decision::Bootstrap(id, permit) => Action::Bootstrap(id, permit),
-                    Decision::Join(cluster) => Action::Join(cluster.members),
+                    Decision::Join(cluster) => Action::Join(cluster),
                 });
                 Some(STARTING.to_owned())
             }

@@ -234,7 +234,7 @@ fn a_learner_that_restarts_does_not_wait_for_the_probe_of_a_silent_founder() {
     status.members.insert(id(1), MemberEntry::new(false, None));
     assert!(!controller().awaits_promotion(&status));
     let mut newcomer = Controller::new(settings());
-    newcomer.node_started(id(1), 1, NodeStart::Join, at(0));
+    newcomer.node_started(id(1), 1, NodeStart::Join(None), at(0));
     assert!(newcomer.awaits_promotion(&status), "that founder may be the newcomer itself");
 }
 
@@ -251,4 +251,24 @@ fn a_restarted_member_dials_before_its_first_status() {
     let mut controller = controller();
     controller.directory().set(id(2), Location::at("c:1"));
     assert!(controller.update_dials(at(0)).contains(&TransportAction::Dial(id(2), "c:1".into())));
+}
+
+#[test]
+fn a_newcomer_that_finds_a_second_cluster_applies_only_to_the_first() {
+    let mut newcomer = Controller::new(settings());
+    newcomer.store_absent(false, at(0));
+    hear(&mut newcomer, "a:1", &member(2, OWN), at(1));
+    let actions = newcomer.turn(None, Links::default(), at(1));
+    let lineage = actions.iter().find_map(|action| match action {
+        Action::Join(cluster) => Some(cluster.lineage),
+        _ => None,
+    });
+    newcomer.node_started(id(9), 1, NodeStart::Join(lineage.expect("it joins")), at(1));
+    hear(&mut newcomer, "b:1", &member(3, OTHER), at(1));
+    newcomer.turn(None, Links::default(), at(1));
+    assert!(newcomer.waiting().is_some_and(|why| why.contains("found two clusters")));
+    let application = newcomer.introduction();
+    assert_eq!((application.stage, application.id), (Stage::Joining, Some(id(9))));
+    assert!(application.may_share(Some(OWN)));
+    assert!(!application.may_share(Some(OTHER)));
 }

@@ -172,7 +172,7 @@ impl Instance {
                 Action::RememberCluster => self.dir.write(JOINS, b"")?,
                 Action::Resume => output.host = self.resume_verified(now),
                 Action::RejectCopy(address) => return Err(self.reject_copy(address)),
-                Action::Join(members) => output.host = Some(self.join(&members, now)?),
+                Action::Join(cluster) => output.host = Some(self.join(&cluster, now)?),
                 Action::ReplaceStore => self.replace_damaged_store(now)?,
                 Action::Change(change) => self.request_change(change),
                 Action::StopNode(id) => {

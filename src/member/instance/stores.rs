@@ -1,6 +1,6 @@
 //! Opening, creating and replacing the store of an instance, and starting a node on it.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use slog::{error, warn};
 
@@ -103,19 +103,20 @@ impl Instance {
 
     pub(super) fn join(
         &mut self,
-        members: &BTreeSet<NodeId>,
+        cluster: &discovery::Cluster,
         now: Duration,
     ) -> Result<Host, MemberError> {
         // The other founders may have completed a bootstrap with this store without its knowledge.
-        let is_usable =
-            |store: &Store| members.contains(&store.id) || store.is_founders() != Some(true);
+        let is_usable = |store: &Store| {
+            cluster.members.contains(&store.id) || store.is_founders() != Some(true)
+        };
         let store = match self.stores.blank.take().filter(is_usable) {
             Some(blank) => blank,
             None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
         };
         let start = match store.is_founders() {
             Some(true) => NodeStart::Bootstrap,
-            _ => NodeStart::Join,
+            _ => NodeStart::Join(cluster.lineage),
         };
         // It may adopt that bootstrap, but not complete another.
         let config = self.config_for(&store).checked_by_owner(false);
