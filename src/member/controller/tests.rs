@@ -272,3 +272,20 @@ fn a_newcomer_that_finds_a_second_cluster_applies_only_to_the_first() {
     assert!(application.may_share(Some(OWN)));
     assert!(!application.may_share(Some(OTHER)));
 }
+
+#[test]
+fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
+    let joins = |newcomer: &mut Controller| {
+        let actions = newcomer.turn(None, Links::default(), at(60));
+        assert!(!actions.iter().any(|action| matches!(action, Action::Bootstrap(..))));
+        actions.iter().any(|action| matches!(action, Action::Join(_)))
+    };
+    let mut newcomer = Controller::new(settings());
+    newcomer.store_absent(false, at(0));
+    let starting = Introduction { nonce: 2, ..controller().introduction() };
+    assert_eq!(starting.stage, Stage::Member);
+    hear(&mut newcomer, "a:1", &starting, at(60));
+    assert!(!joins(&mut newcomer));
+    hear(&mut newcomer, "a:1", &Introduction { lineage: Some(OWN), ..starting }, at(60));
+    assert!(joins(&mut newcomer));
+}
