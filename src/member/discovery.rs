@@ -198,8 +198,8 @@ pub(super) struct Discovery<'a> {
 impl Discovery<'_> {
     pub(super) fn decide(&self) -> Decision {
         match find_cluster(self.settings, self.peers, self.now) {
-            // A member reports neither before its node's first status. Every cluster of this name
-            // would add an instance that applied without a lineage.
+            // A member names no lineage and no members until its node's first status. Every cluster
+            // of this name would add an instance that applied without a lineage.
             Ok(Some(cluster)) if cluster.lineage.is_none() && cluster.members.is_empty() => {
                 Decision::Wait("waiting for a member of the cluster that is starting".to_owned())
             }
