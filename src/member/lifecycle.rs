@@ -48,11 +48,12 @@ pub(super) enum Event {
     StoreFound(CopyCheck),
     BootstrapStarted,
     JoinStarted(Option<Lineage>),
-    /// A cluster to join was found.
+    /// The cluster that the node joins has named its lineage.
     ClusterFound(Option<Lineage>),
     /// The node has the data of a member.
     Admitted,
-    /// The node's cluster has been replaced, or another cluster exists beside its bootstrap.
+    /// The cluster that the node has or joins has been replaced, or another cluster exists beside
+    /// its bootstrap.
     Superseded,
     RescueRequested(Rescue),
     RescueRefused(RescueError),
@@ -78,7 +79,9 @@ impl Lifecycle {
             | (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
             (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
             | (Self::Starting, Event::RescueCompleted) => Self::Active,
-            (Self::Bootstrapping | Self::Active, Event::Superseded) => Self::Retiring,
+            (Self::Bootstrapping | Self::Joining(_) | Self::Active, Event::Superseded) => {
+                Self::Retiring
+            }
 
             (Self::Active, Event::RescueRequested(rescue)) => Self::Rescuing(rescue),
             (mut state, Event::RescueRequested(request)) => {

@@ -459,8 +459,13 @@ impl Controller {
             Lifecycle::Joining(target) => {
                 let cluster = find_cluster(&self.settings, &self.peers, now).ok().flatten();
                 let found = cluster.and_then(|cluster| cluster.lineage);
-                if found.is_some() && found != *target {
-                    self.transition(Event::ClusterFound(found));
+                match (*target, found) {
+                    (None, Some(_)) => self.transition(Event::ClusterFound(found)),
+                    // The first cluster may have added this id, so the second needs another.
+                    (Some(first), Some(second)) if first != second => {
+                        self.transition(Event::Superseded);
+                    }
+                    _ => {}
                 }
             }
             Lifecycle::Active => {

@@ -274,6 +274,16 @@ fn a_newcomer_that_finds_a_second_cluster_applies_only_to_the_first() {
 }
 
 #[test]
+fn a_newcomer_does_not_apply_to_a_second_cluster_under_the_same_id() {
+    let mut newcomer = Controller::new(settings());
+    newcomer.store_absent(false, at(0));
+    newcomer.node_started(id(9), 1, NodeStart::Join(Some(OWN)), at(1));
+    hear(&mut newcomer, "b:1", &member(3, OTHER), at(60));
+    assert!(newcomer.turn(None, Links::default(), at(60)).contains(&Action::StopNode(id(9))));
+    assert_eq!(newcomer.introduction().id, None);
+}
+
+#[test]
 fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     let joins = |newcomer: &mut Controller| {
         let actions = newcomer.turn(None, Links::default(), at(60));
