@@ -159,6 +159,13 @@ pub(crate) struct Chunk {
 }
 
 impl Body {
+    pub(crate) fn hello(&self) -> Option<&Hello> {
+        match self {
+            Self::Hello(hello) => Some(hello),
+            _ => None,
+        }
+    }
+
     pub(super) fn kind(&self) -> u16 {
         match self {
             Self::Hello(_) => 1,

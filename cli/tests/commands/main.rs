@@ -352,6 +352,18 @@ fn servers_that_each_restored_the_backup_report_the_conflict() {
 }
 
 #[test]
+fn an_empty_server_completes_only_one_of_two_restored_clusters() {
+    let mut ensemble = Ensemble::restored(&["1", "2"]);
+    [3, 1, 2].into_iter().for_each(|id| ensemble.start(id));
+    ensemble.wait_for(3, &["set", "/color", "red"], "");
+    let is_alone = |peer: &&String| {
+        let status = quorate().args(["--connect", peer, "status"]).output().expect("it runs");
+        String::from_utf8_lossy(&status.stdout).contains("1, of which 1 vote")
+    };
+    wait::until_some("a cluster of one", || ensemble.peers.iter().find(is_alone));
+}
+
+#[test]
 #[cfg(unix)] // It sets modes and changes its user.
 fn inspect_reads_only_the_store_and_needs_no_write_access() {
     use std::os::unix::{fs::PermissionsExt as _, process::CommandExt as _};

@@ -198,7 +198,11 @@ impl Node {
     }
 
     pub(super) fn send_probe(&mut self, to: NodeId, is_response: bool) {
-        let probe = PeerProbe { keeps_learner: self.keeps_learner(to), ..self.probe(is_response) };
+        let probe = PeerProbe {
+            is_joining: self.applies_to(to),
+            keeps_learner: self.keeps_learner(to),
+            ..self.probe(is_response)
+        };
         self.send(to, Body::PeerProbe(probe));
     }
 
@@ -207,7 +211,7 @@ impl Node {
             lineage: self.namespace.lineage(),
             is_response,
             is_restored: self.namespace.ancestry().is_restored(),
-            is_joining: self.membership.members.is_empty(),
+            is_joining: self.is_joining(),
             only_joins: self.only_joins(),
             lacks_leader: self.consensus.leader().is_none(),
             keeps_learner: false,

@@ -126,10 +126,7 @@ impl Node {
     pub(super) fn check_contact(&mut self, frame: &Frame) -> Result<(), StepError> {
         let from = frame.from;
         let store = frame.incarnation.store;
-        let hello = match &frame.body {
-            Body::Hello(hello) => Some(hello),
-            _ => None,
-        };
+        let hello = frame.body.hello();
         let is_empty_founder = hello.is_some_and(|hello| hello.founder && !hello.founded);
         if self.identity.is_founder(from) {
             if is_empty_founder {

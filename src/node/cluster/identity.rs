@@ -427,11 +427,7 @@ impl Identity {
             // A joining member knows no peers yet, and learns their stores from its first snapshot.
             let joins = membership.members.is_empty();
             let expected = joins || membership.members.contains_key(&from);
-            // The leader may have joined after the end of this member's log. Accept an unknown peer
-            // if a member has reported it, or if its log lists this store as a member.
-            let introduced = self.introduced.get(&from) == Some(&sender.store);
-            let knows_us = hello.is_some_and(|hello| hello.receiver == Some(self.own.store));
-            if !expected && !introduced && !knows_us {
+            if !expected && !self.accepts_unlisted(from, sender.store, hello) {
                 return Err(Refusal::NotAMember);
             }
         }
@@ -445,6 +441,21 @@ impl Identity {
             self.changed = true;
         }
         Ok(())
+    }
+
+    /// Returns whether a sender passes the check of stores although the log does not list it.
+    ///
+    /// The leader may have joined after the end of this member's log. It passes if a member has
+    /// reported it, or if its log lists this store as a member.
+    pub(crate) fn accepts_unlisted(
+        &self,
+        from: NodeId,
+        store: StoreId,
+        hello: Option<&Hello>,
+    ) -> bool {
+        self.pinned_store(from) == Some(store)
+            || self.introduced.get(&from) == Some(&store)
+            || hello.is_some_and(|hello| hello.receiver == Some(self.own.store))
     }
 
     /// Checks that a new boot descends from all known boots, and has kept their promises.

@@ -130,7 +130,7 @@ impl Node {
 
     /// Answers a frame that was meant for another id of this server.
     pub(super) fn answer_for_other_id(&mut self, from: NodeId) {
-        self.send_probe(from, true);
+        self.send_probe(from, !self.needs_history_of(from));
         self.reject_if_removed(from);
     }
 

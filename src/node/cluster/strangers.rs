@@ -8,7 +8,8 @@ use crate::{
     id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
     node::{Ended, Node, StepError},
-    wire::{Body, Frame, Hello, PeerProbe},
+    release::Release,
+    wire::{Body, Frame, Hello, PeerProbe, Refusal},
 };
 
 /// The processes outside the cluster that have made contact.
@@ -16,8 +17,11 @@ use crate::{
 pub(in crate::node) struct Strangers {
     /// Members of other clusters that treat this member as their peer.
     pub(in crate::node) ids: BTreeSet<NodeId>,
-    /// In a restored cluster, the latest probe of each sender, with the store that sent it.
+    /// The latest probe of each sender, with the store that sent it.
     probes: BTreeMap<NodeId, (StoreId, PeerProbe)>,
+    /// The cluster that this member joins while it is empty, and the tick of the last sign of its
+    /// leader.
+    chosen: Option<(Lineage, u64)>,
 }
 
 impl Node {
@@ -30,24 +34,37 @@ impl Node {
         if !self.identity.takes_part() {
             return self.check_contact(frame);
         }
-        let Body::Hello(hello) = &frame.body else { return Ok(()) };
-        let Some(known) = hello.receiver else { return Ok(()) };
-        self.met_cluster(frame.from, frame.incarnation.store);
-        if self.has_state() && known != self.identity.own.store {
-            self.handle_duplicate_cluster(frame, hello, known);
+        let hello = frame.body.hello();
+        if let Some((hello, known)) = hello.and_then(|hello| Some((hello, hello.receiver?))) {
+            self.met_cluster(frame.from, frame.incarnation.store);
+            if self.has_state() && known != self.identity.own.store {
+                self.handle_duplicate_cluster(frame, hello, known);
+            }
         }
-        Ok(())
+        if self.is_outsider(frame.from) { self.check_outsider(frame) } else { Ok(()) }
     }
 
-    /// Records the history of a process that may be a survivor of this cluster's predecessor.
+    /// Records the history of a process, which may belong to another cluster.
     pub(super) fn note_history(&mut self, from: NodeId, store: StoreId, probe: PeerProbe) {
-        if self.namespace.ancestry().is_restored() {
-            let probes = &mut self.strangers.probes;
-            if probes.len() >= MEMBERS_MAX && !probes.contains_key(&from) {
-                probes.pop_first();
-            }
-            probes.insert(from, (store, probe));
+        let probes = &mut self.strangers.probes;
+        if probes.len() >= MEMBERS_MAX && !probes.contains_key(&from) {
+            probes.pop_first();
         }
+        probes.insert(from, (store, probe));
+        if !probe.lacks_leader {
+            self.choose(probe.lineage);
+        }
+    }
+
+    /// Returns whether this member is empty, and asks the cluster of `peer` to add it.
+    pub(super) fn applies_to(&self, peer: NodeId) -> bool {
+        let probe = self.strangers.probes.get(&peer);
+        self.is_joining() && !probe.is_some_and(|(_, probe)| self.follows_other_than(probe.lineage))
+    }
+
+    /// Returns whether this member is empty, and cannot tell which cluster `peer` belongs to.
+    pub(super) fn needs_history_of(&self, peer: NodeId) -> bool {
+        self.is_joining() && !self.strangers.probes.contains_key(&peer)
     }
 
     /// Returns whether this member stops if `from` rejects it.
@@ -138,6 +155,56 @@ impl Node {
                 name that treats this member as its peer: rename one of the clusters, or give \
                 their members distinct addresses"; "peer" => from.as_u64(), "knows" => %known);
         }
+    }
+
+    /// Rejects a sender that is not in this member's log, if it belongs to another cluster.
+    ///
+    /// Such a sender is usually a leader that has joined since. But two clusters of one name may
+    /// both have added this member, and it must count in only one of them.
+    fn check_outsider(&mut self, frame: &Frame) -> Result<(), StepError> {
+        let from = frame.from;
+        let store = frame.incarnation.store;
+        let Some(probe) = self.history(from, store) else {
+            // Under older rules, the leader may be of a release that does not answer probes.
+            let can_ask = self.has_state() && self.namespace.release() >= Release::V0_3;
+            if !can_ask || !self.identity.accepts_unlisted(from, store, frame.body.hello()) {
+                return Ok(());
+            }
+            if self.refusals.asked.insert(from) {
+                self.send_probe(from, false);
+            }
+            return Err(StepError::Refused { from, why: "it has not named its cluster yet" });
+        };
+        if self.follows_other_than(probe.lineage) {
+            return Err(self.refuse(from, frame.incarnation, Refusal::NotAMember));
+        }
+        if matches!(frame.body, Body::Raft(_)) {
+            self.choose(probe.lineage);
+        }
+        Ok(())
+    }
+
+    /// On an empty member, notes a sign of the leader of `lineage`, unless it joins another one.
+    fn choose(&mut self, lineage: Lineage) {
+        if self.is_joining() && lineage != Lineage::NONE && !self.follows_other_than(lineage) {
+            self.strangers.chosen = Some((lineage, self.clock.tick));
+        }
+    }
+
+    /// Returns whether this member has or joins a lineage, and `lineage` is another one.
+    fn follows_other_than(&self, lineage: Lineage) -> bool {
+        let own = if self.is_joining() {
+            let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
+            let chosen = self.strangers.chosen.filter(|(_, tick)| self.clock.tick - tick <= ticks);
+            chosen.map_or(Lineage::NONE, |(chosen, _)| chosen)
+        } else {
+            self.namespace.lineage()
+        };
+        own != Lineage::NONE && lineage != Lineage::NONE && lineage != own
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        self.membership.members.is_empty()
     }
 
     fn shares_lineage(&self, probe: PeerProbe) -> bool {

@@ -267,6 +267,59 @@ fn an_empty_founder_joins_a_restored_peer_with_the_same_store() {
     new.assert_agreement();
 }
 
+/// Returns members 1 and 2, which have each restored one backup, and an empty member 3. Member 2
+/// has the higher term.
+fn two_restored_and_a_joiner(configure: Configure) -> Cluster {
+    let (_, backup, _) = old();
+    let mut both = restore_alone(&backup, 11, 1, configure);
+    both.founders = vec![id(2)];
+    both.disks.insert(id(2), Disk::new(12));
+    both.start(id(2));
+    both.run(40);
+    both.restart(id(2));
+    both.run(40);
+    both.join(3);
+    both
+}
+
+#[test]
+fn a_joiner_applies_to_one_cluster_until_that_is_silent() {
+    let mut both = two_restored_and_a_joiner(|_, config| {
+        config.configured_voters(3).configured_members((1..=3).map(id))
+    });
+    both.run(100);
+    let has_applicant = |both: &Cluster, at| !both.nodes[&id(at)].status().applicants.is_empty();
+    let [chosen, other] = if has_applicant(&both, 1) { [1, 2] } else { [2, 1] };
+    assert!(has_applicant(&both, chosen) && !has_applicant(&both, other));
+    both.kill(id(chosen));
+    both.run(100);
+    assert!(has_applicant(&both, other));
+}
+
+/// Otherwise both would have two of three voters, and serve.
+#[test]
+fn a_member_that_two_clusters_have_added_follows_only_one() {
+    let mut both = two_restored_and_a_joiner(|_, config| config.configured_voters(3));
+    // The second cluster learns of the store, but its snapshot is late.
+    both.lose = Box::new(|frame| frame.from == id(2) && !matches!(frame.body, Body::Hello(_)));
+    both.change(id(2), Request::AddLearner(id(3))).expect("added");
+    both.run(40);
+    both.change(id(1), Request::AddLearner(id(3))).expect("added");
+    both.run(40);
+    both.change(id(1), Request::Promote(id(3))).expect("promoted");
+    both.lose = Box::new(|_| false);
+    let lineage = both.nodes[&id(1)].status().lineage;
+    for path in ["/before-a-restart", "/after-it"] {
+        both.run(100);
+        let status = both.nodes[&id(3)].status();
+        assert_eq!((status.leader, status.lineage), (Some(id(1)), lineage));
+        assert!(both.change(id(2), Request::Promote(id(3))).is_err());
+        both.write(id(3), create(path)).expect("the first cluster is in service");
+        both.outputs.values_mut().for_each(Vec::clear);
+        both.restart(id(3));
+    }
+}
+
 #[test]
 fn a_restored_store_opens_with_its_backup_and_without_one() {
     let (_, backup, _) = old();

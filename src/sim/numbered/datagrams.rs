@@ -396,6 +396,30 @@ fn a_server_that_loses_its_disk_while_it_is_added_joins_the_restored_cluster() {
 }
 
 #[test]
+fn an_empty_server_joins_only_one_of_two_restored_clusters() {
+    let mut network = started(Network::new(250, 1_000));
+    let leader = network.settle();
+    let backup: Vec<Bytes> = network.host(leader).node().image().chunks().collect();
+    (0..3).for_each(|at| network.wipe(at));
+    for at in 0..2 {
+        let name = ClusterId::named("restored");
+        let config = Config::restoring(name, number(at), NUMBERS, backup.clone());
+        network.start(at, config.build().unwrap()).unwrap();
+    }
+    network.start(2, founder("restored", 2)).unwrap();
+    network.run_for(15 * SECOND);
+    let statuses = [0, 1, 2].map(|at| network.host(at).node().status());
+    assert_eq!(statuses[2].id, number(2), "it has had no reason to take another id");
+    let other = usize::from(statuses[0].lineage == statuses[2].lineage);
+    assert_eq!(statuses[1 - other].lineage, statuses[2].lineage);
+    assert_eq!(statuses[other].members.len(), 1);
+
+    network.wipe(other);
+    network.start(other, founder("restored", other)).unwrap();
+    network.settle();
+}
+
+#[test]
 fn a_healed_sole_founder_that_has_founded_a_second_cluster_does_not_start_again() {
     let cluster = ClusterId::named("orders");
     let sole_founder = Config::founding(cluster, number(0), [number(0)]).build().unwrap();
