@@ -11,12 +11,14 @@ use bytes::Bytes;
 use super::bootstrap_check::{
     BootstrapCheck, CheckOptions, Name, Permit, ProcessId, Report, Wait, listening_period,
 };
+#[cfg(feature = "driver")]
+use crate::wire::Body;
 use crate::{
     config::Config,
     id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
     node::{Node, StepError, cluster::identity::Identity, reporting::waiting::Waiting},
-    wire::{Body, Frame, PeerProbe, Refusal},
+    wire::{Frame, PeerProbe, Refusal},
 };
 
 /// The state of a node's bootstrap check.
