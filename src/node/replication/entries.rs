@@ -131,7 +131,8 @@ impl Node {
     fn may_apply(&self, index: u64, began: Spent) -> bool {
         // The owner of a bare node takes its own copy of each event, and applying waits for that.
         let is_backed_up = !self.mistakes.is_hosted && self.watches.sharing.has_queued();
-        self.drain.budget.allows(Stage::Apply, began.elapsed()) && !is_backed_up
+        let waits_for_events = is_backed_up || self.watches.is_resuming();
+        self.drain.budget.allows(Stage::Apply, began.elapsed()) && !waits_for_events
             || index <= self.unapplied.restored_through
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct Watches {
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     runnable: Runnable,
+    /// The watches that were up to date when the state was replaced, and have not caught up yet.
+    resuming: BTreeSet<WatchId>,
     /// Watches that end when their session is detached.
     by_session: BTreeSet<(SessionId, WatchId)>,
     /// Watches with periodic progress notifications, by the tick of their next check.
@@ -115,6 +117,7 @@ impl Watches {
             return;
         };
         self.runnable.remove(id);
+        self.resuming.remove(&id);
         if let Some(session) = cursor.watch.caller.session() {
             self.by_session.remove(&(session, id));
         }
@@ -262,7 +265,9 @@ impl Watches {
         let has_budget = || budget.allows(Stage::Events, began.elapsed());
         while has_budget() {
             let Some(id) = self.runnable.pop() else { break };
-            if !self.advance(id, namespace, has_budget, out) {
+            if self.advance(id, namespace, has_budget, out) {
+                self.resuming.remove(&id);
+            } else {
                 self.runnable.insert(id, self.cursors[&id].lane);
             }
         }
@@ -345,11 +350,18 @@ impl Watches {
             if !cursor.lags && !Mutant::EventTwice.active() {
                 cursor.last = cursor.last.max(zxid);
             }
-            cursor.lags = true;
+            let was_current = !mem::replace(&mut cursor.lags, true);
             if cursor.watch.credit > 0 {
                 self.runnable.insert(id, cursor.lane);
+                self.resuming.extend(was_current.then_some(id));
             }
         }
+    }
+
+    /// Returns whether the state has changes whose events must precede any response that shows
+    /// them. Reads and applying wait until then.
+    pub(crate) fn is_resuming(&self) -> bool {
+        !self.resuming.is_empty()
     }
 
     /// Ends the watches of a session that was detached.

@@ -72,9 +72,14 @@ impl Node {
         let raft = self.drain_consensus(ahead);
         let went_ahead = self.disk.writes_out() > writes_out;
         self.freshness.applied(self.log.applied);
-        self.answer_reads();
+        if self.watches.is_resuming() && !self.is_out() {
+            self.catch_up_watches();
+        }
+        if !self.watches.is_resuming() {
+            self.answer_reads();
+        }
         if !self.is_out() {
-            self.watches.catch_up(&self.namespace, &mut self.drain.budget, &mut self.drain.outputs);
+            self.catch_up_watches();
             self.continue_snapshot();
         }
         self.collect_write(raft);
@@ -93,6 +98,10 @@ impl Node {
             return None;
         }
         Some(Ready { messages, write, outputs, garbage })
+    }
+
+    fn catch_up_watches(&mut self) {
+        self.watches.catch_up(&self.namespace, &mut self.drain.budget, &mut self.drain.outputs);
     }
 
     /// Takes the outputs for the next [`Ready`]. A host takes shared lists of events itself.

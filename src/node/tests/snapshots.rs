@@ -183,6 +183,36 @@ fn pending_commands_are_answered_from_an_installed_snapshot() {
     assert_eq!(zxids.len(), 103, "mine-1, plain, 100 more, mine-3");
 }
 
+#[test]
+fn reads_and_later_writes_follow_the_events_of_an_installed_snapshot() {
+    let mut cluster = cluster();
+    let leader = cluster.leader().expect("elected");
+    let at = follower(&cluster);
+    // They need more than one drain to catch up.
+    let watches = 3_000;
+    (0..watches).for_each(|_| drop(cluster.node(at).watch(watch_all(1_000)).expect("armed")));
+    cluster.lose = Box::new(move |frame| frame.to == at);
+    fill(&mut cluster, leader, "missed", 100);
+    let consistency = Consistency::AtLeast(cluster.nodes[&leader].zxid());
+    let read = Read { caller: Caller::Plain(Identities::none()), op: ReadOp::Barrier, consistency };
+    let read = cluster.node(at).read(read).expect("taken");
+    cluster.lose = Box::new(|_| false);
+    while !cluster.exists(at, "/missed-99") {
+        cluster.run(1);
+    }
+    let write = cluster.submit(at, plain(create("/later")));
+    while cluster.answer(at, write).is_none() || cluster.nodes[&at].has_more() {
+        cluster.settle();
+        cluster.tick_all();
+    }
+    let is_event = |output: &&Output| matches!(output, Output::Events { .. });
+    for (ticket, transactions) in [(read, 100), (write, 101)] {
+        let answer = cluster.answer(at, ticket).expect("answered");
+        let earlier = cluster.outputs[&at].iter().take_while(|it| !std::ptr::eq(*it, answer));
+        assert_eq!(earlier.filter(is_event).count(), watches * transactions);
+    }
+}
+
 /// The watches need more than one drain to catch up, and the replies must wait for them.
 #[test]
 fn replies_from_an_installed_snapshot_follow_the_earlier_events() {
