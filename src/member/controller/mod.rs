@@ -457,12 +457,13 @@ impl Controller {
                 }
             }
             Lifecycle::Joining(target) => {
-                let cluster = find_cluster(&self.settings, &self.peers, now).ok().flatten();
-                let found = cluster.and_then(|cluster| cluster.lineage);
-                match (*target, found) {
-                    (None, Some(_)) => self.transition(Event::ClusterFound(found)),
+                let cluster = find_cluster(&self.settings, &self.peers, now);
+                match (*target, cluster.map(|cluster| cluster?.lineage)) {
+                    (None, Ok(found @ Some(_))) => self.transition(Event::ClusterFound(found)),
+                    // Both clusters would add an instance that names no lineage.
+                    (None, Err(_)) => self.transition(Event::Superseded),
                     // The first cluster may have added this id, so the second needs another.
-                    (Some(first), Some(second)) if first != second => {
+                    (Some(first), Ok(Some(second))) if first != second => {
                         self.transition(Event::Superseded);
                     }
                     _ => {}

@@ -284,6 +284,19 @@ fn a_newcomer_does_not_apply_to_a_second_cluster_under_the_same_id() {
 }
 
 #[test]
+fn a_newcomer_that_names_no_lineage_withdraws_when_it_finds_a_second_cluster() {
+    let mut newcomer = Controller::new(settings());
+    newcomer.store_absent(false, at(0));
+    newcomer.node_started(id(9), 1, NodeStart::Join(None), at(1));
+    let mut stops = |address, peer: Introduction| {
+        hear(&mut newcomer, address, &peer, at(1));
+        newcomer.turn(None, Links::default(), at(1)).contains(&Action::StopNode(id(9)))
+    };
+    assert!(!stops("a:1", Introduction { lineage: None, ..member(2, OWN) }));
+    assert!(stops("b:1", member(3, OTHER)));
+}
+
+#[test]
 fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     let joins = |newcomer: &mut Controller| {
         let actions = newcomer.turn(None, Links::default(), at(60));
