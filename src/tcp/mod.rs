@@ -129,6 +129,19 @@ impl TcpTransport {
         inbox: Inbox,
         options: TcpOptions,
     ) -> Result<Self, TcpError> {
+        Self::bind_answering(id, cluster, listen, inbox, options, discovery::ANY_HOST)
+    }
+
+    /// Like [`bind_with`](Self::bind_with). Discovery requests for `receiver` get an empty response
+    /// from the first connection on, because a refusal would count as a sign of another cluster.
+    pub(crate) fn bind_answering(
+        id: NodeId,
+        cluster: ClusterId,
+        listen: impl ToSocketAddrs,
+        inbox: Inbox,
+        options: TcpOptions,
+        receiver: NodeId,
+    ) -> Result<Self, TcpError> {
         options.check()?;
         let refused = |source| TcpError::Listen { source };
         let listener = match &options.streams {
@@ -144,7 +157,7 @@ impl TcpTransport {
             let network = Network::new((id, cluster), listener, inbox, options, registration)?;
             let network = Arc::new(Mutex::new(network));
             let service = LoopService::new(&network);
-            made = Some((name_probes::name_probes(&network), network));
+            made = Some((name_probes::name_probes(&network, receiver), network));
             Ok(Box::new(service))
         });
         let (_, thread) = spawned.map_err(|source| TcpError::Thread { source })?;

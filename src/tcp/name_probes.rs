@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    discovery::{ANY_HOST, DiscoveryHandler, ProbeOutcome},
+    discovery::{DiscoveryHandler, ProbeOutcome},
     network::Network,
 };
 use crate::{config::MEMBERS_MAX, driver::NameProbes, id::NodeId, node::Findings};
@@ -41,10 +41,10 @@ struct Member {
 
 /// Makes a transport answer name probes, with an empty presence until its host has set one. Returns
 /// the host's side.
-pub(super) fn name_probes(network: &Arc<Mutex<Network>>) -> NameProbes {
+pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> NameProbes {
     let network = Arc::clone(network);
     let shared = Arc::<Mutex<State>>::default();
-    network.lock().receive(Arc::new(handler(&shared)));
+    network.lock().receive(Arc::new(handler(&shared, receiver)));
     NameProbes::new(move |presence, members| {
         // The handler takes its lock while the network is locked, so the order must be the same.
         let mut network = network.lock();
@@ -67,11 +67,11 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>) -> NameProbes {
     })
 }
 
-fn handler(state: &Arc<Mutex<State>>) -> DiscoveryHandler {
+fn handler(state: &Arc<Mutex<State>>, receiver: NodeId) -> DiscoveryHandler {
     let responder = Arc::clone(state);
     let prober = Arc::clone(state);
     DiscoveryHandler {
-        receiver: ANY_HOST,
+        receiver,
         answer: Box::new(move |_, request| {
             let mut state = responder.lock();
             state.push(None, request);
