@@ -32,8 +32,11 @@ impl Release {
     /// its versions.
     pub(crate) const V0_5: Self = Self { major: 0, minor: 5 };
 
+    /// Gives TTL znodes and containers the safety margin of sessions and leases.
+    pub(crate) const V0_6: Self = Self { major: 0, minor: 6 };
+
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_5;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_6;
 
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {

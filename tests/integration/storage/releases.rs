@@ -32,7 +32,7 @@ const V0_1: Release = Release { major: 0, minor: 1 };
 pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
 pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
-const NEWEST_RULES: Release = Release { major: 0, minor: 5 };
+const NEWEST_RULES: Release = Release { major: 0, minor: 6 };
 
 #[test]
 fn stores_of_0_1_open_whole_and_are_upgraded() {
