@@ -126,6 +126,7 @@ mutants! {
     OwnedStays, "owned-stays", "sessions", "ephemeral znodes outlive their session";
     NoClockEntries, "no-clock-entries", "sessions", "the clock of an idle cluster stops";
     DropsKeepAlive, "drops-keep-alive", "sessions", "a refused or lost keep-alive is not retried";
+    ExtendsRemovedClaim, "extends-removed-claim", "claims", "a renewal extends a removed claim";
     // Reads and watches.
     ReadUnconfirmed, "read-unconfirmed", "requests", "a read skips the leader's quorum check";
     OwnWriteUnread, "own-write-unread", "requests", "a read overtakes its session's writes";

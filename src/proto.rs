@@ -1525,7 +1525,7 @@ pub struct AskRecord {
     pub number: u64,
     #[prost(
         oneof = "ask_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub kind: ::core::option::Option<ask_record::Kind>,
 }
@@ -1582,7 +1582,20 @@ pub mod ask_record {
         /// Since version 4: the later keep-alives of `session` ask for `short_ttl_us`. Has no response.
         #[prost(message, tag = "20")]
         Shorten(super::KeepAlive),
+        /// Since version 5: tracks a claim until `unwatch`. The response is `claim_checked`.
+        #[prost(message, tag = "21")]
+        Claim(super::ClaimAsk),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimAsk {
+    #[prost(uint64, tag = "1")]
+    pub session: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub path: ::prost::bytes::Bytes,
+    /// A zxid at which the session owned the znode.
+    #[prost(uint64, tag = "3")]
+    pub as_of: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginAsk {
@@ -1725,7 +1738,7 @@ pub struct TellRecord {
     pub number: u64,
     #[prost(
         oneof = "tell_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub kind: ::core::option::Option<tell_record::Kind>,
 }
@@ -1773,6 +1786,12 @@ pub mod tell_record {
         /// Since version 4: like `renewed`, for a session whose TTL was lowered to this many microseconds.
         #[prost(uint64, tag = "18")]
         RenewedForUs(u64),
+        /// Since version 5: 1 if the claim is present, 2 if it was removed, 3 if its session is not attached.
+        #[prost(uint32, tag = "19")]
+        ClaimChecked(u32),
+        /// Since version 5: a claim that was present has been removed. Precedes all later confirmations.
+        #[prost(bool, tag = "20")]
+        ClaimRemoved(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -115,11 +115,15 @@ impl Ownership {
     }
 
     pub(crate) fn lease_state(&self) -> LeaseState {
+        // The host publishes the loss of a claim before it publishes a later renewal. Reading them
+        // in the opposite order keeps another thread from combining the old standing with the new
+        // deadline.
+        let lease = self.session.state(&self.client);
         let is_first = *self.standing.lock() == Standing::First;
         if !is_first || self.is_given_up.load(Ordering::Acquire) {
             return LeaseState::Lost;
         }
-        self.session.state(&self.client)
+        lease
     }
 
     /// Returns the state as the guards report it.

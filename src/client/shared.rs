@@ -56,6 +56,9 @@ pub(crate) struct Shared {
     pub(super) next_id: AtomicU64,
     /// The number of handles of a remote client, or `None` for a member.
     pub(super) handles: Option<AtomicUsize>,
+    /// Makes the host drop the events of all watches, to show that safety does not rest on them.
+    #[cfg(test)]
+    pub(crate) withholds_events: Mutex<bool>,
 }
 
 impl Shared {
@@ -80,6 +83,8 @@ impl Shared {
             read_position: Mutex::default(),
             next_id: AtomicU64::new(1),
             handles: None,
+            #[cfg(test)]
+            withholds_events: Mutex::new(false),
         }
     }
 

@@ -29,8 +29,8 @@ use crate::{
     namespace::outcome_bytes,
     op::Identities,
     request::{
-        Detach, Endpoint, Load, Output, Read, RequestError, SubmitError, Ticket, Unknown, Watch,
-        WatchEnd, WatchId,
+        ClaimStatus, Detach, Endpoint, Load, Output, Read, RequestError, SubmitError, Ticket,
+        Unknown, Watch, WatchEnd, WatchId,
     },
     task::wake,
 };
@@ -121,6 +121,7 @@ pub(crate) enum Routed {
     Changes(u64, Delivery),
     Progress(u64, Zxid),
     WatchEnded(u64, WatchEnd),
+    Claim(u64, ClaimStatus),
 }
 
 impl Routes {

@@ -170,6 +170,7 @@ impl RemoteHost {
                     LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
                 }
             }
+            self.dispatcher.deliver_claim_updates(&mut self.link);
             if !self.dispatcher.pump(&mut self.link) {
                 return false;
             }

@@ -335,6 +335,12 @@ impl Namespace {
         stat.is_some_and(|stat| stat.czxid.max(stat.mzxid) <= zxid && stat.aversion == 0)
     }
 
+    /// Returns whether `session` owns a znode at `path` that was created no later than `zxid`.
+    pub(crate) fn has_owned_since(&self, session: SessionId, path: &Path, zxid: Zxid) -> bool {
+        let stat = self.state.tree.get(path.as_str()).map(|znode| znode.stat());
+        stat.is_some_and(|stat| stat.owner == Some(session.lease()) && stat.czxid <= zxid)
+    }
+
     pub(crate) fn lineage(&self) -> Lineage {
         self.state.lineage
     }

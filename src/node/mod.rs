@@ -99,10 +99,7 @@ pub use snapshot::transfer::Image;
 #[deprecated(since = "0.2.0", note = "renamed to `MemberEntry`")]
 pub type Member = MemberEntry;
 
-use self::{
-    reporting::elections::{Cause, Elections},
-    requests::watches::Lane,
-};
+use self::reporting::elections::{Cause, Elections};
 use crate::{
     config::Config,
     consensus::Consensus,
@@ -129,6 +126,7 @@ use crate::{
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
+        requests::claims::Claims,
         requests::early::EarlyRequests,
         requests::following::Following,
         requests::pending::{PendingCommands, refuse_if},
@@ -193,6 +191,7 @@ pub struct Node {
     scans: Scans,
     freshness: Freshness,
     watches: Watches,
+    claims: Claims,
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
     elections: Elections,
@@ -400,15 +399,6 @@ impl Node {
     /// [`SubmitError::Overloaded`] if the limit on watches is reached, and
     /// [`SubmitError::RateLimited`] if the session exceeds its rate limit.
     pub fn watch(&mut self, watch: Watch) -> Result<Armed, SubmitError> {
-        self.watch_in(watch, None)
-    }
-
-    /// Registers a watch that catches up in `lane`, or else in turn with its flow.
-    pub(in crate::node) fn watch_in(
-        &mut self,
-        watch: Watch,
-        lane: Option<Lane>,
-    ) -> Result<Armed, SubmitError> {
         self.check_running()?;
         let who = self.who(&watch.caller)?;
         let max = self.config.limits.watches_max;
@@ -438,8 +428,7 @@ impl Node {
         self.drain.is_due = true;
         let view = self.view().seen_by(who.clone());
         let flow = watch.caller.session().map_or(Flow::Sessionless(self.source), Flow::Session);
-        let lane = lane.unwrap_or(Lane::Of(flow));
-        self.watches.insert(id, watch, who, from, lane, &self.namespace);
+        self.watches.insert(id, watch, who, from, flow, &self.namespace);
         Ok(Armed { id, view })
     }
 

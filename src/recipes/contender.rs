@@ -159,6 +159,14 @@ impl Contender {
         }
     }
 
+    /// Handles the deletion of the contender's own znode.
+    pub(crate) fn own_znode_deleted(&mut self) {
+        // The response to the contender's own delete follows, and completes the release.
+        if self.phase != Phase::Deleting {
+            self.lost();
+        }
+    }
+
     /// Answers the pending [`Action::List`] with the position that the listing would show.
     #[cfg(feature = "driver")]
     pub(crate) fn handle_position(&mut self, position: Position) {
@@ -528,11 +536,10 @@ impl Contender {
         if event.kind != EventKind::Deleted {
             return;
         }
-        let own = self.own.as_ref().filter(|own| own.path == event.path);
-        match own {
-            Some(_) if self.phase == Phase::Deleting => {}
-            Some(_) => self.lost(),
-            None => self.recheck_position(&Filter::Node(event.path.clone()), event.zxid),
+        if self.own.as_ref().is_some_and(|own| own.path == event.path) {
+            self.own_znode_deleted();
+        } else {
+            self.recheck_position(&Filter::Node(event.path.clone()), event.zxid);
         }
     }
 
@@ -561,7 +568,7 @@ impl Contender {
         }
     }
 
-    /// Handles the deletion of the contender's znode.
+    /// Gives up the position, because the contender's znode is gone.
     fn lost(&mut self) {
         self.unwatch_all();
         self.own = None;

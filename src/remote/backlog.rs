@@ -13,7 +13,7 @@ use crate::{
     id::{SessionId, Zxid},
     mutant::Mutant,
     op::{EventList, Outcome},
-    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},
+    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, Traffic},
     request::{ReadOutcome, Request},
 };
 
@@ -36,7 +36,7 @@ pub(crate) struct Backlog {
     values_due: u64,
     /// The session of each unanswered request and of each watch that has one, by number.
     sessions: HashMap<u64, SessionId, FixedState>,
-    /// The numbers of the watches that guard claims.
+    /// The numbers of the watches by which a client of release 0.5 guards its claims.
     claims: BTreeSet<u64>,
     /// The size of the events in `ordered`.
     event_bytes: usize,
@@ -52,6 +52,8 @@ pub(crate) struct Backlog {
     window_end: Option<u64>,
     /// The number of requests whose response has not been sent.
     unanswered: usize,
+    /// The same for the checks of claims.
+    unanswered_checks: usize,
 }
 
 /// The events of one transaction for one watch, which are encoded as the connection takes them.
@@ -74,14 +76,15 @@ struct Value {
 impl Backlog {
     /// Takes note of a message from the client.
     pub(crate) fn received(&mut self, message: &ClientMessage) {
+        match message.what.traffic() {
+            Traffic::Windowed | Traffic::Urgent => self.unanswered += 1,
+            Traffic::ClaimCheck => self.unanswered_checks += 1,
+            Traffic::Uncounted => {}
+        }
         let session = match &message.what {
-            ClientPayload::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => {
-                return;
-            }
             ClientPayload::Request(
                 Request::SessionTxn { seq, .. } | Request::CloseSession { seq },
             ) => Some(seq.session),
-            ClientPayload::Request(_) | ClientPayload::Admin(_) => None,
             ClientPayload::Read(read) => read.caller.session(),
             ClientPayload::Watch { watch, in_parts, is_claim, .. } => {
                 self.takes_parts |= in_parts;
@@ -90,17 +93,22 @@ impl Backlog {
             }
             ClientPayload::Unwatch => return self.forget(message.number),
             ClientPayload::WindowEnd(end) => return self.window_end = Some(*end),
-            _ => return,
+            _ => None,
         };
-        self.unanswered += 1;
         self.sessions.extend(session.map(|session| (message.number, session)));
     }
 
     /// Queues a message to the client.
     pub(crate) fn push(&mut self, message: ServerMessage) {
+        // The messages about claims share the queue of the confirmations, so that no confirmation
+        // overtakes the removal of a claim.
         let is_control = matches!(
             message.what,
-            ServerPayload::Renewed | ServerPayload::RenewedFor(_) | ServerPayload::Attached(_)
+            ServerPayload::Renewed
+                | ServerPayload::RenewedFor(_)
+                | ServerPayload::Attached(_)
+                | ServerPayload::ClaimChecked(_)
+                | ServerPayload::ClaimRemoved
         ) || self.claims.contains(&message.number);
         let session = match message.what {
             ServerPayload::Detached { session, .. } | ServerPayload::LeaseEnded { session, .. } => {
@@ -133,12 +141,11 @@ impl Backlog {
     pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes: usize) {
         while frame.len() < bytes {
             let Some(message) = self.next_message() else { break };
-            let is_answer = is_result(&message.what)
-                || matches!(
-                    message.what,
-                    ServerPayload::Chunk { last: true, .. } | ServerPayload::Armed { .. }
-                );
-            self.unanswered = self.unanswered.saturating_sub(usize::from(is_answer));
+            if message.what.is_counted_response() {
+                self.unanswered = self.unanswered.saturating_sub(1);
+            } else if matches!(message.what, ServerPayload::ClaimChecked(_)) {
+                self.unanswered_checks = self.unanswered_checks.saturating_sub(1);
+            }
             let start = frame.len();
             message.put(frame);
             cost::count(Unit::Byte, frame.len() - start);
@@ -155,7 +162,9 @@ impl Backlog {
     /// Returns whether more requests may be read. Waiting events do not count, because keep-alives
     /// arrive behind the requests.
     pub(crate) fn takes_more(&self) -> bool {
-        self.unanswered < UNANSWERED_MAX && self.control.len() < UNANSWERED_MAX
+        self.unanswered < UNANSWERED_MAX
+            && self.unanswered_checks < UNANSWERED_MAX
+            && self.control.len() < UNANSWERED_MAX
     }
 
     /// Returns whether so many events are queued that the connection must be closed. The client
@@ -172,8 +181,9 @@ impl Backlog {
     }
 
     fn has_room(&self) -> bool {
-        // While nothing is read, neither is the next window.
-        self.window_end.is_none_or(|end| self.sent < end) || !self.takes_more()
+        // While unanswered requests stop the reading, the next end of the window is not read
+        // either, so their responses would wait for ever.
+        self.window_end.is_none_or(|end| self.sent < end) || self.unanswered >= UNANSWERED_MAX
     }
 
     fn forget(&mut self, number: u64) {

@@ -25,7 +25,7 @@ pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
 pub(crate) use link::{Link, LinkEvent, LinkOptions};
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
-    ZnodeEntry,
+    Traffic, ZnodeEntry,
 };
 
 use crate::request::SubmitError;

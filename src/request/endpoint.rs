@@ -6,7 +6,7 @@ use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
     op::EventList,
-    request::{Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
 
 /// The server of the handles' requests: a node in this process, or a link to a remote one.
@@ -29,9 +29,18 @@ pub(crate) trait Endpoint {
     /// Registers a watch.
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError>;
 
-    /// Registers a watch by which the holder of a lock or another claim learns that its znode is
-    /// gone. No renewal of its session is reported before an earlier event of this watch.
-    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError>;
+    /// Tracks a claim until its id is passed to [`unwatch`](Self::unwatch). Returns the claim's
+    /// status if that is known at once. Otherwise it is the claim's first update.
+    ///
+    /// A member before release 0.6 cannot track claims. A link then falls back on a watch with the
+    /// same id, so the caller must also handle the outputs of a watch.
+    fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError>;
+
+    /// Returns the next change in the status of a tracked claim.
+    ///
+    /// The removal of a claim is available here before any later renewal of its session is
+    /// reported. The caller must therefore take all updates before it acts on a renewal.
+    fn next_claim_update(&mut self) -> Option<(WatchId, ClaimStatus)>;
 
     /// Returns the events of an [`Output::Events`](super::Output::Events) that has none, because
     /// several watches share them. Call this once for each such output, in order.
@@ -52,7 +61,7 @@ pub(crate) trait Endpoint {
     /// Requests a progress notification from a watch.
     fn progress(&mut self, watch: WatchId);
 
-    /// Cancels a watch, which produces no further output.
+    /// Cancels a watch, or stops tracking a claim. Neither produces further output.
     fn unwatch(&mut self, watch: WatchId);
 
     /// Releases the snapshot of a scan that ends before its last page.

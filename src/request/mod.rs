@@ -6,6 +6,7 @@
 
 #[cfg(feature = "driver")]
 mod admin;
+mod claim;
 #[cfg(feature = "driver")]
 mod endpoint;
 mod error;
@@ -30,6 +31,7 @@ use crate::{
 
 #[cfg(feature = "driver")]
 pub(crate) use admin::{AdminRequest, Chunks};
+pub(crate) use claim::{Claim, ClaimStatus};
 #[cfg(feature = "driver")]
 pub(crate) use endpoint::Endpoint;
 #[cfg(feature = "driver")]

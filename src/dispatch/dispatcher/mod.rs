@@ -36,8 +36,8 @@ use crate::{
     op::{Identities, Op, Outcome, Txn},
     recipes::{Observer, contender::Contender},
     request::{
-        Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
-        Request, Ticket,
+        Attachment, Caller, ClaimStatus, Consistency, Detach, Endpoint, Output, Read, ReadOp,
+        ReadOutcome, Request, Ticket,
     },
     task::wake,
 };
@@ -184,6 +184,9 @@ impl Dispatcher {
 
     /// Routes an output to its owner.
     pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint) {
+        // This is a safety rule. If the output is a renewal, it must not reach the holder of a
+        // claim that was removed before it, whether that is a handle or a remote client.
+        self.deliver_claim_updates(endpoint);
         match output {
             Output::Reply { ticket, .. }
             | Output::Read { ticket, .. }
@@ -232,6 +235,10 @@ impl Dispatcher {
             Output::Events { watch, zxid, events } => {
                 let is_shared = events.is_empty();
                 let events = if is_shared { endpoint.take_shared_events() } else { events.into() };
+                #[cfg(test)]
+                if *self.shared.withholds_events.lock() {
+                    return;
+                }
                 self.events(watch, Delivery { zxid, events }, endpoint);
             }
             Output::Progress { watch, zxid } => match self.routes.watching(watch) {
@@ -245,6 +252,23 @@ impl Dispatcher {
                 _ => {}
             },
             Output::WatchEnded { watch, cause } => self.watch_ended(watch, cause, endpoint),
+        }
+    }
+
+    /// Routes the changes in the status of claims to their holders.
+    pub(crate) fn deliver_claim_updates(&mut self, endpoint: &mut dyn Endpoint) {
+        while let Some((watch, status)) = endpoint.next_claim_update() {
+            match self.routes.watching(watch) {
+                Some(&Watching::Recipe(id)) => self.recipes.claim_updated(id, watch, status),
+                Some(&Watching::Connection(client, number)) => {
+                    self.routes.route(client, Routed::Claim(number, status));
+                }
+                // The holder has released the claim in the meantime.
+                _ => {}
+            }
+            if status != ClaimStatus::Present {
+                self.routes.watch_ended(watch);
+            }
         }
     }
 

@@ -31,7 +31,9 @@ pub(super) struct Contention {
 
 impl Contention {
     /// Publishes the contender's phase, and completes the calls that wait for it.
-    pub(super) fn settle(&mut self) -> RecipeStatus {
+    ///
+    /// `has_present_claim` says whether the endpoint has found the contender's znode.
+    pub(super) fn settle(&mut self, has_present_claim: bool) -> RecipeStatus {
         self.ownership.publish(match self.contender.phase() {
             Phase::Held => Standing::First,
             Phase::Lost | Phase::Failed(_) => Standing::Lost,
@@ -39,7 +41,10 @@ impl Contention {
             _ => Standing::Waiting(self.contender.ahead()),
         });
         match self.contender.phase() {
-            Phase::Held => self.grant(),
+            Phase::Held if has_present_claim => self.grant(),
+            // The response that showed the znode may be older than the session's last renewal, and
+            // the znode may have been evicted in between.
+            Phase::Held => RecipeStatus::Running,
             Phase::Lost => self.fail(Error::PlaceLost, Ok(())),
             Phase::Failed(error) => {
                 let error = Error::from(RequestError::Op(error.clone()));

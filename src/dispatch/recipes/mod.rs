@@ -2,6 +2,7 @@
 //!
 //! A refusal by the endpoint is handled at the next tick, so that no recipe spins.
 
+mod claims;
 mod contention;
 mod queues;
 mod refusals;
@@ -72,6 +73,8 @@ struct ArmedWatch {
     id: WatchId,
     filter: Filter,
     from: Zxid,
+    /// Whether this tracks the contender's own znode, and the endpoint has found that znode.
+    is_present_claim: bool,
 }
 
 #[derive(Debug)]
@@ -462,12 +465,12 @@ impl Recipe {
                 self.read(ReadOp::Get(path), at_least, RecipeRequest::Get, endpoint, routes)
             }
             Action::Watch { filter, from } => {
-                let watch = self.machine.watch(filter.clone(), from);
-                let is_claim = matches!(&self.machine, Machine::Contender(contention)
-                    if contention.contender.is_own(&filter));
-                match if is_claim { endpoint.watch_claim(watch) } else { endpoint.watch(watch) } {
+                if let Some(claim) = self.claim_of(&filter, from) {
+                    return self.track_claim(claim, endpoint, routes);
+                }
+                match endpoint.watch(self.machine.watch(filter.clone(), from)) {
                     Ok(id) => {
-                        self.watches.push(ArmedWatch { id, filter, from });
+                        self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
                         routes.watch(id, Watching::Recipe(self.id));
                         None
                     }
@@ -524,8 +527,9 @@ impl Recipe {
 
     /// Publishes the recipe's state to its handle.
     fn settle(&mut self) -> RecipeStatus {
+        let has_present_claim = self.has_present_claim();
         match &mut self.machine {
-            Machine::Contender(contention) => contention.settle(),
+            Machine::Contender(contention) => contention.settle(has_present_claim),
             Machine::Queue(queue, _) if queue.has_failed() => RecipeStatus::Over,
             Machine::Orphan(contender, _) if !contender.has_znode() => RecipeStatus::Over,
             Machine::Queue(..) | Machine::Orphan(..) => RecipeStatus::Running,

@@ -48,6 +48,13 @@ impl Host {
                     self.background.push(BackgroundTask::drop(ready.garbage));
                 }
             }
+            // The removal of a claim need not come with any output.
+            if self.node.has_claim_updates() {
+                self.told = true;
+                self.renew_view();
+                self.dispatcher.deliver_claim_updates(&mut self.node);
+                self.server.deliver(&mut self.node, &mut self.dispatcher);
+            }
             for (ticket, error) in self.node.take_late_refusals() {
                 self.told = true;
                 self.dispatcher.refused(ticket, error, &mut self.node);

@@ -170,10 +170,11 @@ impl Gateways {
             Routed::WatchEnded(_, cause) => {
                 self.end_one(id.queue, Error::WatchEnded(cause), node, routes);
             }
-            // Gateways have no additional leases or progress notifications, and only transactions
-            // without a session are refused late.
+            // Gateways have no additional leases, claims or progress notifications, and only
+            // transactions without a session are refused late.
             Routed::LeaseRenewed { .. }
             | Routed::LeaseEnded { .. }
+            | Routed::Claim(..)
             | Routed::Progress(..)
             | Routed::Refused(..) => {}
         }

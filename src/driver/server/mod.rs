@@ -99,7 +99,7 @@ impl Server {
                 Protocol::Gateway => {
                     self.gateways.receive(id, routed, node, &mut dispatcher.routes)
                 }
-                Protocol::Remote => self.remote.receive(id, routed),
+                Protocol::Remote => self.remote.receive(id, routed, node),
             }
         }
     }

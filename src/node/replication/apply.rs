@@ -70,6 +70,7 @@ impl Node {
             return;
         };
         self.watches.detach(session, &mut self.drain.outputs);
+        self.claims.detach(session);
         for PendingRead { ticket, .. } in self.reads.drain_session(session) {
             let result = Err(RequestError::Op(OpError::SessionEnded { session }));
             self.drain.outputs.push(Output::Read { ticket, zxid, result });
@@ -130,6 +131,7 @@ impl Node {
         let before = self.namespace.zxid();
         let applied = self.namespace.apply_telling(command, |changes, namespace| {
             self.watches.fire(changes, namespace, &mut self.drain.outputs);
+            self.claims.record(changes, namespace);
             self.scans.record(changes);
             if let Some(leadership) = &mut self.leadership {
                 leadership.reaper.record_changes(changes);

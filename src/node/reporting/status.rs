@@ -490,7 +490,7 @@ impl Node {
             refused_frames: self.refusals.frames,
             rejected_messages: counters.map(|(why, &count)| (why.to_string(), count)).collect(),
             pending: self.pending.len() + self.reads.len(),
-            watches: self.watches.len(),
+            watches: self.watches.len() + self.claims.len(),
             sessions: self.namespace.sessions(),
             znodes,
             ephemerals,

@@ -6,9 +6,11 @@ use crate::{
     flow::Source,
     id::{Secret, SessionId, Zxid},
     namespace::View,
-    node::{Node, requests::watches::Lane},
+    node::Node,
     op::EventList,
-    request::{Endpoint, Load, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{
+        Claim, ClaimStatus, Endpoint, Load, Read, Request, SubmitError, Ticket, Watch, WatchId,
+    },
     time::as_micros,
 };
 
@@ -39,9 +41,13 @@ impl Endpoint for Node {
         self.counted(armed)
     }
 
-    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
-        let armed = self.watch_in(watch, Some(Lane::Claim)).map(|armed| armed.id);
-        self.counted(armed)
+    fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError> {
+        let (id, status) = self.check_and_track_claim(claim);
+        Ok((id, Some(status)))
+    }
+
+    fn next_claim_update(&mut self) -> Option<(WatchId, ClaimStatus)> {
+        self.claims.next_update()
     }
 
     fn take_shared_events(&mut self) -> EventList {
@@ -77,6 +83,7 @@ impl Endpoint for Node {
 
     fn unwatch(&mut self, watch: WatchId) {
         Self::unwatch(self, watch);
+        self.claims.remove(watch);
     }
 
     fn end_scan(&mut self, zxid: Zxid) {
@@ -125,19 +132,6 @@ impl Node {
     #[cfg(feature = "metrics")]
     pub(crate) fn take_shared_event_count(&mut self) -> u64 {
         std::mem::take(&mut self.watches.sharing.taken_events)
-    }
-
-    /// Registers a watch of a remote client on a claim, and returns the tree at that moment.
-    #[cfg(feature = "driver")]
-    pub(crate) fn arm_claim(
-        &mut self,
-        watch: Watch,
-    ) -> Result<(WatchId, Option<View>), SubmitError> {
-        if watch.from.is_none() {
-            self.check_floor()?;
-        }
-        let armed = self.watch_in(watch, Some(Lane::Claim));
-        self.counted(armed.map(|armed| (armed.id, Some(armed.view))))
     }
 
     /// Counts the request if it was rejected.

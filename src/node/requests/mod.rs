@@ -2,6 +2,7 @@
 
 mod answers;
 mod capacity;
+pub(super) mod claims;
 pub(super) mod early;
 #[cfg(feature = "driver")]
 pub(super) mod endpoint;

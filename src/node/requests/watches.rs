@@ -16,14 +16,13 @@ use std::{
 
 use foldhash::fast::FixedState;
 
-pub(in crate::node) use self::runnable::Lane;
 use self::{
     runnable::Runnable,
     sharing::{Sharing, Transaction},
 };
 use crate::{
     cost::{self, Spent, Unit},
-    flow::{Budget, Stage},
+    flow::{Budget, Flow, Stage},
     id::{SessionId, Zxid},
     mutant::Mutant,
     namespace::{Change, Lists, Namespace},
@@ -62,7 +61,7 @@ struct Cursor {
     /// Every event up to this zxid has been delivered or does not match.
     last: Zxid,
     lags: bool,
-    lane: Lane,
+    flow: Flow,
     /// Whether this is a one-shot watch that has fired.
     fired: bool,
     /// Whether a progress notification has been requested.
@@ -83,7 +82,7 @@ impl Watches {
         watch: Watch,
         who: Identities,
         from: Zxid,
-        lane: Lane,
+        flow: Flow,
         namespace: &Namespace,
     ) {
         self.enter_index(id, &watch.filter);
@@ -91,7 +90,7 @@ impl Watches {
             && !has_no_events(&watch.filter, from, namespace)
             && !Mutant::WatchStartsLate.active();
         if lags && watch.credit > 0 {
-            self.runnable.insert(id, lane);
+            self.runnable.insert(id, flow);
         }
         let session = watch.caller.session();
         self.by_session.extend(session.map(|session| (session, id)));
@@ -102,7 +101,7 @@ impl Watches {
             who,
             last: from,
             lags,
-            lane,
+            flow,
             fired: false,
             progress_requested: false,
             notified: from,
@@ -132,7 +131,7 @@ impl Watches {
         if let Some(cursor) = self.cursors.get_mut(&id) {
             cursor.watch.credit = cursor.watch.credit.saturating_add(events);
             if cursor.lags && cursor.watch.credit > 0 && !Mutant::WatchFallsSilent.active() {
-                self.runnable.insert(id, cursor.lane);
+                self.runnable.insert(id, cursor.flow);
             }
         }
     }
@@ -156,7 +155,7 @@ impl Watches {
         self.tick = tick;
         self.sharing.prune();
         if Mutant::EventsLate.active() {
-            self.cursors.iter().for_each(|(id, cursor)| self.runnable.insert(*id, cursor.lane));
+            self.cursors.iter().for_each(|(id, cursor)| self.runnable.insert(*id, cursor.flow));
         }
         for _ in 0..PROGRESS_PER_TICK {
             let Some(&(due, id)) = self.by_progress.first().filter(|(due, _)| *due <= tick) else {
@@ -268,7 +267,7 @@ impl Watches {
             if self.advance(id, namespace, has_budget, out) {
                 self.resuming.remove(&id);
             } else {
-                self.runnable.insert(id, self.cursors[&id].lane);
+                self.runnable.insert(id, self.cursors[&id].flow);
             }
         }
         budget.charge(Stage::Events, began.elapsed());
@@ -352,7 +351,7 @@ impl Watches {
             }
             let was_current = !mem::replace(&mut cursor.lags, true);
             if cursor.watch.credit > 0 {
-                self.runnable.insert(id, cursor.lane);
+                self.runnable.insert(id, cursor.flow);
                 self.resuming.extend(was_current.then_some(id));
             }
         }

@@ -244,6 +244,7 @@ impl Node {
             self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
         }
         self.watches.end_all(&mut self.drain.outputs);
+        self.claims.detach_all();
     }
 
     /// Stops the node if Raft has had a fatal error.

@@ -36,8 +36,8 @@ use crate::{
         reporting::readiness::Freshness,
         requests::rounds::ReadRounds,
         requests::{
-            early::EarlyRequests, following::Following, pending::PendingCommands, reads::Reads,
-            watches::Watches,
+            claims::Claims, early::EarlyRequests, following::Following, pending::PendingCommands,
+            reads::Reads, watches::Watches,
         },
         run_loop::{
             clock::Clock,
@@ -283,6 +283,7 @@ impl Node {
             reads: Reads::new(ReadRounds::new(&config, identity.own.boot.nonce)),
             freshness: Freshness::new(&config),
             watches: Watches::default(),
+            claims: Claims::default(),
             #[cfg(feature = "metrics")]
             counts: crate::node::reporting::counts::Counts::default(),
             elections: Default::default(),

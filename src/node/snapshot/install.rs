@@ -73,6 +73,7 @@ impl Node {
             }
         }
         self.watches.installed(zxid);
+        self.claims.installed(&self.namespace);
         self.pending.installed();
     }
 

@@ -1,7 +1,7 @@
 //! Tests that watches resume, can lag within the history, and never skip events silently.
 
 use super::*;
-use crate::{flow::Flow, node::requests::watches::Lane};
+use crate::flow::Source;
 use crate::{
     id::Zxid,
     op::{Detail, Event, EventKind, Filter},
@@ -375,7 +375,7 @@ fn a_watch_reports_its_progress() {
 }
 
 #[test]
-fn claims_and_other_flows_do_not_wait_for_the_replays_of_one_client() {
+fn other_flows_do_not_wait_for_the_replays_of_one_client() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);
     for n in 0..2_000 {
@@ -385,12 +385,9 @@ fn claims_and_other_flows_do_not_wait_for_the_replays_of_one_client() {
     for _ in 0..2_000 {
         node.watch(subtree("/other", Some(Zxid::ZERO), 10)).expect("armed");
     }
-    let claim = node.watch_in(subtree("/n7", Some(Zxid::ZERO), 10), Some(Lane::Claim));
-    let other_flow = Lane::Of(Flow::Session(SessionId::new(9).expect("not 0")));
-    let other = node.watch_in(subtree("/n8", Some(Zxid::ZERO), 10), Some(other_flow));
+    node.set_source(Source::Connection { queue: 1, number: 1 });
+    let other = node.watch(subtree("/n8", Some(Zxid::ZERO), 10)).expect("armed");
     cluster.drain(at);
     assert!(cluster.nodes[&at].has_more(), "the replays take several turns");
-    for watch in [claim, other] {
-        assert_eq!(delivered(&cluster, at, watch.expect("armed").id).len(), 1);
-    }
+    assert_eq!(delivered(&cluster, at, other.id).len(), 1);
 }

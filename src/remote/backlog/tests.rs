@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     op::{Content, Event, EventKind, Filter, Stat},
     path::Path,
-    request::{Caller, Consistency, Read, ReadOp, Watch},
+    request::{Caller, Claim, ClaimStatus, Consistency, Read, ReadOp, Watch},
 };
 
 const MIB: usize = 1 << 20;
@@ -142,6 +142,34 @@ fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
     backlog.push(ServerMessage { number: 2, ..deletion(2, 1, 1) });
     backlog.push(renewal(9));
     assert_eq!(sent(&mut backlog), [2, 9, 1]);
+}
+
+#[test]
+fn the_removal_of_a_claim_passes_a_closed_window_ahead_of_the_next_confirmation() {
+    let mut backlog = backlog();
+    receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
+    backlog.push(deletion(1, 1, 1));
+    backlog.push(ServerMessage { number: 2, what: ServerPayload::ClaimRemoved });
+    backlog.push(renewal(9));
+    assert_eq!(sent(&mut backlog), [2, 9]);
+}
+
+#[test]
+fn a_burst_of_checks_pauses_the_reading_but_does_not_open_the_window() {
+    let mut backlog = backlog();
+    receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
+    backlog.push(deletion(1, 1, 1));
+    let session = SessionId::new(7).unwrap();
+    let claim = Claim { session, path: Path::root(), as_of: Zxid::ZERO };
+    for number in 0..UNANSWERED_MAX as u64 {
+        assert!(backlog.takes_more());
+        receive(&mut backlog, 10 + number, ClientPayload::Claim(claim.clone()));
+    }
+    assert!(!backlog.takes_more() && !backlog.has_sendable());
+    let what = ServerPayload::ClaimChecked(ClaimStatus::Present);
+    backlog.push(ServerMessage { number: 10, what });
+    assert_eq!(sent(&mut backlog), [10]);
+    assert!(backlog.takes_more());
 }
 
 #[test]

@@ -31,8 +31,12 @@ impl Endpoint for Link {
         self.begin_watch(watch, Purpose::Events)
     }
 
-    fn watch_claim(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
-        self.begin_watch(watch, Purpose::Claim)
+    fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError> {
+        Ok((self.begin_claim(claim)?, None))
+    }
+
+    fn next_claim_update(&mut self) -> Option<(WatchId, ClaimStatus)> {
+        self.claim_updates.pop_front()
     }
 
     fn take_shared_events(&mut self) -> EventList {

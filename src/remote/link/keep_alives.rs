@@ -203,15 +203,15 @@ impl Link {
         self.report_renewal(session, lease, self.earliest_end(from, ttl));
     }
 
-    /// Tells the handles of a renewal, once the watches on the session's claims have caught up.
-    /// Otherwise a holder that keeps reconnecting would never learn that its claim was deleted.
+    /// Tells the handles of a renewal, once the member has checked the session's claims.
+    /// Otherwise the renewal would extend a claim that was removed while the client was away.
     pub(super) fn report_renewal(
         &mut self,
         session: SessionId,
         lease: Option<LeaseId>,
         until: Duration,
     ) {
-        let must_wait = self.has_lagging_claim(session);
+        let must_wait = self.has_unchecked_claim(session);
         let Some(its) = self.sessions.get_mut(&session) else { return };
         let epoch = its.reported_epoch();
         let Some(kept) = its.leases.get_mut(&lease) else { return };
@@ -223,18 +223,14 @@ impl Link {
         }
     }
 
-    /// Reports the renewals that have waited, if no claim of `session` lags any more.
+    /// Reports the renewals that have waited, if all claims of `session` are checked.
     pub(super) fn report_withheld_renewals(&mut self, session: SessionId) {
-        let its = self.sessions.get(&session).filter(|_| !self.has_lagging_claim(session));
+        let its = self.sessions.get(&session).filter(|_| !self.has_unchecked_claim(session));
         let leases = its.into_iter().flat_map(|its| &its.leases);
         let withheld = leases.filter_map(|(lease, kept)| Some((*lease, kept.withheld?)));
         for (lease, until) in withheld.collect::<Vec<_>>() {
             self.report_renewal(session, lease, until);
         }
-    }
-
-    fn has_lagging_claim(&self, session: SessionId) -> bool {
-        self.lagging_claims.range((session, 0)..=(session, u64::MAX)).next().is_some()
     }
 
     /// Handles the refusal of a keep-alive. That is the only notice of a lease that has ended while

@@ -9,6 +9,7 @@
 
 mod admin;
 mod affinity;
+mod claims;
 mod endpoint;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
@@ -47,16 +48,16 @@ use self::{
 use crate::{
     id::{ClusterId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
-    namespace::{View, outcome_bytes},
-    op::{EventList, Identities, Outcome},
+    namespace::View,
+    op::{EventList, Identities},
     release::Release,
     remote::{
         ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, ServerMessage,
         ServerPayload, ZnodeEntry, protocol::ProtocolError,
     },
     request::{
-        Caller, Consistency, Endpoint, Output, Read, ReadOp, Request, RequestError, SubmitError,
-        Ticket, Watch, WatchId,
+        Caller, Claim, ClaimStatus, Consistency, Endpoint, Output, Read, ReadOp, Request,
+        RequestError, SubmitError, Ticket, Watch, WatchId,
     },
     time::lease_deadline,
 };
@@ -113,8 +114,11 @@ pub(crate) struct Link {
     session_watches: BTreeSet<(SessionId, u64)>,
     /// Watches that must deliver their missed events before any request is sent.
     lagging: BTreeSet<u64>,
-    /// Those of them that guard claims, each with its session.
-    lagging_claims: BTreeSet<(SessionId, u64)>,
+    /// The claims that the current attachment of their session has yet to check, each with that
+    /// session. Its renewals are kept from the handles meanwhile.
+    unchecked_claims: BTreeSet<(SessionId, u64)>,
+    /// The changes in the status of claims, until the host takes them.
+    claim_updates: VecDeque<(WatchId, ClaimStatus)>,
     /// New watches that are not established yet, each with the time of its last progress.
     arming: BTreeMap<u64, Duration>,
     /// Watches whose content is requested again as soon as no request is in flight.
@@ -229,7 +233,8 @@ impl Link {
             watches: BTreeMap::new(),
             session_watches: BTreeSet::new(),
             lagging: BTreeSet::new(),
-            lagging_claims: BTreeSet::new(),
+            unchecked_claims: BTreeSet::new(),
+            claim_updates: VecDeque::new(),
             arming: BTreeMap::new(),
             reloads: Vec::new(),
             member_version: PROTOCOL_VERSION,
@@ -290,7 +295,7 @@ impl Link {
         self.renewals.clear();
         self.early.clear();
         self.lagging.clear();
-        self.lagging_claims.clear();
+        self.unchecked_claims.clear();
         self.reloads.clear();
         self.member_version = PROTOCOL_VERSION;
         self.sessions.values_mut().for_each(LinkSession::disconnected);
@@ -425,10 +430,7 @@ impl Link {
 
     fn handle_message(&mut self, message: ServerMessage) {
         let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
-        self.window.answered(number, self.now);
-        if let ServerPayload::Reply { result: Ok(Some(listed @ Outcome::Listed(_))), .. } = &what {
-            self.window.listed(outcome_bytes(listed));
-        }
+        self.window.received(number, &what, self.now);
         if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
             && !self.is_needed_while_leaving(number, &what)
         {
@@ -462,6 +464,8 @@ impl Link {
             ServerPayload::Refused(error) => self.refused(number, error),
             ServerPayload::Renewed => self.renewed(number, None),
             ServerPayload::RenewedFor(ttl) => self.renewed(number, Some(ttl)),
+            ServerPayload::ClaimChecked(status) => self.claim_checked(number, status),
+            ServerPayload::ClaimRemoved => self.claim_checked(number, ClaimStatus::Removed),
             ServerPayload::LeaseEnded { session, lease } => self.lease_ended(session, lease),
             ServerPayload::Detached { session, epoch, cause } => {
                 self.detached(session, epoch, cause)
@@ -487,6 +491,8 @@ impl Link {
             | ServerPayload::Progress(_) => {
                 self.watches.get(&number).is_some_and(LinkWatch::is_requested)
             }
+            // The holder must stop as early as possible.
+            ServerPayload::ClaimRemoved => true,
             _ => self.is_plain(number),
         }
     }

@@ -134,6 +134,7 @@ impl Link {
             its.epoch = epoch;
             its.attached = true;
             its.leases.entry(None).and_modify(|own| own.attached(requested_at, ttl));
+            self.mark_claims_unchecked(session);
             self.report_renewal(session, None, until);
         } else if self.remove(number).is_some() {
             let its = LinkSession {

@@ -8,7 +8,9 @@ use crate::{
     mutant::Mutant,
     op::Event,
     remote::{ClientMessage, ClientPayload, ZnodeEntry},
-    request::{Caller, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId},
+    request::{
+        Caller, Claim, ClaimStatus, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId,
+    },
 };
 
 /// A watch of this client.
@@ -16,10 +18,10 @@ use crate::{
 pub(super) struct LinkWatch {
     /// The original request, with the remaining credit.
     watch: Watch,
-    /// The session whose claim it guards, if it does.
-    claimant: Option<SessionId>,
     /// The part of that credit that the member has been granted.
     granted: u32,
+    /// The claim that it guards, if it does.
+    pub(super) claim: Option<Claim>,
     /// The state of the content, if the watch belongs to a follower.
     content: Option<Load>,
     /// The newest zxid that the client had seen when it requested the content.
@@ -29,9 +31,12 @@ pub(super) struct LinkWatch {
     /// The events of a transaction whose last part has not arrived.
     first_events: Vec<Event>,
     /// Whether the watch was requested from the current member.
-    is_requested: bool,
+    pub(super) is_requested: bool,
+    /// Whether that request still waits in the link. Credit and requests for progress wait too,
+    /// because the member ignores them for a watch that it does not have.
+    is_unsent: bool,
     /// Whether the registration was reported to the application.
-    known: bool,
+    pub(super) known: bool,
     /// The zxid and lineage up to which all events were delivered.
     cursor: Option<(Zxid, Lineage)>,
     /// Whether the member may be sending events from its history.
@@ -46,13 +51,13 @@ pub(super) struct LinkWatch {
 }
 
 /// The reason for a watch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     Events,
     /// A follower needs the znodes first.
     Content,
     /// The holder of a claim must learn that its znode is gone.
-    Claim,
+    Claim(Claim),
 }
 
 /// The progress of loading a follower's znodes.
@@ -121,15 +126,20 @@ impl Link {
         let number = self.next_number();
         self.session_watches.extend(watch.caller.session().map(|session| (session, number)));
         self.arming.insert(number, self.now);
+        let claim = match purpose {
+            Purpose::Claim(claim) => Some(claim),
+            Purpose::Events | Purpose::Content => None,
+        };
         let watch = LinkWatch {
-            claimant: watch.caller.session().filter(|_| purpose == Purpose::Claim),
             watch,
             granted: 0,
+            claim,
             content: content.then_some(Load::Pending),
             content_floor: Zxid::ZERO,
             nodes: Vec::new(),
             first_events: Vec::new(),
             is_requested: false,
+            is_unsent: false,
             known: false,
             cursor: None,
             is_replaying: false,
@@ -152,15 +162,23 @@ impl Link {
     /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
         let is_up = self.is_up() && self.rollback_check.is_none();
+        let member_tracks_claims = self.member_tracks_claims();
         let Some(its) = self.watches.get_mut(&number).filter(|state| is_up && !state.is_requested)
         else {
             return;
         };
+        if member_tracks_claims {
+            if let Some(claim) = its.claim.clone() {
+                return self.request_claim(number, claim);
+            }
+        }
         // Requests are held back even while the watch waits for its session.
         let lags = its.known && its.window() > 0;
         if lags {
             self.lagging.insert(number);
-            self.lagging_claims.extend(its.claimant.map(|session| (session, number)));
+            if let Some(claim) = &its.claim {
+                self.unchecked_claims.insert((claim.session, number));
+            }
         }
         if let Some(session) = its.watch.caller.session() {
             if !self.sessions.get(&session).is_some_and(|session| session.is_attached()) {
@@ -168,6 +186,7 @@ impl Link {
             }
         }
         its.is_requested = true;
+        its.is_unsent = true;
         let is_large = its.watch.credit > REPLAY_WINDOW;
         its.is_replaying = its.known || its.watch.from.is_some() && is_large;
         its.granted = its.window();
@@ -185,13 +204,20 @@ impl Link {
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
         }
-        let is_claim = its.claimant.is_some();
+        let is_claim = its.claim.is_some();
         let what =
             ClientPayload::Watch { watch, content: its.needs_content(), in_parts: true, is_claim };
         self.out.push_back(ClientMessage { number, what });
-        if its.is_replaying || its.wanted_progress.is_some() {
-            self.out.push_back(ClientMessage { number, what: ClientPayload::Progress });
+    }
+
+    /// Sends the messages that have waited for the request of a watch to be sent.
+    pub(super) fn watch_sent(&mut self, number: u64) {
+        let Some(watch) = self.watches.get_mut(&number) else { return };
+        watch.is_unsent = false;
+        if watch.is_replaying || watch.wanted_progress.is_some() {
+            self.out.push_front(ClientMessage { number, what: ClientPayload::Progress });
         }
+        self.grant(number, u32::MAX);
     }
 
     /// Loads a follower's znodes again. New requests wait until that is done.
@@ -241,14 +267,6 @@ impl Link {
         }
     }
 
-    /// Stops keeping renewals from the handles because of this watch.
-    fn release_renewals(&mut self, number: u64) {
-        let claimant = self.watches.get(&number).and_then(|watch| watch.claimant);
-        if let Some(session) = claimant.filter(|own| self.lagging_claims.remove(&(*own, number))) {
-            self.report_withheld_renewals(session);
-        }
-    }
-
     pub(super) fn arm_all_of(&mut self, session: SessionId) {
         self.watches_of(session).into_iter().for_each(|number| self.arm(number));
     }
@@ -272,6 +290,10 @@ impl Link {
         its.cursor.get_or_insert((its.watch.from.unwrap_or(zxid), lineage));
         if !its.known {
             its.known = true;
+            // An older member cannot check a claim, so an established watch has to do.
+            if its.claim.is_some() {
+                self.claim_updates.push_back((WatchId(number), ClaimStatus::Present));
+            }
             self.saw(zxid);
             self.link_events.push_back(LinkEvent::Armed { watch: WatchId(number), zxid, lineage });
         }
@@ -434,9 +456,10 @@ impl Link {
 
     /// Fills the member's window, if at least `least` events or half of it are missing.
     fn grant(&mut self, number: u64, least: u32) {
-        let Some(its) = self.watches.get_mut(&number).filter(|its| its.is_requested) else {
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        if !its.is_requested || its.is_unsent {
             return;
-        };
+        }
         let window = its.window();
         let missing = window.saturating_sub(its.granted);
         if missing > 0 && missing >= least.min(window / 2) {
@@ -448,7 +471,7 @@ impl Link {
     pub(super) fn request_progress(&mut self, watch: WatchId) {
         if let Some(its) = self.watches.get_mut(&watch.0) {
             its.wanted_progress = Some(self.seen);
-            if its.is_requested {
+            if its.is_requested && !its.is_unsent {
                 self.out
                     .push_back(ClientMessage { number: watch.0, what: ClientPayload::Progress });
             }
@@ -470,12 +493,12 @@ impl Link {
         numbers
     }
 
-    fn watches_of(&self, session: SessionId) -> Vec<u64> {
+    pub(super) fn watches_of(&self, session: SessionId) -> Vec<u64> {
         let keys = self.session_watches.range((session, 0)..=(session, u64::MAX));
         keys.map(|&(_, number)| number).collect()
     }
 
-    fn remove_watch(&mut self, number: u64) -> Option<LinkWatch> {
+    pub(super) fn remove_watch(&mut self, number: u64) -> Option<LinkWatch> {
         self.release_renewals(number);
         let removed = self.watches.remove(&number)?;
         if let Some(session) = removed.watch.caller.session() {

@@ -7,8 +7,11 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use super::{Link, requests::Operation};
 use crate::{
     flow::{Admission, FairQueue, Flow, Source, Throughput},
+    id::SessionId,
     mutant::Mutant,
-    remote::{ClientMessage, ClientPayload, backlog::UNANSWERED_MAX},
+    namespace::outcome_bytes,
+    op::Outcome,
+    remote::{ClientMessage, ClientPayload, ServerPayload, Traffic, backlog::UNANSWERED_MAX},
     request::{Read, ReadOp, Request},
 };
 
@@ -47,6 +50,24 @@ pub(super) struct ReceiveWindow {
 }
 
 impl SendWindow {
+    /// Takes note of a message from the member.
+    pub(super) fn received(&mut self, number: u64, what: &ServerPayload, now: Duration) {
+        if what.is_counted_response() {
+            self.answered(number, now);
+        }
+        match what {
+            ServerPayload::Reply { result: Ok(Some(listed @ Outcome::Listed(_))), .. } => {
+                self.listed(outcome_bytes(listed));
+            }
+            ServerPayload::Content { nodes, .. } => {
+                let sizes =
+                    nodes.iter().map(|node| node.path.as_str().len() + node.content.data.len());
+                self.listed(sizes.sum::<usize>() as u64);
+            }
+            _ => {}
+        }
+    }
+
     /// Makes room for further requests, if `number` is that of one in flight.
     pub(super) fn answered(&mut self, number: u64, now: Duration) {
         let Some(Sent { flow, bytes, at, is_list }) = self.in_flight.remove(&number) else {
@@ -118,12 +139,12 @@ impl Link {
             self.window.list_bytes = None;
         }
         while let Some(message) = self.out.pop_front() {
-            if !needs_room(&message.what) {
+            if message.what.traffic() != Traffic::Windowed {
                 return Some(message);
             }
-            match self.load_of(message.number) {
+            match self.load_of(&message) {
                 None if is_barrier(&message.what) => return Some(message),
-                // It has timed out, or was withheld.
+                // It has timed out, or was withheld or cancelled.
                 None => {}
                 Some((flow, bytes))
                     if self.window.waiting.is_empty()
@@ -134,14 +155,14 @@ impl Link {
                 Some((flow, bytes)) => self.window.waiting.push(flow, bytes, message),
             }
         }
-        if self.window.waiting.is_empty() || !self.is_up() {
+        if self.window.waiting.is_empty() || !self.has_accepted_member() {
             return None;
         }
         let mut waiting = mem::take(&mut self.window.waiting);
         if mem::take(&mut self.window.has_answers) {
             waiting.unpark();
         }
-        let next = waiting.pop(|_, message| match self.load_of(message.number) {
+        let next = waiting.pop(|_, message| match self.load_of(message) {
             Some((flow, bytes)) => self.window.admission(flow, bytes),
             None => Admission::Discard,
         });
@@ -152,9 +173,14 @@ impl Link {
     /// Records that a message has been put into a frame.
     pub(super) fn note_sent(&mut self, message: &ClientMessage) {
         let number = message.number;
-        if let Some((flow, bytes)) = self.load_of(number).filter(|_| needs_room(&message.what)) {
-            let is_list = matches!(&message.what, ClientPayload::Read(read) if is_list(read));
-            self.window.sent(number, Sent { flow, bytes, at: self.now, is_list });
+        if message.what.traffic() == Traffic::Windowed {
+            if let Some((flow, bytes)) = self.load_of(message) {
+                let is_list = is_list(&message.what);
+                self.window.sent(number, Sent { flow, bytes, at: self.now, is_list });
+            }
+        }
+        if matches!(message.what, ClientPayload::Watch { .. }) {
+            self.watch_sent(number);
         }
         if let ClientPayload::Request(Request::OpenSession { secret, .. }) = message.what {
             self.begin_opening(number, secret);
@@ -188,36 +214,50 @@ impl Link {
         }
     }
 
-    /// Returns the flow and the approximate size of a pending request. A list counts with its
-    /// response, which later responses cannot pass on the member.
-    fn load_of(&self, number: u64) -> Option<(Flow, u64)> {
-        let pending = self.pending.get(&number)?;
-        let flow = match &pending.what {
-            Operation::Request(Request::OpenSession { .. }) => Flow::Openings(Source::Local),
-            what => what.session().map_or(Flow::Sessionless(Source::Local), Flow::Session),
+    /// Returns the flow and the approximate size of a windowed request, or `None` if no caller
+    /// waits for it. A list counts with its response, which later responses cannot pass on the
+    /// member.
+    fn load_of(&self, message: &ClientMessage) -> Option<(Flow, u64)> {
+        let flow_of = |session: Option<SessionId>| {
+            session.map_or(Flow::Sessionless(Source::Local), Flow::Session)
         };
-        let is_list = matches!(&pending.what, Operation::Read(read) if is_list(read));
-        let response = if is_list { self.window.expected_list_bytes() } else { 0 };
-        Some((flow, pending.bytes as u64 + REQUEST_OVERHEAD + response))
+        let (flow, bytes) = match &message.what {
+            ClientPayload::Watch { watch, .. } => {
+                self.watches.get(&message.number)?;
+                (flow_of(watch.caller.session()), watch.filter.path().as_str().len())
+            }
+            ClientPayload::Admin(_) => {
+                self.admin_requests.get(&message.number)?;
+                (flow_of(None), 0)
+            }
+            _ => {
+                let pending = self.pending.get(&message.number)?;
+                let flow = match &pending.what {
+                    Operation::Request(Request::OpenSession { .. }) => {
+                        Flow::Openings(Source::Local)
+                    }
+                    what => flow_of(what.session()),
+                };
+                (flow, pending.bytes)
+            }
+        };
+        let response = if is_list(&message.what) { self.window.expected_list_bytes() } else { 0 };
+        Some((flow, bytes as u64 + REQUEST_OVERHEAD + response))
     }
 }
 
-fn is_list(read: &Read) -> bool {
-    matches!(read.op, ReadOp::List(_))
+/// Returns whether the response lists znodes: the children of one, or the content of a follower.
+fn is_list(what: &ClientPayload) -> bool {
+    matches!(
+        what,
+        ClientPayload::Read(Read { op: ReadOp::List(_), .. })
+            | ClientPayload::Watch { content: true, .. }
+    )
 }
 
 /// Returns whether this may be a ping or a probe, which are not pending.
 fn is_barrier(what: &ClientPayload) -> bool {
     matches!(what, ClientPayload::Read(read) if read.op == ReadOp::Barrier)
-}
-
-fn needs_room(what: &ClientPayload) -> bool {
-    match what {
-        ClientPayload::Request(
-            Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. } | Request::Attach { .. },
-        ) => false,
-        what => matches!(what, ClientPayload::Request(_) | ClientPayload::Read(_)),
-    }
 }
 
 /// The first version of the protocol in which a member observes a window.

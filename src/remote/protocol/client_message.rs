@@ -16,7 +16,7 @@ use crate::{
     path::Path,
     proto::{self, ask_record, op_record, read_ask},
     record::put_delimited,
-    request::{AdminRequest, Caller, Consistency, Read, ReadOp, Request, Seq, Watch},
+    request::{AdminRequest, Caller, Claim, Consistency, Read, ReadOp, Request, Seq, Watch},
     time::as_micros,
 };
 
@@ -39,9 +39,12 @@ pub(crate) enum ClientPayload {
         content: bool,
         /// Whether the client takes the events of a transaction in several messages.
         in_parts: bool,
-        /// Whether the watch guards a claim, so that its messages overtake data.
+        /// Whether the watch guards a claim, so that its messages overtake data. This stands in
+        /// for [`Claim`](Self::Claim) if the client or the member has version 4.
         is_claim: bool,
     },
+    /// Checks a claim, and tracks it until [`Unwatch`](Self::Unwatch).
+    Claim(Claim),
     /// Allows data to be sent until the frames of the connection have this many bytes in all. Has
     /// no response.
     WindowEnd(u64),
@@ -101,6 +104,11 @@ impl ClientPayload {
                 is_claim: *is_claim,
                 ..watch_to_record(watch)
             }),
+            Self::Claim(claim) => Record::Claim(proto::ClaimAsk {
+                session: claim.session.as_u64(),
+                path: text(claim.path.as_str()),
+                as_of: claim.as_of.as_u64(),
+            }),
             Self::WindowEnd(bytes) => Record::WindowEnd(*bytes),
             Self::Shorten { session, epoch, ttl } => Record::Shorten(proto::KeepAlive {
                 session: session.as_u64(),
@@ -131,6 +139,11 @@ impl ClientPayload {
                 let proto::WatchAsk { content, in_parts, is_claim, .. } = record;
                 Self::Watch { watch: watch_from_record(record)?, content, in_parts, is_claim }
             }
+            Record::Claim(record) => Self::Claim(Claim {
+                session: SessionId::new(record.session)?,
+                path: path(&record.path)?,
+                as_of: Zxid::new(record.as_of),
+            }),
             Record::WindowEnd(bytes) => Self::WindowEnd(bytes),
             Record::Shorten(record) => Self::Shorten {
                 session: SessionId::new(record.session)?,

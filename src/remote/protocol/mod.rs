@@ -9,6 +9,7 @@ mod loads;
 mod server_message;
 #[cfg(test)]
 pub(crate) mod tests;
+mod traffic;
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -16,6 +17,7 @@ use thiserror::Error;
 pub(crate) use self::{
     client_message::{ClientMessage, ClientPayload},
     server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
+    traffic::Traffic,
 };
 
 /// An error in decoding a protocol message.
@@ -45,5 +47,5 @@ impl<T> Iterator for Records<T> {
 }
 
 /// The protocol version. A member serves clients of all versions, and a client sends only requests
-/// that its member can decode. Versions 2, 3 and 4 add the requests of releases 0.3, 0.4 and 0.5.
-pub(crate) const PROTOCOL_VERSION: u32 = 4;
+/// that its member can decode. Versions 2 to 5 add the requests of releases 0.3 to 0.6.
+pub(crate) const PROTOCOL_VERSION: u32 = 5;

@@ -21,7 +21,7 @@ use crate::{
     path::Path,
     proto::{self, found_record, tell_record},
     record::put_delimited,
-    request::{Attachment, Detach, ReadOutcome, RequestError, SubmitError, WatchEnd},
+    request::{Attachment, ClaimStatus, Detach, ReadOutcome, RequestError, SubmitError, WatchEnd},
     time::as_micros,
 };
 
@@ -53,6 +53,10 @@ pub(crate) enum ServerPayload {
     Renewed,
     /// The same for a session whose TTL has been lowered to this since it was attached.
     RenewedFor(Duration),
+    /// The response to the request to track a claim.
+    ClaimChecked(ClaimStatus),
+    /// A claim that was present has been removed. This precedes all later confirmations.
+    ClaimRemoved,
     LeaseEnded {
         session: SessionId,
         lease: LeaseId,
@@ -156,6 +160,12 @@ impl ServerPayload {
             Self::Refused(error) => Record::Refused(refused_to_record(error)),
             Self::Renewed => Record::Renewed(true),
             Self::RenewedFor(ttl) => Record::RenewedForUs(as_micros(*ttl)),
+            Self::ClaimChecked(status) => Record::ClaimChecked(match status {
+                ClaimStatus::Present => 1,
+                ClaimStatus::Removed => 2,
+                ClaimStatus::Detached => 3,
+            }),
+            Self::ClaimRemoved => Record::ClaimRemoved(true),
             Self::LeaseEnded { session, lease } => Record::LeaseEnded(proto::LeaseEnded {
                 session: session.as_u64(),
                 lease: lease.as_u64(),
@@ -247,6 +257,13 @@ impl ServerPayload {
             Record::Refused(refused) => Self::Refused(refused_from_record(&refused)?),
             Record::Renewed(_) => Self::Renewed,
             Record::RenewedForUs(ttl_us) => Self::RenewedFor(Duration::from_micros(ttl_us)),
+            Record::ClaimChecked(status) => Self::ClaimChecked(match status {
+                1 => ClaimStatus::Present,
+                2 => ClaimStatus::Removed,
+                3 => ClaimStatus::Detached,
+                _ => return None,
+            }),
+            Record::ClaimRemoved(_) => Self::ClaimRemoved,
             // Copy the bytes, because they outlive the frame.
             Record::Piece(piece) => {
                 Self::Chunk { data: Bytes::copy_from_slice(&piece.data), last: piece.last }

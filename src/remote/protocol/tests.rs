@@ -353,6 +353,16 @@ fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
     assert_encoding(asks, tells, include_str!("version_4.txt"));
 }
 
+#[test]
+fn the_encoding_of_the_additions_of_version_5_is_unchanged() {
+    use crate::request::{Claim, ClaimStatus};
+    let claim = Claim { session: session(), path: path("/a"), as_of: Zxid::new(6) };
+    let statuses = [ClaimStatus::Present, ClaimStatus::Removed, ClaimStatus::Detached];
+    let mut tells = Vec::from(statuses.map(ServerPayload::ClaimChecked));
+    tells.push(ServerPayload::ClaimRemoved);
+    assert_encoding(vec![ClientPayload::Claim(claim)], tells, include_str!("version_5.txt"));
+}
+
 /// Asserts that the messages round-trip, and have the encodings in the lines of `known`.
 fn assert_encoding(asks: Vec<ClientPayload>, tells: Vec<ServerPayload>, known: &str) {
     let line = |kind: &str, frame: BytesMut| {

@@ -5,6 +5,7 @@
 //! through a [`RemoteQueue`]. A connection can use only the sessions that it has attached.
 
 mod admin;
+mod claims;
 mod state;
 
 use std::{
@@ -16,7 +17,10 @@ use std::{
 
 use foldhash::fast::FixedState;
 
-use self::state::{AddressList, Announcer};
+use self::{
+    claims::{RemoteClaim, watched_claim},
+    state::{AddressList, Announcer},
+};
 use crate::{
     client::state::{
         remote_queue::{ConnectionEvent, RemoteQueue},
@@ -30,7 +34,7 @@ use crate::{
     id::{LeaseId, SessionId, Zxid},
     namespace::{Contents, SNAPSHOTS_MAX},
     node::Node,
-    op::{Filter, Identities, OpError, Outcome, Rights},
+    op::{Identities, OpError, Outcome, Rights},
     path::Path,
     remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, ZnodeEntry},
     request::{
@@ -69,6 +73,8 @@ struct RemoteClient {
     sessions: BTreeMap<SessionId, RemoteSession>,
     /// By the client's request number.
     watches: HashMap<u64, WatchId, FixedState>,
+    /// By the client's request number.
+    claims: BTreeMap<u64, RemoteClaim>,
     /// The watches whose initial content is still being sent, with the credit that they get
     /// afterwards.
     contents: HashMap<u64, (Contents, u32), FixedState>,
@@ -162,7 +168,7 @@ impl RemoteServer {
     }
 
     /// Passes an output on to its client.
-    pub(super) fn receive(&mut self, id: ConnectionId, routed: Routed) {
+    pub(super) fn receive(&mut self, id: ConnectionId, routed: Routed, node: &Node) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.load.count_routed(&routed);
         }
@@ -190,6 +196,7 @@ impl RemoteServer {
             }
             Routed::Progress(number, zxid) => self.send(id, number, ServerPayload::Progress(zxid)),
             Routed::WatchEnded(number, cause) => self.watch_ended(id, number, cause),
+            Routed::Claim(number, status) => self.claim_ended(id, number, status, node.zxid()),
         }
     }
 
@@ -290,7 +297,9 @@ impl RemoteServer {
         let Some(client) = self.clients.get_mut(&id) else { return };
         match &what {
             ClientPayload::Request(request) => client.load.count_request(request),
-            ClientPayload::Read(_) | ClientPayload::Watch { .. } => client.load.reads += 1,
+            ClientPayload::Read(_) | ClientPayload::Watch { .. } | ClientPayload::Claim(_) => {
+                client.load.reads += 1
+            }
             _ => {}
         }
         let taken = match what {
@@ -301,9 +310,13 @@ impl RemoteServer {
                 })
             }
             ClientPayload::Watch { watch, content, is_claim, .. } => {
-                // Any other filter would let a client's long replay pass all claims.
-                let is_claim = is_claim && !content && matches!(watch.filter, Filter::Node(_));
-                return self.watch(id, number, watch, Arming { content, is_claim }, node, routes);
+                return match watched_claim(&watch) {
+                    Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
+                    _ => self.watch(id, number, watch, content, node, routes),
+                };
+            }
+            ClientPayload::Claim(claim) => {
+                return self.track_claim(id, number, claim, node, routes);
             }
             ClientPayload::More => {
                 if !self.send_chunk(id, number) {
@@ -317,10 +330,13 @@ impl RemoteServer {
                 return watch.into_iter().for_each(|&watch| node.credit(watch, events));
             }
             ClientPayload::Progress => {
-                let watch = client.watches.get(&number);
-                return watch.into_iter().for_each(|&watch| node.progress(watch));
+                return match client.watches.get(&number) {
+                    Some(&watch) => node.progress(watch),
+                    None => self.report_claim_progress(id, number, node),
+                };
             }
             ClientPayload::Unwatch => {
+                client.forget_claim(number, node, routes);
                 client.contents.remove(&number);
                 let watch = client.watches.remove(&number);
                 return watch.into_iter().for_each(|watch| routes.unwatch(watch, node));
@@ -367,7 +383,7 @@ impl RemoteServer {
         id: ConnectionId,
         number: u64,
         watch: Watch,
-        Arming { content, is_claim }: Arming,
+        content: bool,
         node: &mut Node,
         routes: &mut Routes,
     ) {
@@ -377,8 +393,7 @@ impl RemoteServer {
         let armed = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
-            let watch = Watch { caller, credit, ..watch };
-            if is_claim { node.arm_claim(watch) } else { node.arm(watch, content) }
+            node.arm(Watch { caller, credit, ..watch }, content)
         });
         let (watch, view) = match armed {
             Ok((watch, view)) => (watch, view.expect("a node has the tree")),
@@ -435,14 +450,10 @@ impl RemoteServer {
             routes.sessions.release(session, id);
         }
         client.watches.into_values().for_each(|watch| routes.unwatch(watch, node));
+        for claim in client.claims.into_values() {
+            routes.unwatch(claim.id, node);
+        }
     }
-}
-
-/// The options of a client's new watch.
-#[derive(Clone, Copy)]
-struct Arming {
-    content: bool,
-    is_claim: bool,
 }
 
 impl RemoteClient {

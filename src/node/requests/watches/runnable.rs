@@ -1,36 +1,24 @@
 //! The turns in which lagging watches catch up (docs/design/flow-control.md, "Events").
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use crate::{
     flow::{Admission, FairQueue, Flow},
     request::WatchId,
 };
 
-/// The lagging watches that have credit. Those of claims go first, and the others by flow.
+/// The lagging watches that have credit. They take turns by flow.
 #[derive(Debug, Default)]
 pub(super) struct Runnable {
-    /// The queues have each of these, and may also have watches that have ended.
+    /// The queue has each of these, and may also have watches that have ended.
     ids: BTreeSet<WatchId>,
-    claims: VecDeque<WatchId>,
-    others: FairQueue<WatchId>,
-}
-
-/// The place of a watch in the turns.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Lane {
-    /// Its holder goes on renewing until the watch tells it that its claim is gone.
-    #[cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only recipes have claims"))]
-    Claim,
-    Of(Flow),
+    queue: FairQueue<WatchId>,
 }
 
 impl Runnable {
-    pub(super) fn insert(&mut self, id: WatchId, lane: Lane) {
-        match lane {
-            _ if !self.ids.insert(id) => {}
-            Lane::Claim => self.claims.push_back(id),
-            Lane::Of(flow) => self.others.push(flow, 1, id),
+    pub(super) fn insert(&mut self, id: WatchId, flow: Flow) {
+        if self.ids.insert(id) {
+            self.queue.push(flow, 1, id);
         }
     }
 
@@ -46,13 +34,8 @@ impl Runnable {
 
     /// Removes and returns the watch whose turn it is.
     pub(super) fn pop(&mut self) -> Option<WatchId> {
-        while let Some(id) = self.claims.pop_front() {
-            if self.ids.remove(&id) {
-                return Some(id);
-            }
-        }
-        self.others.separate();
+        self.queue.separate();
         let ids = &mut self.ids;
-        self.others.pop(|_, id| if ids.remove(id) { Admission::Take } else { Admission::Discard })
+        self.queue.pop(|_, id| if ids.remove(id) { Admission::Take } else { Admission::Discard })
     }
 }

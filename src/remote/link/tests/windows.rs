@@ -1,11 +1,14 @@
 //! The windows of a connection, and the patience of a link whose member is busy.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::*;
 use crate::{
     op::{OpError, Txn},
-    request::RequestError,
+    remote::Backlog,
+    request::{Claim, ClaimStatus, RequestError},
 };
 
 const TTL: Duration = Duration::from_secs(6);
@@ -87,21 +90,111 @@ fn only_a_member_that_knows_windows_is_sent_their_ends() {
 }
 
 #[test]
-fn a_new_attachment_extends_a_claim_only_after_its_watch_has_caught_up() {
+fn watches_and_admin_requests_count_against_the_window() {
+    let requests: [fn(&mut Link); 3] = [
+        |link| _ = link.watch(Watch::of(Filter::Node(path("/a")), 1)).unwrap(),
+        |link| {
+            _ = crate::request::Endpoint::arm(link, Watch::of(Filter::Node(path("/a")), 1), true)
+                .unwrap()
+        },
+        |link| _ = link.admin_request(AdminRequest::Status),
+    ];
+    for request in requests {
+        let mut link = link();
+        fail_over(&mut link);
+        for _ in 0..1_100 {
+            request(&mut link);
+        }
+        let mut member = Backlog::default();
+        let mut unanswered = BTreeSet::new();
+        for _ in 0..1_100 {
+            for message in all_sent(&mut link) {
+                member.received(&message);
+                unanswered.insert(message.number);
+            }
+            assert!(member.takes_more(), "the member reads no more keep-alives");
+            let number = unanswered.pop_first().expect("each response makes room");
+            let what = ServerPayload::Refused(SubmitError::Overloaded { what: "watches", max: 1 });
+            tell(&mut link, number, what.clone());
+            member.push(ServerMessage { number, what });
+            member.fill(&mut Vec::new(), usize::MAX);
+        }
+    }
+}
+
+#[test]
+fn no_message_about_a_watch_overtakes_its_request() {
+    let mut link = link();
+    fail_over(&mut link);
+    let writes = [write(&mut link, 200_000), write(&mut link, 200_000)];
+    let [kept, cancelled] = [(); 2].map(|()| link.watch(Watch::of(Filter::Node(path("/a")), 2)));
+    let kept = kept.unwrap();
+    link.credit(kept, 8);
+    link.progress(kept);
+    link.unwatch(cancelled.unwrap());
+    assert!(!numbers(&mut link).contains(&kept.0));
+    answer(&mut link, writes[0]);
+    let sent = Vec::from_iter(all_sent(&mut link).into_iter().map(|message| message.what));
+    assert!(
+        matches!(
+            sent[..],
+            [
+                ClientPayload::Request(_),
+                ClientPayload::Watch { .. },
+                ClientPayload::Progress,
+                ClientPayload::Credit(8)
+            ]
+        ),
+        "{sent:?}"
+    );
+}
+
+/// Tracks a claim, fails over to a member of `version`, and confirms the attachment and a
+/// keep-alive. Returns the link and the number of the claim.
+fn claim_after_a_failover(version: u32) -> (Link, u64) {
     let mut link = link();
     let session = open_session(&mut link, TTL, Duration::ZERO);
-    let watch =
-        Watch { caller: Caller::Session(session), ..Watch::of(Filter::Node(path("/a")), 9) };
-    let WatchId(claim) = link.watch_claim(watch).unwrap();
-    let (zxid, lineage) = (Zxid::ZERO, Lineage::from_bytes([1; 16]));
-    tell(&mut link, claim, ServerPayload::Armed { zxid, lineage });
-    let attach = fail_over(&mut link).pop().unwrap().number;
+    let claim = Claim { session, path: path("/a"), as_of: Zxid::ZERO };
+    let (WatchId(claim), _) = link.track_claim(claim).unwrap();
+    tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Present));
+    link.claim_updates.clear();
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
+    let attach = all_sent(&mut link).pop().unwrap().number;
+    let lineage = Lineage::from_bytes([1; 16]);
     let attachment = Attachment { session, epoch: 2, ttl: TTL, until: MS, last_seq: 0, lineage };
     tell(&mut link, attach, ServerPayload::Attached(attachment));
     let keep_alive = link.keep_alive(session, 2, 0).unwrap().0;
     tell(&mut link, keep_alive, ServerPayload::Renewed);
+    (link, claim)
+}
+
+#[test]
+fn a_new_attachment_is_reported_only_after_the_check_of_its_claims() {
+    for status in [ClaimStatus::Present, ClaimStatus::Removed] {
+        let (mut link, claim) = claim_after_a_failover(PROTOCOL_VERSION);
+        assert!(matches!(all_sent(&mut link)[0].what, ClientPayload::Claim(_)));
+        assert!(!is_renewed(&mut link));
+        tell(&mut link, claim, ServerPayload::ClaimChecked(status));
+        assert_eq!(link.next_claim_update(), Some((WatchId(claim), status)));
+        assert!(is_renewed(&mut link));
+    }
+}
+
+#[test]
+fn a_member_that_cannot_check_a_claim_is_left_without_a_renewal() {
+    let (mut link, claim) = claim_after_a_failover(PROTOCOL_VERSION);
+    tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Detached));
+    assert!(link.leaves().is_some() && !is_renewed(&mut link));
+    assert_eq!(link.next_claim_update(), None);
+}
+
+#[test]
+fn an_older_member_extends_a_claim_only_after_its_watch_has_caught_up() {
+    let (mut link, claim) = claim_after_a_failover(4);
+    assert!(matches!(all_sent(&mut link)[0].what, ClientPayload::Watch { is_claim: true, .. }));
     assert!(!is_renewed(&mut link));
-    tell(&mut link, claim, ServerPayload::Progress(zxid));
+    tell(&mut link, claim, ServerPayload::Progress(Zxid::ZERO));
     assert!(is_renewed(&mut link));
 }
 

@@ -1,5 +1,6 @@
 //! Tests of remote clients while members fail and restart (docs/design/remote.md).
 
+mod claims;
 mod failover;
 
 use std::{sync::Arc, time::Duration};
@@ -23,7 +24,7 @@ use crate::{
     node::{Consistency, Detach, RequestError, SubmitError},
     op::{Identities, Identity},
     recipes::State,
-    remote::{ClientMessage, LinkOptions, ServerMessage, ServerPayload},
+    remote::{ClientMessage, LinkOptions, PROTOCOL_VERSION, ServerMessage, ServerPayload},
     request::Unknown,
     service::Service,
     task::Clock,
@@ -55,6 +56,8 @@ pub(super) struct RemoteClient {
     who: Identities,
     /// Whether the connection silently drops everything.
     is_black_hole: bool,
+    /// The version of the protocol that the client takes its members to have, and so uses itself.
+    version: u32,
     pub(super) told: Vec<ServerMessage>,
 }
 
@@ -85,7 +88,19 @@ impl RemoteClient {
         let (lines, told) = (0, Vec::new());
         let (loses, is_black_hole): (fn(&ServerMessage) -> bool, _) = (|_| false, false);
         let who = Identities::none();
-        Self { trio, host, client, line: None, lines, members, loses, who, is_black_hole, told }
+        Self {
+            trio,
+            host,
+            client,
+            line: None,
+            lines,
+            members,
+            loses,
+            who,
+            is_black_hole,
+            version: PROTOCOL_VERSION,
+            told,
+        }
     }
 
     fn now(&self) -> Duration {
@@ -140,7 +155,10 @@ impl RemoteClient {
         if let Some(line) = self.line.take() {
             let mut tells = Vec::new();
             line.remote_queue.outgoing.take(&mut tells);
-            for (number, tell) in tells {
+            for (number, mut tell) in tells {
+                if let ServerPayload::State(state) = &mut tell.what {
+                    state.version = self.version;
+                }
                 if number == line.number && !self.is_black_hole && !(self.loses)(&tell) {
                     let mut frame = bytes::BytesMut::new();
                     tell.put(&mut frame);

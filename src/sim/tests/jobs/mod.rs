@@ -1,5 +1,6 @@
 //! The rules that docs/jobs.md states for every kind of job, on simulated members.
 
+mod claims;
 mod failures;
 mod operating;
 mod schedule_commands;

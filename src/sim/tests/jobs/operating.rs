@@ -20,7 +20,7 @@ use crate::{
 pub(super) const TTL: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+pub(super) enum Kind {
     Lead,
     Lock,
     WriteLock,
@@ -29,12 +29,12 @@ enum Kind {
     Run,
 }
 
-const KINDS: [Kind; 6] =
+pub(super) const KINDS: [Kind; 6] =
     [Kind::Lead, Kind::Lock, Kind::WriteLock, Kind::Permit, Kind::Partition, Kind::Run];
 
 /// The jobs of one instance, one of each kind. None of them returns.
-struct Jobs {
-    service: Service,
+pub(super) struct Jobs {
+    pub(super) service: Service,
     terms: [Log<Term>; 6],
     _calls: Vec<Task<()>>,
 }
@@ -70,7 +70,7 @@ impl Jobs {
         Self { service, terms, _calls: calls }
     }
 
-    fn holds(&self, kind: Kind) -> bool {
+    pub(super) fn holds(&self, kind: Kind) -> bool {
         self.terms[kind as usize].entries().last().is_some_and(Term::is_held)
     }
 
@@ -115,15 +115,15 @@ impl Jobs {
 }
 
 /// Two instances, of which the first has all jobs, and the check that they never overlap.
-struct Pair {
-    fleet: Fleet,
-    jobs: [Jobs; 2],
+pub(super) struct Pair {
+    pub(super) fleet: Fleet,
+    pub(super) jobs: [Jobs; 2],
     /// The time until which each instance's job of each kind was ever promised its term.
     promised: [[Duration; 6]; 2],
 }
 
 impl Pair {
-    fn new(builder: Builder) -> Self {
+    pub(super) fn new(builder: Builder) -> Self {
         let mut fleet = Fleet::of(builder);
         let first = Jobs::start(&mut fleet, 0);
         fleet.until(|| KINDS.iter().all(|kind| first.holds(*kind)));
@@ -135,7 +135,7 @@ impl Pair {
 
     /// Runs until `is_done`. If `are_blocked`, the jobs of the first instance do not see their end.
     #[track_caller]
-    fn run(&mut self, are_blocked: bool, mut is_done: impl FnMut(&[Jobs; 2]) -> bool) {
+    pub(super) fn run(&mut self, are_blocked: bool, mut is_done: impl FnMut(&[Jobs; 2]) -> bool) {
         let Self { fleet, jobs, promised } = self;
         fleet.run(120 * SECOND, |cluster| {
             let now = cluster.now();
@@ -154,7 +154,7 @@ impl Pair {
         });
     }
 
-    fn evict(&mut self) -> Task<Result<usize, Error>> {
+    pub(super) fn evict(&mut self) -> Task<Result<usize, Error>> {
         let evictions = self.jobs[0].evictions(&mut self.fleet);
         // The calls of a holder that hangs are not polled, so they do not contend again.
         self.fleet.tasks.drain(..KINDS.len());
@@ -162,12 +162,12 @@ impl Pair {
         self.fleet.spawn(evict(&self.fleet.client(1), evictions, TTL))
     }
 
-    fn await_takeover(&mut self) {
+    pub(super) fn await_takeover(&mut self) {
         self.run(true, |jobs| KINDS.iter().all(|kind| jobs[1].holds(*kind)));
     }
 }
 
-fn path(text: &str) -> Path {
+pub(super) fn path(text: &str) -> Path {
     text.parse().unwrap()
 }
 

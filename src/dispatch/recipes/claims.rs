@@ -1,0 +1,77 @@
+//! The tracking of each contender's own znode by the endpoint (docs/design/claims.md).
+
+use super::{ArmedWatch, Recipe, Recipes, refusals::Refusal};
+use crate::{
+    client::ownership::Standing,
+    dispatch::routes::{Routes, Watching},
+    id::Zxid,
+    op::Filter,
+    request::{Claim, ClaimStatus, Endpoint, WatchId},
+};
+
+impl Recipes {
+    /// Handles a change in the status of the claim that the recipe `id` tracks as `watch`.
+    pub(in crate::dispatch) fn claim_updated(
+        &mut self,
+        id: u64,
+        watch: WatchId,
+        status: ClaimStatus,
+    ) {
+        if let Some(recipe) = self.running.get_mut(&id) {
+            recipe.claim_updated(watch, status);
+            self.touched.insert(id);
+        }
+    }
+}
+
+impl Recipe {
+    /// Returns the claim if `filter` watches the znode of this recipe's contender.
+    pub(super) fn claim_of(&mut self, filter: &Filter, from: Zxid) -> Option<Claim> {
+        let contention = self.contention()?;
+        if !contention.contender.is_own(filter) {
+            return None;
+        }
+        Some(Claim { session: contention.session.id(), path: filter.path().clone(), as_of: from })
+    }
+
+    /// Asks the endpoint to track the claim. Returns the refusal if there is one.
+    pub(super) fn track_claim(
+        &mut self,
+        claim: Claim,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) -> Option<Refusal> {
+        let filter = Filter::Node(claim.path.clone());
+        let from = claim.as_of;
+        let (id, status) = match endpoint.track_claim(claim) {
+            Ok(tracked) => tracked,
+            Err(error) => return self.watch_refused(filter, from, error),
+        };
+        self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
+        routes.watch(id, Watching::Recipe(self.id));
+        if let Some(status) = status {
+            self.claim_updated(id, status);
+        }
+        None
+    }
+
+    /// Returns whether the endpoint has found the contender's znode, and will report its removal.
+    pub(super) fn has_present_claim(&self) -> bool {
+        self.watches.iter().any(|watch| watch.is_present_claim)
+    }
+
+    fn claim_updated(&mut self, id: WatchId, status: ClaimStatus) {
+        let Some(watch) = self.watches.iter_mut().find(|watch| watch.id == id) else { return };
+        watch.is_present_claim = status == ClaimStatus::Present;
+        // The end of a detached session is reported separately, with its cause.
+        if status != ClaimStatus::Removed {
+            return;
+        }
+        if let Some(contention) = self.contention() {
+            contention.contender.own_znode_deleted();
+            // A renewal may be the very next output. Other threads must not see its deadline
+            // while the claim still looks held, so this cannot wait for `settle`.
+            contention.ownership.publish(Standing::Lost);
+        }
+    }
+}

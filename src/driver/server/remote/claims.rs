@@ -1,0 +1,150 @@
+//! The claims of remote clients (docs/design/claims.md, "Remote clients").
+//!
+//! The node tracks the claims of all clients in the same way. A client of release 0.5 asks for a
+//! watch instead, and gets the messages of a watch.
+
+use super::{RemoteClient, RemoteServer};
+use crate::{
+    dispatch::{
+        ids::ConnectionId,
+        routes::{Routes, Watching},
+    },
+    id::Zxid,
+    node::Node,
+    op::{Event, EventKind, Filter},
+    remote::ServerPayload,
+    request::{Claim, ClaimStatus, SubmitError, Watch, WatchEnd, WatchId},
+};
+
+/// A claim that the node tracks for a client.
+#[derive(Debug)]
+pub(super) struct RemoteClaim {
+    pub(super) id: WatchId,
+    /// Set if the client has asked for a watch, and so expects an event about this claim.
+    watched: Option<Claim>,
+}
+
+impl RemoteServer {
+    /// Answers the request to track a claim.
+    pub(super) fn track_claim(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        claim: Claim,
+        node: &mut Node,
+        routes: &mut Routes,
+    ) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let status = client.track_claim(id, number, claim, node, routes);
+        self.send(id, number, ServerPayload::ClaimChecked(status));
+    }
+
+    /// Answers the request of a client of release 0.5 for a watch on its claim.
+    pub(super) fn watch_claim(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        claim: Claim,
+        node: &mut Node,
+        routes: &mut Routes,
+    ) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let status = client.track_claim(id, number, claim.clone(), node, routes);
+        if let Some(tracked) = client.claims.get_mut(&number) {
+            tracked.watched = Some(claim.clone());
+        }
+        if status == ClaimStatus::Detached {
+            let error = SubmitError::NotAttached { session: claim.session, epoch: 0 };
+            return self.send(id, number, ServerPayload::Refused(error));
+        }
+        let view = node.view();
+        self.send(id, number, ServerPayload::Armed { zxid: view.zxid(), lineage: view.lineage() });
+        if status == ClaimStatus::Removed {
+            self.send_deletion(id, number, claim, node.zxid());
+        }
+    }
+
+    /// Tells a client of release 0.5 that the watch on its claim has missed nothing, if that is so.
+    pub(super) fn report_claim_progress(&mut self, id: ConnectionId, number: u64, node: &Node) {
+        let claim = self.clients.get(&id).and_then(|client| client.claims.get(&number));
+        // The client reports its renewals again after this, so it must not pass the removal.
+        if claim.is_some_and(|claim| node.tracks_claim(claim.id)) {
+            self.send(id, number, ServerPayload::Progress(node.zxid()));
+        }
+    }
+
+    /// Tells a client that the node no longer tracks one of its claims.
+    pub(super) fn claim_ended(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        status: ClaimStatus,
+        zxid: Zxid,
+    ) {
+        let client = self.clients.get_mut(&id);
+        let Some(claim) = client.and_then(|client| client.claims.remove(&number)) else { return };
+        match (status, claim.watched) {
+            (ClaimStatus::Removed, None) => self.send(id, number, ServerPayload::ClaimRemoved),
+            (ClaimStatus::Removed, Some(claim)) => self.send_deletion(id, number, claim, zxid),
+            // The client checks its claims again whenever it attaches their session.
+            (ClaimStatus::Detached, None) => {}
+            (ClaimStatus::Detached, Some(_)) => {
+                self.send(id, number, ServerPayload::WatchEnded(WatchEnd::Detached));
+            }
+            (ClaimStatus::Present, _) => unreachable!("a node reports only the end of a claim"),
+        }
+    }
+
+    /// Sends what a one-shot watch would send for the deletion of a claim by `zxid`. The client
+    /// looks only at the kind and the path of the event.
+    fn send_deletion(&mut self, id: ConnectionId, number: u64, claim: Claim, zxid: Zxid) {
+        let event = Event {
+            zxid,
+            kind: EventKind::Deleted,
+            path: claim.path,
+            czxid: claim.as_of,
+            before: None,
+            after: None,
+            acl: None,
+            acl_above: None,
+        };
+        self.send(id, number, ServerPayload::Events { zxid, events: vec![event].into() });
+        self.send(id, number, ServerPayload::WatchEnded(WatchEnd::Fired));
+    }
+}
+
+impl RemoteClient {
+    /// Stops tracking the claim with this number, if there is one.
+    pub(super) fn forget_claim(&mut self, number: u64, node: &mut Node, routes: &mut Routes) {
+        if let Some(claim) = self.claims.remove(&number) {
+            routes.unwatch(claim.id, node);
+        }
+    }
+
+    fn track_claim(
+        &mut self,
+        connection: ConnectionId,
+        number: u64,
+        claim: Claim,
+        node: &mut Node,
+        routes: &mut Routes,
+    ) -> ClaimStatus {
+        self.forget_claim(number, node, routes);
+        // No ACL applies, so a client must not ask about the znodes of other sessions.
+        if !self.sessions.contains_key(&claim.session) {
+            return ClaimStatus::Detached;
+        }
+        let (id, status) = node.check_and_track_claim(claim);
+        if status == ClaimStatus::Present {
+            self.claims.insert(number, RemoteClaim { id, watched: None });
+            routes.watch(id, Watching::Connection(connection, number));
+        }
+        status
+    }
+}
+
+/// Returns the claim that a client of release 0.5 means by a watch, if it has the form of one.
+pub(super) fn watched_claim(watch: &Watch) -> Option<Claim> {
+    let Filter::Node(path) = &watch.filter else { return None };
+    Some(Claim { session: watch.caller.session()?, path: path.clone(), as_of: watch.from? })
+}

@@ -1,0 +1,104 @@
+//! Claims, which each new attachment checks before it extends them (docs/design/claims.md, "Remote
+//! clients").
+//!
+//! A claim has an entry among the link's watches, because the link falls back on a watch while its
+//! member is older than release 0.6.
+
+use super::{Link, watches::Purpose};
+use crate::{
+    id::SessionId,
+    op::{EventKind, Filter},
+    remote::{ClientMessage, ClientPayload},
+    request::{Caller, Claim, ClaimStatus, SubmitError, Watch, WatchId},
+};
+
+impl Link {
+    pub(super) fn begin_claim(&mut self, claim: Claim) -> Result<WatchId, SubmitError> {
+        let fallback = Watch {
+            caller: Caller::Session(claim.session),
+            from: Some(claim.as_of),
+            kinds: vec![EventKind::Deleted],
+            once: true,
+            ..Watch::of(Filter::Node(claim.path.clone()), FALLBACK_CREDIT)
+        };
+        self.begin_watch(fallback, Purpose::Claim(claim))
+    }
+
+    /// Returns whether the connected member tracks claims itself.
+    pub(super) fn member_tracks_claims(&self) -> bool {
+        self.member_version >= CLAIM_VERSION
+    }
+
+    /// Asks the member to check and track a claim, as soon as its session is attached.
+    pub(super) fn request_claim(&mut self, number: u64, claim: Claim) {
+        if !self.sessions.get(&claim.session).is_some_and(|session| session.is_attached()) {
+            return;
+        }
+        if let Some(watch) = self.watches.get_mut(&number) {
+            watch.is_requested = true;
+            self.out.push_back(ClientMessage { number, what: ClientPayload::Claim(claim) });
+        }
+    }
+
+    /// Withholds the renewals of a session that was just attached, until its claims are checked.
+    /// They may have been removed while no member tracked them.
+    pub(super) fn mark_claims_unchecked(&mut self, session: SessionId) {
+        if !self.member_tracks_claims() {
+            return;
+        }
+        for number in self.watches_of(session) {
+            let Some(watch) = self.watches.get_mut(&number) else { continue };
+            if watch.claim.is_none() {
+                continue;
+            }
+            watch.disconnected();
+            // A claim that has never been checked has not been granted, so no job relies on it.
+            if watch.known {
+                self.unchecked_claims.insert((session, number));
+            }
+        }
+    }
+
+    /// Handles the member's check of a claim, or its later notice of the claim's removal.
+    pub(super) fn claim_checked(&mut self, number: u64, status: ClaimStatus) {
+        // The claim may have been released in the meantime.
+        let Some(watch) = self.watches.get_mut(&number) else { return };
+        if watch.claim.is_none() {
+            return self.leave("it sent an unexpected response");
+        }
+        match status {
+            ClaimStatus::Present => {
+                watch.known = true;
+                self.arming.remove(&number);
+                self.claim_updates.push_back((WatchId(number), status));
+                self.release_renewals(number);
+            }
+            ClaimStatus::Removed => {
+                self.claim_updates.push_back((WatchId(number), status));
+                self.remove_watch(number);
+            }
+            // The next member attaches the session, or reports its end.
+            ClaimStatus::Detached => self.leave("it no longer serves the session"),
+        }
+    }
+
+    /// Stops keeping renewals from the handles because of this claim.
+    pub(super) fn release_renewals(&mut self, number: u64) {
+        let Some(claim) = self.watches.get(&number).and_then(|watch| watch.claim.as_ref()) else {
+            return;
+        };
+        let session = claim.session;
+        if self.unchecked_claims.remove(&(session, number)) {
+            self.report_withheld_renewals(session);
+        }
+    }
+
+    pub(super) fn has_unchecked_claim(&self, session: SessionId) -> bool {
+        self.unchecked_claims.range((session, 0)..=(session, u64::MAX)).next().is_some()
+    }
+}
+
+/// The first version of the protocol in which a member tracks claims.
+const CLAIM_VERSION: u32 = 5;
+/// The credit of the watch on a claim. It reports one event, and its progress uses credit too.
+const FALLBACK_CREDIT: u32 = 16;

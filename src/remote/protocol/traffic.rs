@@ -1,0 +1,91 @@
+//! How flow control counts each message (docs/design/flow-control.md, "Windows").
+//!
+//! A member stops reading from a connection that has too many unanswered requests, and then reads
+//! no keep-alives either. A link's window stays below that number only if both sides count the same
+//! messages, so both ask this module. Its matches have no wildcard arm: a new kind of message does
+//! not compile until it has a class.
+
+use super::{ClientPayload, ServerPayload};
+use crate::request::Request;
+
+/// The class of a message from a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Traffic {
+    /// A request of the application. It waits for room in the link's window, and the member counts
+    /// it until it has sent the [response](ServerPayload::is_counted_response).
+    Windowed,
+    /// A request on which a lease depends. The member counts it, but it passes the link's window,
+    /// which leaves a reserve for it.
+    Urgent,
+    /// The check of a claim. It passes the link's window. The member answers it at once and ahead
+    /// of all data, and limits the checks separately.
+    ClaimCheck,
+    /// A keep-alive, or a message that only controls an earlier request or the connection. Neither
+    /// side counts it.
+    Uncounted,
+}
+
+impl ClientPayload {
+    /// Returns the class of this message.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn traffic(&self) -> Traffic {
+        match self {
+            Self::Request(request) => match request {
+                Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. } => Traffic::Uncounted,
+                Request::Attach { .. } => Traffic::Urgent,
+                Request::OpenSession { .. }
+                | Request::SessionTxn { .. }
+                | Request::Txn { .. }
+                | Request::CloseSession { .. }
+                | Request::AddLearner(_)
+                | Request::Promote(_)
+                | Request::Demote(_)
+                | Request::Remove(_)
+                | Request::ForceRemove(_)
+                | Request::SetLimits(_)
+                | Request::FinishUpgrade => Traffic::Windowed,
+            },
+            Self::Read(_) | Self::Watch { is_claim: false, .. } | Self::Admin(_) => {
+                Traffic::Windowed
+            }
+            Self::Watch { is_claim: true, .. } => Traffic::Urgent,
+            Self::Claim(_) => Traffic::ClaimCheck,
+            Self::WindowEnd(_)
+            | Self::Shorten { .. }
+            | Self::EndScan(_)
+            | Self::Credit(_)
+            | Self::Progress
+            | Self::Unwatch
+            | Self::Login { .. }
+            | Self::More => Traffic::Uncounted,
+        }
+    }
+}
+
+impl ServerPayload {
+    /// Returns whether this is the message after which a [windowed](Traffic::Windowed) or
+    /// [urgent](Traffic::Urgent) request no longer counts.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn is_counted_response(&self) -> bool {
+        match self {
+            Self::Reply { .. }
+            | Self::Found { .. }
+            | Self::Attached(_)
+            | Self::Refused(_)
+            | Self::Armed { .. } => true,
+            Self::Chunk { last, .. } => *last,
+            Self::Renewed
+            | Self::RenewedFor(_)
+            | Self::ClaimChecked(_)
+            | Self::ClaimRemoved
+            | Self::LeaseEnded { .. }
+            | Self::Detached { .. }
+            | Self::Events { .. }
+            | Self::FirstEvents { .. }
+            | Self::Progress(_)
+            | Self::WatchEnded(_)
+            | Self::Content { .. }
+            | Self::State(_) => false,
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Tests of claims that are removed while their holder hears nothing (docs/design/claims.md).
+
+use std::{convert::identity, time::Duration};
+
+use super::{RemoteClient, held, path};
+use crate::{
+    CreateMode, Limits,
+    client::{Error, LockGuard, Session, call::Start},
+    driver::tests::Trio,
+    op::{Acl, Grant, Principal, Rights},
+    recipes::{State, contender::OwnZnode},
+    remote::{PROTOCOL_VERSION, ServerMessage, ServerPayload},
+};
+
+/// The version of the protocol in which a client tracks a claim with a watch.
+const WATCHING_VERSION: u32 = 4;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A client with two locks in one session, of which a test takes the first away.
+struct Holder {
+    out: RemoteClient,
+    session: Session,
+    removed: LockGuard,
+    kept: LockGuard,
+}
+
+impl Holder {
+    /// The history has a few changes, and a session may make few requests.
+    fn new(version: u32) -> Self {
+        let trio = Trio::configured(|config| {
+            config.limits(Limits { history_count_max: 8, ..Limits::default() }).session_rate(5, 5)
+        });
+        let mut out = RemoteClient::of(trio);
+        out.version = version;
+        let session = out.session(12);
+        let [removed, kept] = ["/removed", "/kept"].map(|at| {
+            let mut acquire = session.lock(&path(at));
+            out.until("the lock", |_| acquire.try_take()).unwrap()
+        });
+        Self { out, session, removed, kept }
+    }
+
+    fn remove(&mut self) {
+        let operator = self.out.trio.client(1);
+        self.out.wait(operator.delete(&self.removed.fence().path, None)).unwrap();
+    }
+
+    /// Asserts that the removed lock is lost before its deadline moves, and that the other one is
+    /// held throughout and renewed.
+    fn assert_only_the_removed_lock_ends(&mut self, promised: State) {
+        let kept_before = self.kept.state();
+        self.out.until("the loss and a renewal", |_| {
+            let state = self.removed.state();
+            assert!(state == promised || state == State::Lost, "{promised:?} became {state:?}");
+            assert!(held(self.kept.state()));
+            (state == State::Lost && self.kept.state() != kept_before).then_some(())
+        });
+    }
+}
+
+fn is_of_a_watch(message: &ServerMessage) -> bool {
+    use ServerPayload::{Armed, Events, FirstEvents, Progress, WatchEnded};
+    matches!(
+        message.what,
+        Armed { .. } | Events { .. } | FirstEvents { .. } | Progress(_) | WatchEnded(_)
+    )
+}
+
+fn is_a_reply(message: &ServerMessage) -> bool {
+    matches!(message.what, ServerPayload::Reply { .. })
+}
+
+#[test]
+fn a_confirmation_does_not_extend_a_removed_claim_although_no_message_of_a_watch_arrives() {
+    let mut holder = Holder::new(PROTOCOL_VERSION);
+    holder.out.loses = is_of_a_watch;
+    let promised = holder.removed.state();
+    holder.remove();
+    holder.assert_only_the_removed_lock_ends(promised);
+}
+
+#[test]
+fn a_new_attachment_does_not_extend_a_claim_whose_removal_has_left_the_history() {
+    for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
+        let mut holder = Holder::new(version);
+        holder.out.go_offline();
+        let promised = holder.removed.state();
+        holder.remove();
+        let writer = holder.out.trio.client(1);
+        for _ in 0..20 {
+            holder.out.wait(writer.set(&path("/"), "", None)).unwrap();
+        }
+        // The response to a read could wait behind any amount of data.
+        holder.out.loses = is_a_reply;
+        holder.out.go_online();
+        holder.assert_only_the_removed_lock_ends(promised);
+    }
+}
+
+#[test]
+fn a_holder_that_may_not_read_its_claim_learns_of_its_removal() {
+    for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
+        let mut holder = Holder::new(version);
+        let only_admin =
+            Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+        let operator = holder.out.trio.client(1);
+        holder.out.wait(operator.set_acl(&holder.removed.fence().path, only_admin, None)).unwrap();
+        let promised = holder.removed.state();
+        holder.remove();
+        holder.assert_only_the_removed_lock_ends(promised);
+    }
+}
+
+/// The response that reports a new claim can arrive long after its eviction, and after renewals.
+#[test]
+fn a_claim_that_was_removed_or_replaced_before_its_holder_heard_of_it_is_never_granted() {
+    for is_replaced in [false, true] {
+        let Holder { mut out, session, .. } = Holder::new(PROTOCOL_VERSION);
+        out.run(2 * SECOND);
+        let at = path("/partition");
+        let created = out.wait(session.create(&at, "", CreateMode::Ephemeral)).unwrap();
+        out.wait(out.client.delete(&at, None)).unwrap();
+        if is_replaced {
+            out.wait(session.create(&at, "", CreateMode::Ephemeral)).unwrap();
+        }
+        let znode = OwnZnode { path: at, token: created.zxid };
+        let mut acquire = session.contend(Start::Adopt(znode), identity);
+        assert_eq!(out.until("a result", |_| acquire.try_take()).err(), Some(Error::PlaceLost));
+    }
+}
+
+#[test]
+fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_gone() {
+    for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
+        let Holder { mut out, session, removed, kept } = Holder::new(version);
+        let tracked = |out: &mut RemoteClient| -> usize {
+            out.run(SECOND);
+            out.trio.hosts.iter().flatten().map(|host| host.node().status().watches).sum()
+        };
+        assert_eq!(tracked(&mut out), 2);
+        out.wait(removed.release()).unwrap();
+        assert_eq!(tracked(&mut out), 1);
+        out.go_offline();
+        assert_eq!(tracked(&mut out), 0);
+        out.go_online();
+        assert_eq!(tracked(&mut out), 1);
+        assert!(held(kept.state()));
+        let key = session.key();
+        let _moved = out.wait(out.trio.client(3).attach(key)).unwrap();
+        assert_eq!(tracked(&mut out), 0);
+        assert_eq!(kept.state(), State::Lost);
+    }
+}

@@ -1,0 +1,111 @@
+//! A claim ends on time, and no other claim ends with it (docs/design/claims.md).
+
+use std::num::NonZeroU64;
+
+use super::{
+    operating::{KINDS, Pair, TTL, path},
+    *,
+};
+use crate::{
+    client::{LockGuard, Session},
+    config::Limits,
+    recipes::State,
+    service::operating::{Eviction, evict},
+    sim::clients::ClientKind,
+};
+
+fn is_held(state: State) -> bool {
+    matches!(state, State::Held { .. })
+}
+
+fn lock(fleet: &mut Fleet, session: &Session, at: &str) -> LockGuard {
+    fleet.wait(session.lock(&path(at))).unwrap()
+}
+
+#[test]
+fn an_evicted_holder_that_gets_no_events_ends_in_time_and_keeps_its_other_claims() {
+    for clients in [ClientKind::Local, ClientKind::Remote, ClientKind::Worker] {
+        println!("{clients:?}");
+        let mut pair = Pair::new(Cluster::builder().machines(MachineKind::Host).clients(clients));
+        let holder = pair.fleet.client(0);
+        let kept_terms = Log::new();
+        let _kept_job = pair.fleet.lead(&pair.jobs[0].service.clone(), "/kept-job", &kept_terms);
+        pair.fleet.until(|| kept_terms.len() == 1);
+        let session = pair.fleet.wait(holder.open_session(TTL)).unwrap();
+        let kept_guard = lock(&mut pair.fleet, &session, "/kept-guard");
+        let guard = lock(&mut pair.fleet, &session, "/guard");
+        let other = pair.fleet.client(1);
+        let other_session = pair.fleet.wait(other.open_session(TTL)).unwrap();
+        let next_guard = pair.fleet.spawn(other_session.lock(&path("/guard")));
+
+        *holder.shared().withholds_events.lock() = true;
+        let _of_jobs = pair.evict();
+        let eviction = Eviction::Place(guard.fence().path, guard.token());
+        let _of_guard = pair.fleet.spawn(evict(&other, vec![eviction], TTL));
+        // `Pair::run` checks that the jobs do not overlap.
+        pair.run(true, |jobs| {
+            assert!(!(is_held(guard.state()) && next_guard.is_finished()), "the guards overlap");
+            assert!(is_held(kept_guard.state()) && kept_terms.last().is_held());
+            next_guard.is_finished() && KINDS.iter().all(|kind| jobs[1].holds(*kind))
+        });
+        assert!(is_held(next_guard.take().unwrap().state()));
+        assert_eq!((guard.state(), kept_terms.len()), (State::Lost, 1));
+    }
+}
+
+#[test]
+fn a_member_that_misses_an_eviction_learns_of_it_from_a_snapshot() {
+    let builder = Cluster::builder().machines(MachineKind::Host);
+    let limits =
+        Limits { snapshot_log_bytes: 1 << 10, log_tail_bytes_max: 1 << 10, ..Limits::default() };
+    let mut fleet = Fleet::of(builder.config(move |config| config.limits(limits.clone())));
+    let (holder, operator) = (fleet.client(0), fleet.client(2));
+    let session = fleet.wait(holder.open_session(30 * SECOND)).unwrap();
+    let (evicted, kept) = (lock(&mut fleet, &session, "/a"), lock(&mut fleet, &session, "/b"));
+    *holder.shared().withholds_events.lock() = true;
+
+    fleet.isolate(0);
+    fleet.wait(operator.delete(&evicted.fence().path, None)).unwrap();
+    let writer = Service::new(operator);
+    for _ in 0..200 {
+        fleet.wait(writer.put("/filler", "")).unwrap();
+    }
+    fleet.run_for(3 * SECOND);
+    let promised = evicted.state();
+    fleet.cluster.heal();
+    fleet.until(|| evicted.state() != promised);
+    assert_eq!(evicted.state(), State::Lost);
+    assert!(is_held(kept.state()));
+}
+
+#[test]
+fn a_client_that_loads_thousands_of_followers_keeps_its_lock_and_can_write() {
+    for clients in [ClientKind::Remote, ClientKind::Worker] {
+        println!("{clients:?}");
+        let mut fleet = Fleet::of(Cluster::builder().machines(MachineKind::Host));
+        fleet.cluster.client_machines = clients;
+        fleet.cluster.break_ppm = 0;
+        let machine = fleet.cluster.add_client_machine();
+        fleet.cluster.network.links.narrow = Some((machine, NonZeroU64::new(10_000_000).unwrap()));
+        fleet.nodes.push(machine);
+        let started = Rc::clone(&fleet.clients);
+        fleet.until(|| started.borrow().contains_key(&machine));
+        fleet.wait(fleet.service(2).put("/value", vec![1; 10_000])).unwrap();
+        let session = fleet.wait(fleet.client(3).open_session(TTL)).unwrap();
+        let guard = lock(&mut fleet, &session, "/lock");
+
+        // The link needs 12 s for the values, which is four TTLs.
+        let reader = fleet.service(3);
+        let _followers: Vec<_> = (0..1_500).map(|_| reader.follow("/value")).collect();
+        let end = fleet.cluster.now() + 2 * TTL;
+        while fleet.cluster.now() < end {
+            let write = fleet.spawn(session.set(&guard.fence().path, "", None));
+            let took = fleet.until(|| {
+                assert!(is_held(guard.state()), "the lock is suspended");
+                write.is_finished()
+            });
+            assert!(took < 2 * SECOND, "a write took {took:?}");
+            write.take().unwrap();
+        }
+    }
+}
