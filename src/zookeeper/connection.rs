@@ -84,6 +84,10 @@ pub struct Connection {
     reconfigures: bool,
     reconfig: Option<Reconfig>,
     listings: Permit,
+    /// Whether its responses and notifications wait in the listener's backlog.
+    lags: bool,
+    /// Whether the next write waits until the notifications of earlier ones have been queued.
+    holds_writes: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -148,6 +152,8 @@ impl Connection {
             reconfigures: false,
             reconfig: None,
             listings: Permit::Any,
+            lags: false,
+            holds_writes: false,
         }
     }
 
@@ -489,13 +495,15 @@ impl Connection {
         OpCode::from_number(i32::from_be_bytes(self.input.get(8..12)?.try_into().ok()?))
     }
 
-    /// Returns whether the next packet must wait: a write waits for earlier syncs, a listing for
-    /// its turn, and `auth` and `reconfig` for all earlier requests.
+    /// Returns whether the next packet must wait: a write waits for earlier syncs and while writes
+    /// are held, a listing for its turn, and `auth` and `reconfig` for all earlier requests.
     fn must_wait(&self) -> bool {
         match self.next_op() {
             Some(op) if op.is_listing() => self.listings == Permit::None,
             Some(OpCode::Auth | OpCode::Reconfig) => !self.slots.is_empty(),
-            Some(op) => self.slots.syncs > 0 && op.is_write(),
+            // Closing a session only releases its znodes, which should not be delayed.
+            Some(OpCode::CloseSession) => self.slots.syncs > 0,
+            Some(op) => op.is_write() && (self.slots.syncs > 0 || self.holds_writes),
             None => false,
         }
     }

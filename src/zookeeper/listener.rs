@@ -4,15 +4,15 @@
 //! to the member in one batch per turn, and responses and events also come back in batches.
 
 mod accept;
+mod events;
 mod overflow;
-mod passing;
 mod serve;
 mod sockets;
 mod words;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
-    io, mem,
+    io,
     net::{IpAddr, SocketAddr},
     sync::{
         Arc,
@@ -31,12 +31,12 @@ use self::{overflow::Overflow, sockets::Port};
 #[cfg(feature = "tls-no-provider")]
 use crate::tls::Renewal;
 use crate::{
-    client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
+    client::{Client, Gateway, GatewayEvent, GatewayRequest},
     driver::SystemClock,
     id::NodeId,
     net::{EventLoop, LogRateLimiter, NextTurn, Registration, Service, ServiceWaker},
-    node::ReadOutcome,
     zookeeper::{
+        backlog::Backlog,
         client_socket::ClientSocket,
         listings::Listings,
         monitor::{Monitor, Scrapes},
@@ -258,8 +258,7 @@ struct Server {
     started: Duration,
     clock: SystemClock,
     gateway_events: VecDeque<GatewayEvent>,
-    /// The number of changes at the front of `gateway_events` whose watches have fired.
-    fired: usize,
+    backlog: Backlog,
     asks: Vec<(u64, GatewayRequest)>,
     /// Connections that have input, requests or output to process.
     touched: Vec<u64>,
@@ -305,6 +304,7 @@ impl Server {
             stopping,
             _ends: ends,
             system_znodes: SystemZnodes::new(client, &options.servers),
+            backlog: Backlog::new(options.held_bytes_max / 2),
             options,
             shared,
             client_sockets: HashMap::default(),
@@ -322,7 +322,6 @@ impl Server {
             started: client.now(),
             clock: SystemClock::start(),
             gateway_events: VecDeque::new(),
-            fired: 0,
             asks: Vec::new(),
             touched: Vec::new(),
             buffer: vec![0; READ_BYTES],
@@ -331,79 +330,6 @@ impl Server {
             accepts_later: false,
             gone: false,
             draining: None,
-        }
-    }
-
-    /// Dispatches gateway events to the connections. After slow listings or many notifications, the
-    /// rest waits for the next turn.
-    fn take_events(&mut self, now: Duration) {
-        if self.gateway_events.is_empty() {
-            let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
-            self.gateway.take(&mut buffer);
-            self.gateway_events = buffer.into();
-        }
-        let Self { client_sockets, watches, touched, system_znodes, .. } = self;
-        let mut gone = false;
-        let mut notifications = 0;
-        while let Some(event) = self.gateway_events.pop_front() {
-            let reads_view = reads_view(&event);
-            match event {
-                GatewayEvent::Guest(id, answer) => {
-                    if let Some(client_socket) = client_sockets.get_mut(&id) {
-                        client_socket.connection.answer(answer, watches, now);
-                        client_socket.touch(id, touched);
-                    }
-                }
-                GatewayEvent::Changes(changes) => {
-                    let mut next = mem::take(&mut self.fired);
-                    while next < changes.events.len() && notifications < NOTIFICATIONS_MAX {
-                        let event = &changes.events[next];
-                        next += 1;
-                        system_znodes.notice(&event.path);
-                        watches.fire(event, |id, kind, path| {
-                            notifications += 1;
-                            if let Some(client_socket) = client_sockets.get_mut(&id) {
-                                client_socket.connection.event((kind, path), event);
-                                client_socket.touch(id, touched);
-                            }
-                        });
-                    }
-                    if next < changes.events.len() {
-                        self.fired = next;
-                        self.gateway_events.push_front(GatewayEvent::Changes(changes));
-                        break;
-                    }
-                }
-                GatewayEvent::Gone(_) => gone = true,
-            }
-            if reads_view && self.client.now().saturating_sub(now) > STAGE_TIME_MAX {
-                break;
-            }
-        }
-        if self.fired > 0 {
-            self.answer_out_of_line(now);
-        }
-        if gone {
-            // Flush responses first, so that a client that removed this member gets its result.
-            self.answer_reconfigs(now);
-            mem::take(&mut self.touched).into_iter().for_each(|id| self.write(id, now));
-            self.gone = true;
-            self.close_all();
-        }
-    }
-
-    /// Answers the connections that a backlog of notifications does not concern.
-    fn answer_out_of_line(&mut self, now: Duration) {
-        let mut arrived = Vec::new();
-        if self.gateway_events.len() < passing::EVENTS_MAX {
-            self.gateway.take(&mut arrived);
-        }
-        self.gateway_events.extend(arrived);
-        for (id, answer) in passing::take_passing(&mut self.gateway_events, &self.watches) {
-            if let Some(client_socket) = self.client_sockets.get_mut(&id) {
-                client_socket.connection.answer(answer, &mut self.watches, now);
-                client_socket.touch(id, &mut self.touched);
-            }
         }
     }
 
@@ -438,7 +364,7 @@ impl Server {
         if self.accepts_later {
             self.accept(now);
         }
-        let mut held = self.watches.held_bytes();
+        let mut held = self.watches.held_bytes() + self.backlog.held_bytes();
         for (&id, client_socket) in &mut self.client_sockets {
             client_socket.connection.tick(now);
             held += client_socket.connection.held_bytes();
@@ -515,6 +441,7 @@ impl Service for Server {
         }
         let is_idle = self.touched.is_empty()
             && self.gateway_events.is_empty()
+            && self.backlog.is_empty()
             && !self.status_queries.has_more();
         if !is_idle {
             return NextTurn::Again;
@@ -522,14 +449,6 @@ impl Service for Server {
         let longest = if self.system_znodes.is_being_established() { SETUP_INTERVAL } else { TICK };
         NextTurn::Within(self.next_tick.saturating_sub(now).min(longest))
     }
-}
-
-/// Returns whether the event carries a view, which may be slow to read.
-fn reads_view(event: &GatewayEvent) -> bool {
-    let GatewayEvent::Guest(_, GatewayAnswer::Read { result, .. }) = event else {
-        return false;
-    };
-    matches!(result, Ok(ReadOutcome::View(_)))
 }
 
 fn gateway(client: &Client, service_waker: &ServiceWaker) -> Gateway {
@@ -545,8 +464,6 @@ const READ_BYTES: usize = 64 << 10;
 /// The time in each turn for the member's responses, and again for reading sockets. It is measured,
 /// because TLS and system calls take much of it.
 const STAGE_TIME_MAX: Duration = Duration::from_millis(20);
-/// The notifications that take about that long.
-const NOTIFICATIONS_MAX: usize = 1 << 17;
 /// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);
 /// The interval between the steps that create the system znodes. With ticks, the first request of a

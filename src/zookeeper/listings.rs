@@ -30,7 +30,12 @@ impl Listings {
         if self.waiting.is_empty() {
             return None;
         }
-        let in_flight = |id: &u64| find(*id).map_or(0, Connection::listings_in_flight);
+        // The listings of a lagging connection wait in the backlog, and must not keep the places of
+        // other connections for that long.
+        let in_flight = |id: &u64| match find(*id) {
+            Some(connection) if !connection.lags() => connection.listings_in_flight(),
+            _ => 0,
+        };
         self.running.retain(|id| in_flight(id) > 0);
         let count: usize = self.running.iter().map(in_flight).sum();
         if count >= IN_FLIGHT_MAX {
@@ -40,10 +45,12 @@ impl Listings {
             let id = self.waiting.pop_front()?;
             self.is_waiting.remove(&id);
             // One that waits for a commit must leave room for those that do not. If it is refused,
-            // the response to that commit brings it back.
+            // the response to that commit brings it back. So does that to the one listing of a
+            // lagging connection.
             let may_start = |connection: &Connection| {
                 connection.awaits_listing()
                     && (count < IN_FLIGHT_MAX / 2 || !connection.awaits_quorum())
+                    && !(connection.lags() && connection.listings_in_flight() > 0)
             };
             if find(id).is_some_and(may_start) {
                 self.running.insert(id);

@@ -66,6 +66,7 @@
 //! | all unsent responses to four-letter words | 64 MiB | the connection is closed |
 
 mod acl;
+pub(crate) mod backlog;
 mod client_socket;
 #[cfg(feature = "tls-no-provider")]
 mod client_tls;

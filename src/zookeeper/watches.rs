@@ -4,8 +4,13 @@
 //! watches report data and child changes of one znode. Recursive watches report changes to the
 //! znodes of a subtree, but not `NodeChildrenChanged`. A connection gets each event once, even if
 //! several of its watches match.
+//!
+//! The watches of a connection that [lags](super::backlog) are triggered separately and later.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    mem,
+};
 
 use foldhash::fast::FixedState;
 
@@ -18,10 +23,10 @@ use crate::{
 /// The watches of all connections of one listener, keyed by connection id.
 #[derive(Debug, Default)]
 pub struct Watches {
-    data: HashMap<Path, BTreeSet<u64>, FixedState>,
-    children: HashMap<Path, BTreeSet<u64>, FixedState>,
-    persistent: HashMap<Path, BTreeSet<u64>, FixedState>,
-    recursive: HashMap<Path, BTreeSet<u64>, FixedState>,
+    data: Index,
+    children: Index,
+    persistent: Index,
+    recursive: Index,
     /// The same watches, indexed by connection.
     of: HashMap<u64, Own, FixedState>,
     count: usize,
@@ -29,6 +34,22 @@ pub struct Watches {
     held_bytes: usize,
     /// The number of watches in each of ZooKeeper's [`TABLES`].
     in_table: [usize; 2],
+    /// The connections in [`Lane::Lagging`].
+    lagging: BTreeSet<u64>,
+    /// Those of them that were already notified of the changes at the front of the backlog.
+    ahead: BTreeSet<u64>,
+}
+
+/// The connections that watch each path, by [`Lane`].
+type Index = HashMap<Path, [BTreeSet<u64>; 2], FixedState>;
+
+/// The time at which the watches of a connection are triggered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Lane {
+    /// When a change arrives from the member.
+    Current,
+    /// When a change leaves the backlog.
+    Lagging,
 }
 
 /// The watches of one connection.
@@ -64,7 +85,8 @@ impl Watches {
             self.held_bytes += held_by(&path);
             self.count += 1;
             self.tally(connection, kind, &path, |count| *count += 1);
-            self.index(kind).entry(path).or_default().insert(connection);
+            let lane = self.lane_of(connection);
+            self.index(kind).entry(path).or_default()[lane as usize].insert(connection);
         }
         Ok(())
     }
@@ -85,9 +107,51 @@ impl Watches {
         meant_by(meant).iter().any(has)
     }
 
-    /// Returns the path of each watch of a connection.
-    pub(super) fn paths_of(&self, connection: u64) -> impl Iterator<Item = &Path> {
-        self.of.get(&connection).into_iter().flat_map(|own| &own.all).map(|(_, path)| path)
+    /// Moves a connection to [`Lane::Lagging`]. Its watches are not triggered there until
+    /// [`resume`](Self::resume).
+    pub(super) fn begin_lag(&mut self, connection: u64) {
+        self.lagging.insert(connection);
+        self.ahead.insert(connection);
+        self.move_watches(connection, Lane::Current, Lane::Lagging);
+    }
+
+    /// Records that the backlog has reached the change at which a connection began to lag.
+    pub(super) fn resume(&mut self, connection: u64) {
+        self.ahead.remove(&connection);
+    }
+
+    /// Moves all connections back to [`Lane::Current`], and returns those that have lagged.
+    pub(super) fn end_lag(&mut self) -> BTreeSet<u64> {
+        let lagging = mem::take(&mut self.lagging);
+        self.ahead.clear();
+        for &connection in &lagging {
+            self.move_watches(connection, Lane::Lagging, Lane::Current);
+        }
+        lagging
+    }
+
+    pub(super) fn has_lagging(&self) -> bool {
+        !self.lagging.is_empty()
+    }
+
+    fn lane_of(&self, connection: u64) -> Lane {
+        if self.lagging.contains(&connection) { Lane::Lagging } else { Lane::Current }
+    }
+
+    /// Returns the number of watches of lagging connections that `event` would trigger now.
+    pub(super) fn count_lagging(&self, event: &Event) -> usize {
+        let count = |index: &Index, path: &str| {
+            index.get(path).map_or(0, |lanes| lanes[Lane::Lagging as usize].len())
+        };
+        let path = event.path.as_str();
+        let mut total = count(&self.data, path) + count(&self.persistent, path);
+        total += event.path.upward().map(|at| count(&self.recursive, at)).sum::<usize>();
+        if event.kind.is_of_parent() {
+            if let Some(parent) = event.path.parent_str() {
+                total += count(&self.children, parent) + count(&self.persistent, parent);
+            }
+        }
+        total
     }
 
     /// Removes all watches of a closed connection.
@@ -98,11 +162,23 @@ impl Watches {
             self.remove_one(connection, kind, &path);
         }
         self.of.remove(&connection);
+        self.lagging.remove(&connection);
+        self.ahead.remove(&connection);
     }
 
     /// Triggers the watches that match `event`, and calls `notify` for each notification in
     /// ZooKeeper's order. Pass each one to [`Connection::event`](super::Connection::event).
-    pub fn fire(&mut self, event: &Event, mut notify: impl FnMut(u64, EventType, &Path)) {
+    pub fn fire(&mut self, event: &Event, notify: impl FnMut(u64, EventType, &Path)) {
+        self.fire_in(Lane::Current, event, notify);
+    }
+
+    /// Does what [`fire`](Self::fire) does, for the connections in `lane`.
+    pub(super) fn fire_in(
+        &mut self,
+        lane: Lane,
+        event: &Event,
+        mut notify: impl FnMut(u64, EventType, &Path),
+    ) {
         if self.is_empty() {
             return;
         }
@@ -114,13 +190,13 @@ impl Watches {
             EventKind::Deleted => EventType::NodeDeleted,
             EventKind::AclChanged => return,
         };
-        let mut recipients = self.take(Kind::Data, path);
-        recipients.extend(self.persistent.get(path).into_iter().flatten());
+        let mut recipients = self.take(lane, Kind::Data, path);
+        recipients.extend(self.due(lane, &self.persistent, path.as_str()));
         if !self.recursive.is_empty() {
-            recipients.extend(path.upward().filter_map(|at| self.recursive.get(at)).flatten());
+            recipients.extend(path.upward().flat_map(|at| self.due(lane, &self.recursive, at)));
         }
         if kind == EventKind::Deleted {
-            recipients.extend(self.take(Kind::Children, path));
+            recipients.extend(self.take(lane, Kind::Children, path));
         }
         recipients.iter().for_each(|&connection| notify(connection, own, path));
         if kind == EventKind::DataChanged {
@@ -128,8 +204,8 @@ impl Watches {
         }
         let listed = !(self.children.is_empty() && self.persistent.is_empty());
         if let Some(parent) = listed.then(|| path.parent()).flatten() {
-            let mut recipients = self.take(Kind::Children, &parent);
-            recipients.extend(self.persistent.get(&parent).into_iter().flatten());
+            let mut recipients = self.take(lane, Kind::Children, &parent);
+            recipients.extend(self.due(lane, &self.persistent, parent.as_str()));
             let changed = EventType::NodeChildrenChanged;
             recipients.iter().for_each(|&connection| notify(connection, changed, &parent));
         }
@@ -190,7 +266,7 @@ impl Watches {
     pub(super) fn by_path(&self) -> impl Iterator<Item = (&Path, BTreeSet<u64>)> {
         self.paths_of_data().map(|path| {
             let indexes = [&self.data, &self.persistent, &self.recursive];
-            let all = indexes.into_iter().filter_map(|index| index.get(path)).flatten();
+            let all = indexes.into_iter().filter_map(|index| index.get(path)).flatten().flatten();
             (path, all.copied().collect())
         })
     }
@@ -203,9 +279,43 @@ impl Watches {
         self.data.keys().chain(persistent).chain(recursive)
     }
 
-    /// Removes the one-shot watches on `path`, and returns their connections.
-    fn take(&mut self, kind: Kind, path: &Path) -> BTreeSet<u64> {
-        let taken = self.index(kind).remove(path).unwrap_or_default();
+    /// Returns the connections in `lane` whose watches on `path` are triggered by a change.
+    fn due<'a>(
+        &'a self,
+        lane: Lane,
+        index: &'a Index,
+        path: &str,
+    ) -> impl Iterator<Item = u64> + use<'a> {
+        let watching = index.get(path).into_iter().flat_map(move |lanes| &lanes[lane as usize]);
+        let is_due =
+            move |connection: &u64| lane == Lane::Current || !self.ahead.contains(connection);
+        watching.copied().filter(is_due)
+    }
+
+    fn move_watches(&mut self, connection: u64, from: Lane, to: Lane) {
+        let Some(own) = self.of.remove(&connection) else { return };
+        for (kind, path) in &own.all {
+            let lanes = self.index(*kind).get_mut(path).expect("each watch is in its index");
+            lanes[from as usize].remove(&connection);
+            lanes[to as usize].insert(connection);
+        }
+        self.of.insert(connection, own);
+    }
+
+    /// Removes the one-shot watches on `path` that a change triggers in `lane`, and returns their
+    /// connections.
+    fn take(&mut self, lane: Lane, kind: Kind, path: &Path) -> BTreeSet<u64> {
+        let Some(mut lanes) = self.index(kind).remove(path) else {
+            return BTreeSet::new();
+        };
+        let mut taken = mem::take(&mut lanes[lane as usize]);
+        if lane == Lane::Lagging {
+            lanes[lane as usize] = &taken & &self.ahead;
+            taken.retain(|connection| !self.ahead.contains(connection));
+        }
+        if !lanes.iter().all(BTreeSet::is_empty) {
+            self.index(kind).insert(path.clone(), lanes);
+        }
         for connection in &taken {
             self.remove_entry(*connection, kind, path);
         }
@@ -251,7 +361,7 @@ impl Watches {
         }
     }
 
-    fn index(&mut self, kind: Kind) -> &mut HashMap<Path, BTreeSet<u64>, FixedState> {
+    fn index(&mut self, kind: Kind) -> &mut Index {
         match kind {
             Kind::Data => &mut self.data,
             Kind::Children => &mut self.children,
@@ -261,10 +371,12 @@ impl Watches {
     }
 }
 
-fn unlist(index: &mut HashMap<Path, BTreeSet<u64>, FixedState>, path: &Path, connection: u64) {
-    if let Some(connections) = index.get_mut(path) {
-        connections.remove(&connection);
-        if connections.is_empty() {
+fn unlist(index: &mut Index, path: &Path, connection: u64) {
+    if let Some(lanes) = index.get_mut(path) {
+        for connections in &mut *lanes {
+            connections.remove(&connection);
+        }
+        if lanes.iter().all(BTreeSet::is_empty) {
             index.remove(path);
         }
     }
@@ -308,7 +420,7 @@ mod tests {
         assert_eq!((watches.len(), watches.len_in_tables(), watches.summary()), (4, 4, (2, 1, 2)));
         assert!(watches.remove(1, WatcherType::Persistent, &path));
         assert_eq!((watches.len(), watches.len_in_tables(), watches.summary()), (3, 4, (2, 1, 2)));
-        watches.take(Kind::Data, &path);
+        watches.take(Lane::Current, Kind::Data, &path);
         assert_eq!((watches.len(), watches.len_in_tables(), watches.summary()), (2, 3, (1, 1, 1)));
         watches.leave(1);
         watches.leave(2);

@@ -24,7 +24,11 @@ use crate::{
     cost::{self, Spent, Unit},
     id::{NodeId, Secret},
     sim::{Cluster, Rng, machine::Machine, network::Network},
-    zookeeper::{Connection, ConnectionOptions, Watches, listings::Listings},
+    zookeeper::{
+        Connection, ConnectionOptions, ListenerOptions, Watches,
+        backlog::{Backlog, Connections},
+        listings::Listings,
+    },
 };
 
 /// A handle with which applications dial.
@@ -87,6 +91,7 @@ pub(in crate::sim) struct Port {
     has_events: Arc<AtomicBool>,
     connections: BTreeMap<u64, Connection>,
     watches: Watches,
+    backlog: Backlog,
     listings: Listings,
     asks: Vec<(u64, GatewayRequest)>,
     /// The time of the next tick, on the machine's clock.
@@ -313,6 +318,7 @@ impl Port {
             has_events: Arc::default(),
             connections: BTreeMap::new(),
             watches: Watches::default(),
+            backlog: Backlog::new(ListenerOptions::default().held_bytes_max / 2),
             listings: Listings::default(),
             asks: Vec::new(),
             next_tick: Duration::ZERO,
@@ -364,29 +370,28 @@ impl Port {
         self.has_events.store(false, Ordering::Relaxed);
         let mut events = Vec::new();
         self.gateway.iter().for_each(|gateway| gateway.take(&mut events));
+        let Self { connections, watches, backlog, .. } = self;
         for event in events {
             match event {
                 GatewayEvent::Guest(number, answer) => {
-                    let Some(connection) = self.connections.get_mut(&number) else { continue };
+                    if !connections.contains_key(&number) {
+                        continue;
+                    }
                     let stream = &turn.streams.open[&number];
                     let is_late =
                         stream.has_client_closed && !stream.has_ended(turn.now, turn.network);
                     if is_late && matches!(answer, GatewayAnswer::Session(Ok(_))) {
                         stream.buffers.was_resumed_late.set(true);
                     }
-                    connection.answer(answer, &mut self.watches, turn.shown);
+                    backlog.answer(number, answer, connections, watches, turn.shown);
                 }
-                GatewayEvent::Changes(changes) => {
-                    for event in &changes.events {
-                        self.watches.fire(event, |number, kind, path| {
-                            cost::count(Unit::Event, 1);
-                            let connection = self.connections.get_mut(&number);
-                            connection.into_iter().for_each(|open| open.event((kind, path), event));
-                        });
-                    }
-                }
+                GatewayEvent::Changes(changes) => backlog.notify(changes, connections, watches),
                 GatewayEvent::Gone(_) => self.gateway = None,
             }
+        }
+        backlog.catch_up(connections, watches, turn.shown, || true);
+        if !backlog.is_empty() {
+            self.has_events.store(true, Ordering::Relaxed);
         }
     }
 
@@ -438,6 +443,12 @@ impl Port {
             self.connections.remove(&number);
             self.watches.leave(number);
         }
+    }
+}
+
+impl Connections for BTreeMap<u64, Connection> {
+    fn open(&mut self, id: u64) -> Option<&mut Connection> {
+        self.get_mut(&id)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The connection's side of [`Listings`](crate::zookeeper::listings::Listings).
+//! The connection's side of [`Listings`](crate::zookeeper::listings::Listings) and of the
+//! [`Backlog`](crate::zookeeper::backlog::Backlog).
 
 use std::time::Duration;
 
@@ -38,6 +39,30 @@ impl Connection {
         self.listings = Permit::One;
         self.advance(watches, now);
         self.listings = Permit::None;
+    }
+
+    /// Makes further writes wait until [`release_writes`](Self::release_writes). Returns the
+    /// longest time that they may wait.
+    pub(in crate::zookeeper) fn hold_writes(&mut self) -> Duration {
+        self.holds_writes = true;
+        // Pings wait behind a write, and a client disconnects from a server that is silent for two
+        // thirds of the session timeout.
+        self.timeout() / 3
+    }
+
+    pub(in crate::zookeeper) fn release_writes(&mut self, watches: &mut Watches, now: Duration) {
+        self.now = now;
+        self.holds_writes = false;
+        self.advance(watches, now);
+    }
+
+    pub(in crate::zookeeper) fn set_lags(&mut self, lags: bool) {
+        self.lags = lags;
+    }
+
+    /// Returns whether the responses of this connection wait in the backlog.
+    pub(in crate::zookeeper) fn lags(&self) -> bool {
+        self.lags
     }
 
     pub(crate) fn listings_in_flight(&self) -> usize {

@@ -1,3 +1,4 @@
+mod backlog;
 mod codec;
 mod connection;
 mod listener;

@@ -8,7 +8,11 @@ use crate::{
     driver::{Host, Inbox, Log, MemoryNetwork},
     id::{Boot, NodeId, Secret, StoreId},
     node::Restored,
-    zookeeper::{record::*, *},
+    zookeeper::{
+        backlog::{Backlog, Connections},
+        record::*,
+        *,
+    },
 };
 
 /// A node of its own, and the connections to it.
@@ -21,6 +25,7 @@ pub(super) struct World {
     gateway: Gateway,
     pub(super) now: Duration,
     pub(super) watches: Watches,
+    pub(super) backlog: Backlog,
     pub(super) clients: Vec<Client>,
     told: Vec<GatewayEvent>,
 }
@@ -63,7 +68,9 @@ impl World {
         let (clients, told) = (Vec::new(), Vec::new());
         let (now, watches) = (Duration::ZERO, Watches::default());
         let crashed = false;
-        let mut world = Self { host, others, crashed, gateway, now, watches, clients, told };
+        let backlog = Backlog::new(ListenerOptions::default().held_bytes_max);
+        let mut world =
+            Self { host, others, crashed, gateway, now, watches, backlog, clients, told };
         world.run(40);
         world
     }
@@ -92,6 +99,7 @@ impl World {
             for told in std::mem::take(&mut self.told) {
                 self.tell(told);
             }
+            self.backlog.catch_up(&mut self.clients, &mut self.watches, self.now, || true);
             for client in &mut self.clients {
                 while client.reads && !client.connection.output().is_empty() {
                     let front = client.connection.output().to_vec();
@@ -106,15 +114,9 @@ impl World {
         let (clients, watches) = (&mut self.clients, &mut self.watches);
         match told {
             GatewayEvent::Guest(id, answer) => {
-                clients[id as usize].connection.answer(answer, watches, self.now);
+                self.backlog.answer(id, answer, clients, watches, self.now);
             }
-            GatewayEvent::Changes(changes) => {
-                for event in &changes.events {
-                    watches.fire(event, |id, kind, path| {
-                        clients[id as usize].connection.event((kind, path), event);
-                    });
-                }
-            }
+            GatewayEvent::Changes(changes) => self.backlog.notify(changes, clients, watches),
             GatewayEvent::Gone(error) => panic!("{error}"),
         }
     }
@@ -215,6 +217,12 @@ impl World {
             events.push((event.kind, event.path.to_string()));
         }
         events
+    }
+}
+
+impl Connections for Vec<Client> {
+    fn open(&mut self, id: u64) -> Option<&mut Connection> {
+        Some(&mut self[id as usize].connection)
     }
 }
 

@@ -1,0 +1,291 @@
+//! The notifications that do not fit into a turn (docs/design/zookeeper.md, "The backlog").
+//!
+//! A connection that gets many notifications in a busy turn begins to *lag*: its later changes and
+//! responses wait in one queue, in the member's order. All other connections get theirs as they
+//! arrive, however long that queue is.
+//!
+//! Invariant: each connection gets its notifications and responses in the member's order. Only the
+//! confirmation of a keep-alive, which the client does not see, passes them.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    time::Duration,
+};
+
+use crate::{
+    client::{Changes, GatewayAnswer},
+    cost::{self, Unit},
+    id::Zxid,
+    node::ReadOutcome,
+    op::Event,
+    zookeeper::{
+        Connection,
+        watches::{Lane, Watches},
+    },
+};
+
+/// The open connections of a port.
+pub(crate) trait Connections {
+    /// Returns the connection, unless it was closed. It may have output afterwards.
+    fn open(&mut self, id: u64) -> Option<&mut Connection>;
+}
+
+/// The changes and responses that lagging connections have yet to get.
+///
+/// In each turn, pass the member's events to [`notify`](Self::notify) and [`answer`](Self::answer),
+/// and then call [`catch_up`](Self::catch_up).
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    queue: VecDeque<Entry>,
+    bytes: usize,
+    bytes_max: usize,
+    /// The notifications that make a turn busy, and that a writer may have in the queue. A turn has
+    /// time for twice as many.
+    busy: usize,
+    /// The notifications for current connections in this turn.
+    notified: usize,
+    /// Those of each connection, counted from the moment at which this turn became busy.
+    notified_while_busy: BTreeMap<u64, usize>,
+    /// The last transaction, and the notifications that it has left in the queue.
+    last_transaction: (Zxid, usize),
+    /// The notifications in the queue, by the connection whose writes have caused them.
+    writers: BTreeMap<u64, usize>,
+    /// The time until which the writes of a connection are held at most.
+    held: BTreeMap<u64, Duration>,
+}
+
+#[derive(Debug)]
+enum Entry {
+    Change(Event),
+    Answer(u64, Box<GatewayAnswer>),
+    /// The connection was notified of all earlier changes before it began to lag.
+    Resume(u64),
+    /// The earlier changes include a write of this connection, with so many notifications.
+    Written(u64, usize),
+}
+
+impl Backlog {
+    /// Creates a backlog that closes the lagging connections when it exceeds `bytes_max`.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            busy: BUSY_NOTIFICATIONS,
+            notified: 0,
+            notified_while_busy: BTreeMap::new(),
+            last_transaction: (Zxid::ZERO, 0),
+            writers: BTreeMap::new(),
+            held: BTreeMap::new(),
+        }
+    }
+
+    /// Scales the turns down, so that a test needs few notifications.
+    #[cfg(test)]
+    pub(super) fn busy_at(self, busy: usize) -> Self {
+        Self { busy, ..self }
+    }
+
+    /// Notifies the current connections of a transaction, and queues it for the lagging ones.
+    pub(crate) fn notify(
+        &mut self,
+        changes: Changes,
+        connections: &mut impl Connections,
+        watches: &mut Watches,
+    ) {
+        let mut queued = 0;
+        for event in changes.events {
+            let mut overloaded = Vec::new();
+            watches.fire(&event, |id, kind, path| {
+                cost::count(Unit::Event, 1);
+                if let Some(connection) = connections.open(id) {
+                    connection.event((kind, path), &event);
+                }
+                self.notified += 1;
+                if self.notified > self.busy {
+                    let count = self.notified_while_busy.entry(id).or_default();
+                    *count += 1;
+                    if *count == FEW_NOTIFICATIONS {
+                        overloaded.push(id);
+                    }
+                }
+            });
+            if watches.has_lagging() {
+                queued += watches.count_lagging(&event);
+                self.push(Entry::Change(event));
+            }
+            for id in overloaded {
+                if let Some(connection) = connections.open(id) {
+                    connection.set_lags(true);
+                    watches.begin_lag(id);
+                    self.push(Entry::Resume(id));
+                }
+            }
+        }
+        self.last_transaction = (changes.zxid, queued);
+    }
+
+    /// Passes a response to a current connection, or queues it for a lagging one.
+    pub(crate) fn answer(
+        &mut self,
+        id: u64,
+        answer: GatewayAnswer,
+        connections: &mut impl Connections,
+        watches: &mut Watches,
+        now: Duration,
+    ) {
+        let Some(connection) = connections.open(id) else { return };
+        if let GatewayAnswer::Reply { zxid, result: Ok(_) } = &answer {
+            self.charge_writer(id, *zxid, connection, now);
+        }
+        // A connection whose renewals waited would be closed as if the member were partitioned.
+        if connection.lags() && !matches!(answer, GatewayAnswer::Renewed(_)) {
+            self.push(Entry::Answer(id, Box::new(answer)));
+        } else {
+            connection.answer(answer, watches, now);
+        }
+    }
+
+    /// Ends a turn by serving the lagging connections with the rest of its budget. `has_time` is
+    /// asked after each listing.
+    pub(crate) fn catch_up(
+        &mut self,
+        connections: &mut impl Connections,
+        watches: &mut Watches,
+        now: Duration,
+        has_time: impl Fn() -> bool,
+    ) {
+        let mut work = mem::take(&mut self.notified).min(self.busy);
+        self.notified_while_busy.clear();
+        if self.queue.is_empty() {
+            return;
+        }
+        while work < 2 * self.busy && watches.has_lagging() {
+            let Some(entry) = self.queue.pop_front() else { break };
+            self.bytes -= entry.bytes();
+            let is_slow = matches!(&entry, Entry::Answer(_, answer) if reads_view(answer));
+            work += 1 + self.deliver(entry, connections, watches, now);
+            if is_slow && !has_time() {
+                break;
+            }
+        }
+        if self.queue.is_empty() || !watches.has_lagging() || self.bytes > self.bytes_max {
+            self.end_lag(connections, watches);
+        }
+        self.held.retain(|&id, until| {
+            let has_backlog = self.writers.get(&id).is_some_and(|count| *count > self.busy);
+            let stays_held = has_backlog && now < *until;
+            if !stays_held {
+                if let Some(connection) = connections.open(id) {
+                    connection.release_writes(watches, now);
+                }
+            }
+            stays_held
+        });
+    }
+
+    /// Returns whether no further turn is needed.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.bytes += entry.bytes();
+        self.queue.push_back(entry);
+    }
+
+    /// Attributes the queued notifications of the transaction `zxid` to its writer. Results do not
+    /// wait for the queue, so nothing else would keep a writer from outrunning it.
+    fn charge_writer(&mut self, id: u64, zxid: Zxid, connection: &mut Connection, now: Duration) {
+        let (last, notifications) = self.last_transaction;
+        if zxid != last || notifications == 0 {
+            return;
+        }
+        // A later transaction without changes has the same zxid.
+        self.last_transaction = (last, 0);
+        self.push(Entry::Written(id, notifications));
+        let total = self.writers.entry(id).or_default();
+        *total += notifications;
+        if *total > self.busy {
+            let longest = connection.hold_writes();
+            self.held.entry(id).or_insert(now.saturating_add(longest));
+        }
+    }
+
+    /// Processes an entry of the queue. Returns the number of notifications.
+    fn deliver(
+        &mut self,
+        entry: Entry,
+        connections: &mut impl Connections,
+        watches: &mut Watches,
+        now: Duration,
+    ) -> usize {
+        let mut notified = 0;
+        match entry {
+            Entry::Change(event) => watches.fire_in(Lane::Lagging, &event, |id, kind, path| {
+                notified += 1;
+                if let Some(connection) = connections.open(id) {
+                    connection.event((kind, path), &event);
+                }
+            }),
+            Entry::Answer(id, answer) => {
+                if let Some(connection) = connections.open(id) {
+                    connection.answer(*answer, watches, now);
+                }
+            }
+            Entry::Resume(id) => watches.resume(id),
+            Entry::Written(id, notifications) => {
+                let total = self.writers.get_mut(&id).expect("it was charged");
+                *total -= notifications;
+                if *total == 0 {
+                    self.writers.remove(&id);
+                }
+            }
+        }
+        cost::count(Unit::Event, 1 + notified);
+        notified
+    }
+
+    /// Makes all connections current. If entries remain, they are discarded, and the lagging
+    /// connections are closed so that they miss none silently.
+    fn end_lag(&mut self, connections: &mut impl Connections, watches: &mut Watches) {
+        let has_gap = !mem::take(&mut self.queue).is_empty();
+        self.bytes = 0;
+        self.writers.clear();
+        self.last_transaction.1 = 0;
+        for id in watches.end_lag() {
+            if let Some(connection) = connections.open(id) {
+                connection.set_lags(false);
+                if has_gap {
+                    connection.abort();
+                }
+            }
+        }
+    }
+}
+
+impl Entry {
+    /// Returns about the memory of the entry. The requests in flight bound that of responses.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Change(event) => size_of::<Self>() + event.path.as_str().len(),
+            Self::Answer(..) | Self::Resume(_) | Self::Written(..) => size_of::<Self>(),
+        }
+    }
+}
+
+/// Returns whether the response carries a view, which may be slow to read.
+pub(super) fn reads_view(answer: &GatewayAnswer) -> bool {
+    matches!(answer, GatewayAnswer::Read { result: Ok(ReadOutcome::View(_)), .. })
+}
+
+/// Half of the notifications that the listener can queue in its time for responses in a turn.
+const BUSY_NOTIFICATIONS: usize = 1 << 16;
+/// The notifications in a busy turn at which a connection begins to lag. One that only waits for a
+/// lock or a setting stays below.
+const FEW_NOTIFICATIONS: usize = 32;

@@ -1,0 +1,71 @@
+//! Passes the member's responses and changes to the connections.
+
+use std::{collections::HashMap, mem, time::Duration};
+
+use foldhash::fast::FixedState;
+
+use super::{STAGE_TIME_MAX, Server};
+use crate::{
+    client::GatewayEvent,
+    zookeeper::{
+        Connection,
+        backlog::{Connections, reads_view},
+        client_socket::ClientSocket,
+    },
+};
+
+/// The connections of a listener. Each one that is used is served later in the same turn.
+struct Sockets<'a> {
+    client_sockets: &'a mut HashMap<u64, ClientSocket, FixedState>,
+    touched: &'a mut Vec<u64>,
+}
+
+impl Server {
+    /// Dispatches gateway events to the connections, and works on the backlog. After slow listings,
+    /// the rest waits for the next turn.
+    pub(super) fn take_events(&mut self, now: Duration) {
+        if self.gateway_events.is_empty() {
+            let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
+            self.gateway.take(&mut buffer);
+            self.gateway_events = buffer.into();
+        }
+        let Self { client_sockets, touched, watches, backlog, client, .. } = self;
+        let mut sockets = Sockets { client_sockets, touched };
+        let has_time = || client.now().saturating_sub(now) <= STAGE_TIME_MAX;
+        let mut gone = false;
+        while let Some(event) = self.gateway_events.pop_front() {
+            match event {
+                GatewayEvent::Guest(id, answer) => {
+                    let is_slow = reads_view(&answer);
+                    backlog.answer(id, answer, &mut sockets, watches, now);
+                    if is_slow && !has_time() {
+                        break;
+                    }
+                }
+                GatewayEvent::Changes(changes) => {
+                    for event in &changes.events {
+                        self.system_znodes.notice(&event.path);
+                    }
+                    backlog.notify(changes, &mut sockets, watches);
+                }
+                GatewayEvent::Gone(_) => gone = true,
+            }
+        }
+        backlog.catch_up(&mut sockets, watches, now, has_time);
+        if gone {
+            // Flush responses first, so that a client that removed this member gets its result.
+            self.answer_reconfigs(now);
+            mem::take(&mut self.touched).into_iter().for_each(|id| self.write(id, now));
+            self.gone = true;
+            self.close_all();
+        }
+    }
+}
+
+impl Connections for Sockets<'_> {
+    fn open(&mut self, id: u64) -> Option<&mut Connection> {
+        let client_socket = self.client_sockets.get_mut(&id)?;
+        client_socket.touch(id, self.touched);
+        Some(&mut client_socket.connection)
+    }
+}
