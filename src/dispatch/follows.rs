@@ -1,46 +1,89 @@
-//! Keeps followed paths up to date, with one watch each (docs/design/service.md, "Followers").
+//! Keeps followed paths up to date (docs/design/service.md, "Followers").
 //!
 //! A follower is loaded only from a tree that has caught up with the leader. When its watch ends,
 //! it is loaded again before any further response is delivered.
+//!
+//! Each follower starts as a group of one, with its own watch and snapshot. Groups that follow the
+//! same znodes are merged when their watches have delivered the same transaction, so that later
+//! changes are recorded only once.
 
-use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use crate::{
     client::{
         Error, Shared,
-        state::followed::{FollowedCell, Freshness},
+        state::{
+            feed::Feed,
+            followed::{FollowedCell, Freshness, Scope, Snapshot},
+            stream::Delivery,
+        },
     },
+    cost::{self, Unit},
     dispatch::routes::{Routes, Waiter, Watching},
+    id::Zxid,
     mutant::Mutant,
+    namespace::View,
+    op::EventKind,
+    path::Path,
+    remote::ZnodeEntry,
     request::{Caller, Consistency, Endpoint, Read, ReadOp, Ticket, WatchId},
+    task::Notify,
 };
 
 pub(super) struct Follows {
     shared: Arc<Shared>,
-    followers: BTreeMap<u64, Follower>,
-    /// The linearizable reads in flight, each with the followers that are loaded after it.
+    /// Each has the id of the cell that it has started with.
+    groups: BTreeMap<u64, Group>,
+    by_path: BTreeSet<(Path, u64)>,
+    /// The group of each cell.
+    group_of: BTreeMap<u64, u64>,
+    /// For each selection, the newest recorded transaction and a group that is exactly there.
+    newest: BTreeMap<u64, (Zxid, u64)>,
+    /// The linearizable reads in flight, each with the groups that are loaded after it.
     barriers: BTreeMap<Ticket, Vec<u64>>,
-    /// Followers whose barrier or watch failed. They are retried at the next tick.
+    /// Groups whose barrier or watch failed. They are retried at the next tick.
     retry: Vec<u64>,
-    /// Followers that are to be loaded again, and when.
+    /// Groups that are to be loaded again, and when.
     reloads: BTreeMap<u64, Duration>,
+    /// The notifications for the changes in this batch of outputs.
+    woken: Vec<Notify>,
     /// Whether this node has caught up with a leader since it started. Never set on remote clients.
     caught_up: bool,
 }
 
-struct Follower {
-    cell: Arc<FollowedCell>,
+/// The followers that share one watch.
+struct Group {
+    /// Invariant: there is at least one.
+    cells: BTreeMap<u64, Arc<FollowedCell>>,
+    /// A number that all groups with the same path, scope and identities have.
+    selection: u64,
     watch: Option<WatchId>,
+    /// The changes after the last snapshot, once there is one.
+    feed: Option<Arc<Feed>>,
+    /// Whether the watch has caught up after the first snapshot. Until then, responses to a remote
+    /// client can overtake its events.
+    is_loaded: bool,
+    /// Whether a remote client has requested a new snapshot for the same watch.
+    is_reloading: bool,
 }
 
 impl Follows {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self {
             shared,
-            followers: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            by_path: BTreeSet::new(),
+            group_of: BTreeMap::new(),
+            newest: BTreeMap::new(),
             barriers: BTreeMap::new(),
             retry: Vec::new(),
             reloads: BTreeMap::new(),
+            woken: Vec::new(),
             caught_up: false,
         }
     }
@@ -54,7 +97,7 @@ impl Follows {
         let mut waiting = Vec::new();
         for (id, cell) in cells.into_iter().filter(|(_, cell)| !cell.is_dropped()) {
             let is_local = cell.freshness == Freshness::Local || Mutant::FollowsEmptyTree.active();
-            self.followers.insert(id, Follower { cell, watch: None });
+            self.add_group(cell);
             if is_local {
                 self.arm(id, endpoint, routes);
             } else {
@@ -67,9 +110,70 @@ impl Follows {
         true
     }
 
-    pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        if let Some(Follower { watch: Some(watch), .. }) = self.followers.remove(&id) {
-            routes.unwatch(watch, endpoint);
+    /// Removes the follower with the id `cell`, and the watch of its group if it was the last.
+    pub(super) fn remove(&mut self, cell: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        let Some(id) = self.group_of.remove(&cell) else { return };
+        let group = self.groups.get_mut(&id).expect("each cell has a group");
+        if group.cells.len() > 1 {
+            group.cells.remove(&cell);
+        } else {
+            self.remove_group(id, endpoint, routes);
+        }
+    }
+
+    /// Records the events of one transaction.
+    pub(super) fn record(
+        &mut self,
+        id: u64,
+        changes: Delivery,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) {
+        let Some(group) = self.groups.get(&id) else { return };
+        let Some(feed) = &group.feed else { return };
+        let cell = group.any_cell();
+        let mut kinds = changes.events.iter().map(|event| event.kind);
+        if cell.scope != Scope::Value && kinds.any(|kind| kind == EventKind::AclChanged) {
+            // No event reports the znodes that were deleted while they were unreadable.
+            self.reloads.insert(id, routes.now.saturating_add(RELOAD_DELAY));
+        }
+        let zxid = changes.zxid;
+        let is_recorded = cell.record(feed, changes.into_changes(), &mut self.woken);
+        if !is_recorded || !group.is_loaded || group.is_reloading {
+            return;
+        }
+        let newest = self.newest.entry(group.selection).or_insert((zxid, id));
+        if newest.0 < zxid {
+            *newest = (zxid, id);
+        } else if newest.0 == zxid && newest.1 != id {
+            let other = newest.1;
+            // Merging into the older group bounds the feeds that a cell retains until it is read.
+            newest.1 = id.min(other);
+            self.merge(id.max(other), id.min(other), endpoint, routes);
+        }
+    }
+
+    /// Replaces the state of a group with the znodes that a member has sent.
+    pub(super) fn load_znodes(&mut self, id: u64, zxid: Zxid, znodes: Vec<ZnodeEntry>) {
+        self.stop_merging(id);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.load(zxid, Some(&Snapshot::Znodes(Arc::new(znodes))));
+        }
+    }
+
+    /// Reports that the watch of a group has caught up after its snapshot.
+    pub(super) fn set_loaded(&mut self, id: u64) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.set_loaded();
+        }
+    }
+
+    /// Wakes the readers that wait for a change. If each transaction did that, the same readers
+    /// could be woken again for each transaction of a batch.
+    pub(super) fn wake(&mut self) {
+        cost::count(Unit::Change, self.woken.len());
+        for changed in self.woken.drain(..) {
+            changed.notify_all();
         }
     }
 
@@ -100,7 +204,7 @@ impl Follows {
             return;
         }
         self.caught_up = true;
-        let loaded = self.followers.iter().filter(|(_, follower)| follower.cell.version() > 0);
+        let loaded = self.groups.iter().filter(|(_, group)| group.any_cell().version() > 0);
         for id in loaded.map(|(&id, _)| id).collect::<Vec<_>>() {
             self.arm(id, endpoint, routes);
         }
@@ -113,25 +217,19 @@ impl Follows {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        if let Some(follower) = self.followers.get_mut(&id) {
-            follower.watch = None;
-            self.arm(id, endpoint, routes);
-        }
+        self.forget_watch(id);
+        self.arm(id, endpoint, routes);
     }
 
     /// Handles a failed load. A new follower reports the error, and others keep their last value.
     pub(super) fn failed(&mut self, id: u64, error: Error) {
-        if let Some(follower) = self.followers.get_mut(&id) {
-            follower.watch = None;
-            follower.cell.set_loaded(Err(error));
+        self.forget_watch(id);
+        if let Some(group) = self.groups.get(&id) {
+            for cell in group.cells.values() {
+                cell.set_loaded(Err(error.clone()));
+            }
             self.retry.push(id);
         }
-    }
-
-    /// Schedules a reload of a subtree in which an ACL has changed: no event reports the znodes
-    /// that were deleted while they were unreadable.
-    pub(super) fn acl_changed(&mut self, id: u64, now: Duration) {
-        self.reloads.insert(id, now.saturating_add(RELOAD_DELAY));
     }
 
     pub(super) fn waits_for_a_tick(&self) -> bool {
@@ -140,7 +238,7 @@ impl Follows {
 
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let mut retry = mem::take(&mut self.retry);
-        retry.retain(|id| self.followers.contains_key(id));
+        retry.retain(|id| self.groups.contains_key(id));
         if self.caught_up && !endpoint.has_leader() {
             // Without a quorum, the local tree is the newest state that can be known.
             for id in mem::take(&mut self.barriers).into_values().flatten().chain(retry) {
@@ -152,18 +250,93 @@ impl Follows {
         let due = self.reloads.iter().filter(|(_, at)| **at <= routes.now);
         for id in due.map(|(&id, _)| id).collect::<Vec<_>>() {
             self.reloads.remove(&id);
-            let watch = self.followers.get(&id).and_then(|follower| follower.watch);
-            if let Some(watch) = watch.filter(|watch| !endpoint.reload(*watch)) {
-                routes.unwatch(watch, endpoint);
-                self.watch_ended(id, endpoint, routes);
-            }
+            self.reload(id, endpoint, routes);
         }
     }
 
     /// Hands all followers back, for the next node of this member.
     pub(super) fn end(&mut self) {
-        let followers = mem::take(&mut self.followers).into_iter();
-        self.shared.followed.lock().extend(followers.map(|(id, follower)| (id, follower.cell)));
+        self.wake();
+        self.by_path.clear();
+        self.group_of.clear();
+        self.newest.clear();
+        let groups = mem::take(&mut self.groups).into_values();
+        self.shared.followed.lock().extend(groups.flat_map(|group| group.cells));
+    }
+
+    fn add_group(&mut self, cell: Arc<FollowedCell>) {
+        let id = cell.id;
+        let same_path = self.by_path.range((cell.path.clone(), 0)..=(cell.path.clone(), u64::MAX));
+        let mut others = same_path.map(|(_, other)| &self.groups[other]);
+        let same = others.find(|other| other.any_cell().follows_same_as(&cell));
+        let selection = same.map_or(id, |same| same.selection);
+        self.by_path.insert((cell.path.clone(), id));
+        self.group_of.insert(id, id);
+        let group = Group {
+            cells: BTreeMap::from([(id, cell)]),
+            selection,
+            watch: None,
+            feed: None,
+            is_loaded: false,
+            is_reloading: false,
+        };
+        self.groups.insert(id, group);
+    }
+
+    fn remove_group(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> Group {
+        self.stop_merging(id);
+        self.reloads.remove(&id);
+        let group = self.groups.remove(&id).expect("the caller has found it");
+        self.by_path.remove(&(group.any_cell().path.clone(), id));
+        if let Some(watch) = group.watch {
+            routes.unwatch(watch, endpoint);
+        }
+        group
+    }
+
+    /// Moves the followers of one group to another that has recorded the same last transaction.
+    fn merge(&mut self, from: u64, to: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        if let Some(&at) = self.reloads.get(&from) {
+            self.reloads.entry(to).or_insert(at);
+        }
+        let cells = self.remove_group(from, endpoint, routes).cells;
+        cost::count(Unit::Change, cells.len());
+        let group = self.groups.get_mut(&to).expect("a removed group is not the newest");
+        let feed = group.feed.as_ref().expect("it has recorded a transaction");
+        for (id, cell) in cells {
+            cell.join(feed, None);
+            self.group_of.insert(id, to);
+            group.cells.insert(id, cell);
+        }
+    }
+
+    /// Keeps a group from being merged at the last transaction that it has recorded.
+    fn stop_merging(&mut self, id: u64) {
+        let Some(group) = self.groups.get(&id) else { return };
+        if self.newest.get(&group.selection).is_some_and(|(_, newest)| *newest == id) {
+            self.newest.remove(&group.selection);
+        }
+    }
+
+    fn forget_watch(&mut self, id: u64) {
+        self.stop_merging(id);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.watch = None;
+            group.is_loaded = false;
+        }
+    }
+
+    fn reload(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some(watch) = group.watch else { return };
+        if endpoint.reload(watch) {
+            // A merge could cancel the watch, and with it the reload.
+            group.is_reloading = true;
+            self.stop_merging(id);
+        } else {
+            routes.unwatch(watch, endpoint);
+            self.watch_ended(id, endpoint, routes);
+        }
     }
 
     /// A member with a service finds out early that it has caught up, so that it can still start
@@ -191,20 +364,60 @@ impl Follows {
     }
 
     fn arm(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let Some(follower @ Follower { watch: None, .. }) = self.followers.get_mut(&id) else {
+        let Some(group @ Group { watch: None, .. }) = self.groups.get_mut(&id) else {
             return;
         };
-        match endpoint.arm(follower.cell.watch(), true) {
+        match endpoint.arm(group.any_cell().watch(), true) {
             Ok((watch, view)) => {
-                follower.watch = Some(watch);
-                routes.watch(watch, Watching::Follower(Arc::clone(&follower.cell)));
+                group.watch = Some(watch);
+                routes.watch(watch, Watching::Follower(id));
                 // A remote client receives the znodes later.
                 if let Some(view) = view {
-                    follower.cell.load_view(view);
-                    follower.cell.set_loaded(Ok(()));
+                    group.load_view(view);
                 }
             }
             Err(error) => self.failed(id, error.into()),
+        }
+    }
+}
+
+impl Group {
+    /// Returns a cell that stands for the path, scope and identities of all.
+    fn any_cell(&self) -> &FollowedCell {
+        self.cells.values().next().expect("a group has a cell")
+    }
+
+    /// Replaces the state with that of a member's own tree.
+    fn load_view(&mut self, view: View) {
+        let zxid = view.zxid();
+        let cell = self.any_cell();
+        let has_value = self.cells.values().any(|cell| cell.version() > 0);
+        if has_value && cell.is_hidden_in(&view) {
+            // The last known value stays.
+            self.load(zxid, None);
+        } else {
+            let snapshot = cell.snapshot_of(view);
+            self.load(zxid, Some(&snapshot));
+        }
+        self.set_loaded();
+    }
+
+    /// Starts a new feed for the changes after `zxid`.
+    fn load(&mut self, zxid: Zxid, snapshot: Option<&Snapshot>) {
+        let feed = Arc::new(Feed::after(zxid));
+        cost::count(Unit::Change, self.cells.len());
+        for cell in self.cells.values() {
+            cell.join(&feed, snapshot.cloned());
+        }
+        self.feed = Some(feed);
+        self.is_reloading = false;
+    }
+
+    fn set_loaded(&mut self) {
+        if !mem::replace(&mut self.is_loaded, true) {
+            for cell in self.cells.values() {
+                cell.set_loaded(Ok(()));
+            }
         }
     }
 }

@@ -16,7 +16,6 @@ use crate::{
         answer::Reply,
         completion::{Failure, Promise},
         state::{
-            followed::FollowedCell,
             stream::{Delivery, Stream},
             writes::QueuedWrite,
         },
@@ -88,7 +87,8 @@ pub(crate) enum Watching {
     /// A handle that waits for the watch to be armed, with the size of its buffer.
     Arming(Promise<Watcher>, u32),
     Recipe(u64),
-    Follower(Arc<FollowedCell>),
+    /// A group of followers.
+    Follower(u64),
     /// A remote client with its number of the watch, or a whole gateway.
     Connection(ConnectionId, u64),
 }

@@ -42,6 +42,9 @@ use crate::{
 /// newest value, and a reported value may equal the previous one. Each clone keeps its own record
 /// of what it has seen.
 ///
+/// Handles that follow the same path with the same identities share one watch, so a write does not
+/// take longer with their number. A handle updates its copy only when it is read.
+///
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
 /// # fn apply(_: Option<bytes::Bytes>) {}
@@ -331,8 +334,8 @@ impl<T> Followed<T> {
         if let Some(snapshot) = update.snapshot {
             *znodes = Snapshots::new(cell.read(snapshot));
         }
-        for (path, change) in update.changes {
-            znodes.set(path, change.data);
+        for (path, data) in update.changes {
+            znodes.set(path, data);
         }
         ((self.select)(znodes.current()), version)
     }

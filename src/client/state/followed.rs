@@ -1,21 +1,30 @@
 //! The state that the host shares with the handles of a followed path.
 //!
 //! The host records changes before it delivers any response that reflects them, so a reader sees
-//! every write that was acknowledged to this client. Only the newest unread state of each path is
-//! kept.
+//! every write that was acknowledged to this client. A cell has a snapshot of its own, and reads
+//! the later changes from a [`Feed`], which it may share with other cells.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::BTreeMap,
     mem,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    client::Error,
-    id::Zxid,
+    client::{
+        Error,
+        state::{
+            feed::{Feed, NewData},
+            stream::Changes,
+        },
+    },
+    cost::{self, Unit},
     namespace::{Contents, View},
     op::{Content, Detail, Event, EventKind, Filter, Identities, OpError},
     path::Path,
@@ -30,7 +39,7 @@ pub(crate) struct FollowedCell {
     pub(crate) path: Path,
     pub(crate) scope: Scope,
     pub(crate) freshness: Freshness,
-    /// Notified when [`version`](Self::version) changes.
+    /// Notified when the version changes that [`version`](Self::version) has last returned.
     pub(crate) changed: Notify,
     who: Identities,
     dropped: AtomicBool,
@@ -56,39 +65,39 @@ pub(crate) enum Freshness {
 
 #[derive(Debug, Default)]
 struct FollowedState {
-    unread: Update,
-    version: u64,
-    /// The zxid of the newest snapshot, which already reflects all events up to it.
-    snapshot_zxid: Zxid,
+    /// The snapshot that readers have not applied yet.
+    snapshot: Option<Snapshot>,
+    /// The feeds with the changes after the last snapshot, oldest first. Only the last one grows.
+    feeds: Vec<JoinedFeed>,
     /// The result of the first load, once there is one.
     loaded: Option<Result<(), Error>>,
     /// The reason why there will be no more changes.
     ended: Option<Error>,
 }
 
+#[derive(Clone, Debug)]
+struct JoinedFeed {
+    feed: Arc<Feed>,
+    /// The versions of the feed and of the cell when the cell joined.
+    feed_version: u64,
+    cell_version: u64,
+}
+
 /// The changes that readers have not applied yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Update {
     /// Replaces all earlier state.
     pub(crate) snapshot: Option<Snapshot>,
-    /// To be applied after the snapshot.
-    pub(crate) changes: BTreeMap<Path, Change>,
+    /// To be applied after the snapshot, in order.
+    pub(crate) changes: Vec<NewData>,
 }
 
-#[derive(Debug)]
-pub(crate) struct Change {
-    /// `None` if the znode was deleted.
-    pub(crate) data: Option<Bytes>,
-    /// Whether the znode was created after the last read, so that deleting it cancels the change.
-    is_new: bool,
-}
-
-/// The followed znodes at one zxid.
-#[derive(Debug)]
-pub(crate) struct Snapshot {
-    first: Vec<ZnodeEntry>,
-    /// The remainder of a large subtree, which is walked by the reader instead of the host.
-    rest: Option<Box<Contents>>,
+/// The followed znodes at one zxid. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub(crate) enum Snapshot {
+    Znodes(Arc<Vec<ZnodeEntry>>),
+    /// A tree with a large subtree, which is walked by the reader instead of the host.
+    View(Box<View>),
 }
 
 impl FollowedCell {
@@ -124,25 +133,54 @@ impl FollowedCell {
         }
     }
 
-    /// Replaces the state with that of a member's own tree.
-    pub(crate) fn load_view(&self, view: View) {
-        let is_hidden = matches!(view.stat(&self.path), Err(OpError::NoAuth { .. }));
-        if is_hidden && self.scope == Scope::Value && self.version() > 0 {
-            // The last known value stays.
-            self.state.lock().snapshot_zxid = view.zxid();
-            return;
-        }
-        let zxid = view.zxid();
-        let mut contents = Contents::new(view, &self.filter());
-        let first = contents.by_ref().take(EAGER_ZNODES);
-        let first: Vec<_> = first.map(|(path, content)| ZnodeEntry { path, content }).collect();
-        let rest = (first.len() == EAGER_ZNODES).then(|| Box::new(contents));
-        self.load(zxid, Snapshot { first, rest });
+    /// Returns whether the same events and snapshots serve both cells.
+    pub(crate) fn follows_same_as(&self, other: &Self) -> bool {
+        self.path == other.path && self.scope == other.scope && self.who == other.who
     }
 
-    /// Replaces the state with the znodes that a member has sent.
-    pub(crate) fn load_znodes(&self, zxid: Zxid, znodes: Vec<ZnodeEntry>) {
-        self.load(zxid, Snapshot { first: znodes, rest: None });
+    /// Returns whether this follows a value that is unreadable in `view`.
+    pub(crate) fn is_hidden_in(&self, view: &View) -> bool {
+        self.scope == Scope::Value && matches!(view.stat(&self.path), Err(OpError::NoAuth { .. }))
+    }
+
+    /// Returns the followed znodes of a member's own tree.
+    pub(crate) fn snapshot_of(&self, view: View) -> Snapshot {
+        let contents = Contents::new(view.clone(), &self.filter()).take(EAGER_ZNODES);
+        let znodes: Vec<_> = contents.map(|(path, content)| ZnodeEntry { path, content }).collect();
+        cost::count(Unit::Event, znodes.len());
+        if znodes.len() == EAGER_ZNODES {
+            return Snapshot::View(Box::new(view));
+        }
+        Snapshot::Znodes(Arc::new(znodes))
+    }
+
+    /// Continues with the changes that `feed` records from now on, after replacing the state with
+    /// `snapshot` if there is one. The previous feed must record no more changes.
+    pub(crate) fn join(&self, feed: &Arc<Feed>, snapshot: Option<Snapshot>) {
+        let mut state = self.state.lock();
+        // The feed would keep its changes for a follower that never leaves.
+        if self.is_dropped() {
+            return;
+        }
+        let has_snapshot = snapshot.is_some();
+        let previous = state.feeds.last().map_or(0, |last| last.version_at(last.feed.version()));
+        let mut outdated = None;
+        if has_snapshot {
+            let feeds = mem::take(&mut state.feeds);
+            outdated = Some((mem::replace(&mut state.snapshot, snapshot), feeds));
+        }
+        state.feeds.retain(|joined| joined.feed.version() > joined.feed_version);
+        state.feeds.push(JoinedFeed {
+            feed: Arc::clone(feed),
+            feed_version: feed.join(self.id, &self.changed),
+            cell_version: previous + u64::from(has_snapshot),
+        });
+        drop(state);
+        // Outside the lock: this may free the last view of an old tree.
+        drop(outdated);
+        if has_snapshot {
+            self.changed.notify_all();
+        }
     }
 
     /// Reports the result of loading. Only the first report counts.
@@ -153,32 +191,22 @@ impl FollowedCell {
         }
     }
 
-    /// Records the events of one transaction.
-    pub(crate) fn apply(&self, events: Vec<Event>) {
-        let mut state = self.state.lock();
-        let before = state.version;
-        for Event { zxid, kind, path, after, .. } in events {
-            if zxid <= state.snapshot_zxid {
-                continue;
-            }
-            state.version = before + 1;
+    /// Records the events of one transaction in `feed`, for all cells that follow the same znodes
+    /// as this one. Adds the notifications that are due to `woken`. Returns `false` if the
+    /// snapshot already reflects the transaction.
+    pub(crate) fn record(&self, feed: &Feed, changes: Changes, woken: &mut Vec<Notify>) -> bool {
+        if changes.zxid <= feed.snapshot_zxid {
+            return false;
+        }
+        cost::count(Unit::Event, changes.events.len());
+        let changes = changes.events.into_iter().map(|Event { kind, path, after, .. }| {
             let data = after.filter(|after| self.includes(&path, after)).map(|after| after.data);
-            match state.unread.changes.entry(path) {
-                Entry::Occupied(entry) if data.is_none() && entry.get().is_new => {
-                    entry.remove();
-                }
-                Entry::Occupied(mut entry) => entry.get_mut().data = data,
-                Entry::Vacant(entry) => {
-                    let is_new = kind == EventKind::Created && self.scope != Scope::Value;
-                    entry.insert(Change { data, is_new });
-                }
-            }
-        }
-        let has_changed = state.version > before;
-        drop(state);
-        if has_changed {
-            self.changed.notify_all();
-        }
+            // A cell may still have the value of an earlier znode, whose deletion was hidden.
+            let may_replace = kind == EventKind::Created && self.scope == Scope::Value;
+            (if may_replace { EventKind::DataChanged } else { kind }, (path, data))
+        });
+        feed.record(changes, woken);
+        true
     }
 
     /// Reports that there will be no more changes.
@@ -188,25 +216,39 @@ impl FollowedCell {
         self.changed.notify_all();
     }
 
-    /// Takes the unread changes, with the version that they lead to.
+    /// Takes the unread changes, with the version that they lead to. Calls must not overlap.
     pub(crate) fn take(&self) -> (Update, u64) {
         let mut state = self.state.lock();
-        (mem::take(&mut state.unread), state.version)
+        let snapshot = state.snapshot.take();
+        let feeds = mem::take(&mut state.feeds);
+        state.feeds.extend(feeds.last().cloned());
+        // The host must not wait for the copying.
+        drop(state);
+        let mut changes = Vec::new();
+        let mut version = 0;
+        for joined in feeds {
+            version = joined.version_at(joined.feed.read(self.id, &mut changes));
+        }
+        (Update { snapshot, changes }, version)
     }
 
     /// Reads a snapshot of this cell into a map.
     pub(crate) fn read(&self, snapshot: Snapshot) -> BTreeMap<Path, Bytes> {
-        let first = snapshot.first.into_iter().map(|znode| (znode.path, znode.content));
-        first
-            .chain(snapshot.rest.into_iter().flatten())
-            .filter(|(path, content)| self.includes(path, content))
-            .map(|(path, content)| (path, content.data))
-            .collect()
+        match snapshot {
+            Snapshot::Znodes(znodes) => {
+                let znodes = Arc::unwrap_or_clone(znodes).into_iter();
+                self.collect(znodes.map(|znode| (znode.path, znode.content)))
+            }
+            Snapshot::View(view) => self.collect(Contents::new(*view, &self.filter())),
+        }
     }
 
     /// Returns a number that grows with each change, and is 0 before the first load.
+    /// [`changed`](Self::changed) is notified when it next grows.
     pub(crate) fn version(&self) -> u64 {
-        self.state.lock().version
+        let state = self.state.lock();
+        let Some(last) = state.feeds.last() else { return 0 };
+        last.version_at(last.feed.observe(self.id, &self.changed))
     }
 
     pub(crate) fn loaded(&self) -> Option<Result<(), Error>> {
@@ -220,22 +262,21 @@ impl FollowedCell {
     /// Records that the last handle was dropped.
     pub(crate) fn set_dropped(&self) {
         self.dropped.store(true, Ordering::Release);
+        let feeds = mem::take(&mut self.state.lock().feeds);
+        if let Some(last) = feeds.last() {
+            last.feed.leave(self.id);
+        }
     }
 
     pub(crate) fn is_dropped(&self) -> bool {
         self.dropped.load(Ordering::Acquire)
     }
 
-    fn load(&self, zxid: Zxid, snapshot: Snapshot) {
-        let update = Update { snapshot: Some(snapshot), changes: BTreeMap::new() };
-        let mut state = self.state.lock();
-        state.snapshot_zxid = zxid;
-        state.version += 1;
-        let outdated = mem::replace(&mut state.unread, update);
-        drop(state);
-        // Outside the lock: this may free the last view of an old tree.
-        drop(outdated);
-        self.changed.notify_all();
+    fn collect(&self, znodes: impl Iterator<Item = (Path, Content)>) -> BTreeMap<Path, Bytes> {
+        znodes
+            .filter(|(path, content)| self.includes(path, content))
+            .map(|(path, content)| (path, content.data))
+            .collect()
     }
 
     fn filter(&self) -> Filter {
@@ -248,6 +289,13 @@ impl FollowedCell {
     fn includes(&self, path: &Path, content: &Content) -> bool {
         self.scope != Scope::EphemeralChildren
             || (content.stat.owner.is_some() && path.parent_str() == Some(self.path.as_str()))
+    }
+}
+
+impl JoinedFeed {
+    /// Returns the version of the cell at a version of the feed.
+    fn version_at(&self, feed_version: u64) -> u64 {
+        self.cell_version + (feed_version - self.feed_version)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Nothing here imports a handle, a call or the mailbox. `tests/tidy` checks this.
 
 pub(super) mod expiry;
+pub(crate) mod feed;
 pub(crate) mod followed;
 pub(crate) mod gate;
 pub(crate) mod gateway;

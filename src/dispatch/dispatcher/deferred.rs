@@ -39,8 +39,8 @@ impl Dispatcher {
 
     /// Loads the initial content of a followed path.
     pub(crate) fn content(&mut self, watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry>) {
-        if let Some(Watching::Follower(cell)) = self.routes.watching(watch) {
-            cell.load_znodes(zxid, nodes);
+        if let Some(&Watching::Follower(group)) = self.routes.watching(watch) {
+            self.follows.load_znodes(group, zxid, nodes);
         }
     }
 
@@ -72,7 +72,7 @@ impl Dispatcher {
         match self.routes.watch_ended(watch) {
             Some(Watching::Arming(promise, _)) => promise.fill(Err(error.into())),
             Some(Watching::Recipe(id)) => self.recipes.watch_refused(id, watch, error),
-            Some(Watching::Follower(cell)) => self.follows.failed(cell.id, error.into()),
+            Some(Watching::Follower(group)) => self.follows.failed(group, error.into()),
             _ => {}
         }
     }

@@ -245,7 +245,7 @@ impl Dispatcher {
                 Some(Watching::Handle(..)) => {
                     self.events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
                 }
-                Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
+                Some(&Watching::Follower(group)) => self.follows.set_loaded(group),
                 Some(&Watching::Connection(client, number)) => {
                     self.routes.route(client, Routed::Progress(number, zxid));
                 }
@@ -274,6 +274,7 @@ impl Dispatcher {
 
     /// Wakes the waiters whose responses were delivered.
     pub(crate) fn wake(&mut self) {
+        self.follows.wake();
         self.wakers.drain(..).for_each(wake);
     }
 

@@ -7,18 +7,14 @@ use crate::{
     client::{
         Error, Watcher,
         completion::Promise,
-        state::{
-            followed::Scope,
-            stream::{Delivery, Stream},
-        },
+        state::stream::{Delivery, Stream},
     },
-    cost::{self, Unit},
     dispatch::{
         ids::Protocol,
         routes::{Routed, Waiter, Watching},
     },
     namespace::View,
-    op::{EventKind, EventList},
+    op::EventList,
     request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
 };
 
@@ -83,20 +79,14 @@ impl Dispatcher {
                 self.recipes.events(id, changes.events.into_vec());
             }
             // A view takes no time to make, and each reader walks its own.
-            Watching::Follower(ref cell) if is_shared && self.followed_events >= FOLLOWED_MAX => {
-                let id = cell.id;
+            Watching::Follower(group) if is_shared && self.followed_events >= FOLLOWED_MAX => {
                 self.routes.unwatch(watch, endpoint);
-                self.follows.watch_ended(id, endpoint, &mut self.routes);
+                self.follows.watch_ended(group, endpoint, &mut self.routes);
             }
-            Watching::Follower(ref cell) => {
+            Watching::Follower(group) => {
                 self.followed_events += if is_shared { changes.events.len() } else { 0 };
-                cost::count(Unit::Event, changes.events.len());
                 endpoint.credit(watch, taken);
-                let mut kinds = changes.events.iter().map(|event| event.kind);
-                if cell.scope != Scope::Value && kinds.any(|kind| kind == EventKind::AclChanged) {
-                    self.follows.acl_changed(cell.id, self.now);
-                }
-                cell.apply(changes.events.into_vec());
+                self.follows.record(group, changes, endpoint, &mut self.routes);
             }
             Watching::Connection(client, number) => {
                 // A remote client returns the credit itself.
@@ -135,8 +125,8 @@ impl Dispatcher {
                     self.recipes.end_observer(id, error, endpoint, &mut self.routes);
                 }
             }
-            Some(Watching::Follower(cell)) => {
-                self.follows.watch_ended(cell.id, endpoint, &mut self.routes);
+            Some(Watching::Follower(group)) => {
+                self.follows.watch_ended(group, endpoint, &mut self.routes);
             }
             Some(Watching::Connection(client, number)) => {
                 self.routes.route(client, Routed::WatchEnded(number, cause));

@@ -30,7 +30,10 @@ use super::*;
 use crate::{
     client::{
         LeaseState, LockGuard,
-        state::followed::{FollowedCell, Freshness, Scope},
+        state::{
+            feed::Feed,
+            followed::{FollowedCell, Freshness, Scope},
+        },
     },
     driver::tests::Trio,
     id::NodeId,
@@ -460,9 +463,11 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     let mut watcher = trio.wait(client.watch_with(cell.watch())).expect("armed");
     trio.wait(client.set(&path, "older", None)).expect("set");
     trio.wait(client.set(&path, "new", None)).expect("set");
-    cell.load_view(trio.wait(client.view()).expect("there"));
+    let view = trio.wait(client.view()).expect("there");
+    let feed = Arc::new(Feed::after(view.zxid()));
+    cell.join(&feed, Some(cell.snapshot_of(view)));
     while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
-        cell.apply(changes.expect("it goes on").events);
+        cell.record(&feed, changes.expect("it goes on"), &mut Vec::new());
     }
     let (update, _) = cell.take();
     assert_eq!(cell.read(update.snapshot.expect("loaded"))[&path], "new");

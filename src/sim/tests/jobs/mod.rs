@@ -2,6 +2,7 @@
 
 mod claims;
 mod failures;
+mod followers;
 mod operating;
 mod schedule_commands;
 mod table;

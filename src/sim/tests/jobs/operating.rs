@@ -225,22 +225,22 @@ fn an_eviction_that_is_abandoned_still_waits_for_the_lease() {
 fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than_a_ttl() {
     let mut pair = Pair::new(Fleet::members().outside(true).bandwidth(10_000_000));
     let client = pair.fleet.client(0);
-    pair.fleet.wait(pair.jobs[1].service.put("/busy", "")).unwrap();
-    let mut follow = || pair.fleet.wait(Service::new(client.clone()).follow("/busy")).unwrap();
-    let followers: Vec<_> = (0..16).map(|_| follow()).collect();
+    // Followers of one path would share their events, so each follows another ancestor.
+    let busy = "/busy".repeat(16);
+    pair.fleet.wait(pair.jobs[1].service.put(&busy, "")).unwrap();
+    let service = Service::new(client);
+    let follow = |depth| pair.fleet.wait(service.follow_tree("/busy".repeat(depth))).unwrap();
+    let followers: Vec<_> = (1..=16).map(follow).collect();
     let evictions = pair.jobs[0].evictions(&mut pair.fleet);
     let writer = pair.fleet.service(2);
     for number in 1..=8 {
-        pair.fleet.wait(writer.put("/busy", vec![number; 100_000])).unwrap();
+        pair.fleet.wait(writer.put(&busy, vec![number; 100_000])).unwrap();
     }
     let start = pair.fleet.cluster.now();
     pair.fleet.tasks.drain(..KINDS.len());
     pair.run(true, |_| true);
     let _eviction = pair.fleet.spawn(evict(&pair.fleet.client(1), evictions, TTL));
-    let is_current = |followed: &crate::service::Followed<Option<bytes::Bytes>>| {
-        followed.latest().unwrap().first() == Some(&8)
-    };
-    pair.run(true, |_| followers.iter().all(is_current));
+    pair.run(true, |_| followers.iter().all(|tree| tree.latest()[&*busy].first() == Some(&8)));
     assert!(pair.fleet.cluster.now() - start > TTL, "the events have not lagged");
     pair.await_takeover();
 }

@@ -1,0 +1,318 @@
+//! The changes that one watch delivers to any number of followers (docs/design/service.md,
+//! "Followers").
+//!
+//! The host records each change once, in the inbox. Readers move the inbox to the journal, and copy
+//! from there under a lock that recording does not take. Both keep only the newest change of each
+//! path, and only while a follower has yet to read it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    mem,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::{id::Zxid, op::EventKind, path::Path, task::Notify};
+
+/// Followers are identified by the ids of their cells. The *position* of a follower is the version
+/// of the feed that it has read, or at which it has joined.
+#[derive(Debug)]
+pub(crate) struct Feed {
+    /// The zxid of the snapshot that the changes follow.
+    pub(super) snapshot_zxid: Zxid,
+    inbox: Mutex<Inbox>,
+    /// Locked before the inbox.
+    journal: Mutex<Journal>,
+}
+
+/// The new data at a path. `None` removes the path from a follower's copy.
+pub(crate) type NewData = (Path, Option<Bytes>);
+
+#[derive(Debug, Default)]
+struct Inbox {
+    /// The number of recorded transactions.
+    version: u64,
+    changes: BTreeMap<Path, Change>,
+    /// The followers that the journal does not know yet, with their positions.
+    joined: Vec<(u64, u64)>,
+    /// No follower has a later position.
+    newest_position: u64,
+    /// The followers that have seen the current version, and may be waiting for the next.
+    waiting: BTreeMap<u64, Notify>,
+}
+
+#[derive(Debug, Default)]
+struct Journal {
+    /// Invariant: some follower needs each of them.
+    changes: BTreeMap<Path, Change>,
+    by_version: BTreeSet<(u64, Path)>,
+    positions: BTreeMap<u64, u64>,
+    by_position: BTreeSet<(u64, u64)>,
+}
+
+#[derive(Debug)]
+struct Change {
+    data: Option<Bytes>,
+    is_deletion: bool,
+    version: u64,
+    /// Followers at earlier positions do not have the znode. It is 0 if all may have it.
+    created: u64,
+}
+
+impl Feed {
+    pub(crate) fn after(snapshot_zxid: Zxid) -> Self {
+        Self { snapshot_zxid, inbox: Mutex::default(), journal: Mutex::default() }
+    }
+
+    /// Adds a follower that reads the changes from now on. Returns its position.
+    pub(super) fn join(&self, follower: u64, changed: &Notify) -> u64 {
+        let mut inbox = self.inbox.lock();
+        let version = inbox.version;
+        inbox.joined.push((follower, version));
+        inbox.newest_position = version;
+        inbox.waiting.insert(follower, changed.clone());
+        version
+    }
+
+    /// Records the changes of one transaction, and adds the followers to notify to `woken`.
+    pub(super) fn record(
+        &self,
+        changes: impl Iterator<Item = (EventKind, NewData)>,
+        woken: &mut Vec<Notify>,
+    ) {
+        let mut inbox = self.inbox.lock();
+        inbox.version += 1;
+        let version = inbox.version;
+        let newest_position = inbox.newest_position;
+        for (kind, (path, data)) in changes {
+            let is_deletion = kind == EventKind::Deleted;
+            match inbox.changes.entry(path) {
+                // Short-lived znodes would otherwise accumulate while no follower reads.
+                Entry::Occupied(entry) if is_deletion && entry.get().created > newest_position => {
+                    entry.remove();
+                }
+                Entry::Occupied(mut entry) => {
+                    let created = entry.get().created;
+                    entry.insert(Change { data, is_deletion, version, created });
+                }
+                Entry::Vacant(entry) => {
+                    let created = if kind == EventKind::Created { version } else { 0 };
+                    entry.insert(Change { data, is_deletion, version, created });
+                }
+            }
+        }
+        woken.extend(mem::take(&mut inbox.waiting).into_values());
+    }
+
+    /// Returns the current version, and has `changed` notified of the next one.
+    pub(super) fn observe(&self, follower: u64, changed: &Notify) -> u64 {
+        let mut inbox = self.inbox.lock();
+        inbox.waiting.entry(follower).or_insert_with(|| changed.clone());
+        inbox.version
+    }
+
+    /// Adds the changes that a follower has not read to `unread`. Returns its new position.
+    pub(super) fn read(&self, follower: u64, unread: &mut Vec<NewData>) -> u64 {
+        let mut journal = self.journal.lock();
+        let mut inbox = self.inbox.lock();
+        let version = inbox.version;
+        inbox.newest_position = version;
+        let changes = mem::take(&mut inbox.changes);
+        let joined = mem::take(&mut inbox.joined);
+        drop(inbox);
+
+        for (follower, position) in joined {
+            journal.set_position(follower, position);
+        }
+        let position = journal.positions[&follower];
+        if position < version {
+            journal.set_position(follower, version);
+            journal.copy_after(position, unread);
+        }
+        for (path, change) in changes {
+            if change.version > position {
+                unread.push((path.clone(), change.data.clone()));
+            }
+            journal.insert(path, change);
+        }
+        version
+    }
+
+    /// Removes a follower, and the changes that were kept only for it.
+    pub(super) fn leave(&self, follower: u64) {
+        self.read(follower, &mut Vec::new());
+        self.inbox.lock().waiting.remove(&follower);
+        let mut journal = self.journal.lock();
+        if let Some(position) = journal.remove_position(follower) {
+            // Another follower may have moved newer changes to the journal in the meantime.
+            journal.copy_after(position, &mut Vec::new());
+        }
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.inbox.lock().version
+    }
+}
+
+impl Journal {
+    fn set_position(&mut self, follower: u64, position: u64) {
+        self.remove_position(follower);
+        self.positions.insert(follower, position);
+        self.by_position.insert((position, follower));
+    }
+
+    fn remove_position(&mut self, follower: u64) -> Option<u64> {
+        let position = self.positions.remove(&follower)?;
+        self.by_position.remove(&(position, follower));
+        Some(position)
+    }
+
+    /// Copies the changes after `position`, which a follower has just left. Removes those that no
+    /// other follower needs.
+    fn copy_after(&mut self, position: u64, unread: &mut Vec<NewData>) {
+        let mut unneeded = Vec::new();
+        for (_, path) in self.by_version.range((position + 1, Path::root())..) {
+            let change = &self.changes[path];
+            unread.push((path.clone(), change.data.clone()));
+            if !self.is_needed(change) {
+                unneeded.push(path.clone());
+            }
+        }
+        for path in unneeded {
+            self.remove(&path);
+        }
+    }
+
+    fn insert(&mut self, path: Path, mut change: Change) {
+        if let Some(earlier) = self.remove(&path) {
+            change.created = earlier.created;
+        }
+        if self.is_needed(&change) {
+            self.by_version.insert((change.version, path.clone()));
+            self.changes.insert(path, change);
+        }
+    }
+
+    fn remove(&mut self, path: &Path) -> Option<Change> {
+        let change = self.changes.remove(path)?;
+        self.by_version.remove(&(change.version, path.clone()));
+        Some(change)
+    }
+
+    /// Returns whether any follower has yet to read `change`. A follower that never had a znode
+    /// does not need its deletion, so one that is not read retains no short-lived znodes.
+    fn is_needed(&self, change: &Change) -> bool {
+        let first = if change.is_deletion { change.created } else { 0 };
+        self.by_position.range((first, 0)..(change.version, 0)).next().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Znodes = BTreeMap<Path, Bytes>;
+
+    /// Sets or deletes a znode of `tree`, and records that.
+    fn write(feed: &Feed, tree: &mut Znodes, name: u64, data: Option<u8>) {
+        let path = Path::new(&format!("/{name}")).unwrap();
+        let data = data.map(|byte| Bytes::from(vec![byte]));
+        let kind = match data.clone() {
+            Some(data) => match tree.insert(path.clone(), data) {
+                Some(_) => EventKind::DataChanged,
+                None => EventKind::Created,
+            },
+            None if tree.remove(&path).is_some() => EventKind::Deleted,
+            None => return,
+        };
+        feed.record([(kind, (path, data))].into_iter(), &mut Vec::new());
+    }
+
+    fn read(feed: &Feed, follower: u64, copy: &mut Znodes) {
+        let mut unread = Vec::new();
+        feed.read(follower, &mut unread);
+        for (path, data) in unread {
+            match data {
+                Some(data) => copy.insert(path, data),
+                None => copy.remove(&path),
+            };
+        }
+    }
+
+    fn retained(feed: &Feed) -> usize {
+        let in_journal = feed.journal.lock().changes.len();
+        in_journal + feed.inbox.lock().changes.len()
+    }
+
+    /// Runs the steps that the digits of `schedule` select, with two znodes and two followers.
+    fn check_schedule(mut schedule: u64) {
+        let feed = Feed::after(Zxid::ZERO);
+        let mut tree = Znodes::new();
+        let mut copies = BTreeMap::<u64, Znodes>::new();
+        for step in 0..21 {
+            let number = schedule % 2;
+            match (schedule / 2 % 4, copies.get_mut(&number)) {
+                (0, _) => write(&feed, &mut tree, number, Some(step)),
+                (1, _) => write(&feed, &mut tree, number, None),
+                (_, None) => {
+                    feed.join(number, &Notify::default());
+                    copies.insert(number, tree.clone());
+                }
+                (2, Some(_)) if step % 2 == 0 => {
+                    feed.leave(number);
+                    copies.remove(&number);
+                }
+                (_, Some(copy)) => {
+                    read(&feed, number, copy);
+                    assert_eq!(*copy, tree);
+                }
+            }
+            schedule /= 8;
+        }
+        for (follower, copy) in &mut copies {
+            read(&feed, *follower, copy);
+            assert_eq!(*copy, tree);
+        }
+        assert!(copies.is_empty() || retained(&feed) == 0);
+    }
+
+    #[test]
+    fn each_follower_reads_the_current_tree_whenever_it_has_joined() {
+        for seed in 0..5_000_u64 {
+            check_schedule(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        }
+    }
+
+    #[test]
+    fn a_follower_that_is_never_read_retains_no_short_lived_znodes() {
+        let feed = Feed::after(Zxid::ZERO);
+        let mut tree = Znodes::new();
+        feed.join(1, &Notify::default());
+        feed.join(2, &Notify::default());
+        for name in 0..100 {
+            write(&feed, &mut tree, name, Some(1));
+            if name % 2 == 0 {
+                read(&feed, 1, &mut Znodes::new());
+            }
+            write(&feed, &mut tree, name, None);
+            assert!(retained(&feed) <= 2);
+        }
+    }
+
+    #[test]
+    fn only_the_followers_that_have_seen_the_current_version_are_woken() {
+        let feed = Feed::after(Zxid::ZERO);
+        let record = || {
+            let mut woken = Vec::new();
+            feed.record([(EventKind::DataChanged, (Path::root(), None))].into_iter(), &mut woken);
+            woken.len()
+        };
+        for follower in 0..10 {
+            feed.join(follower, &Notify::default());
+        }
+        assert_eq!([record(), record()], [10, 0]);
+        assert_eq!(feed.observe(3, &Notify::default()), 2);
+        assert_eq!([record(), record()], [1, 0]);
+    }
+}

@@ -1,0 +1,183 @@
+//! Many followers in one process do not delay its jobs (docs/design/service.md, "Followers").
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use testkit::length;
+
+use super::{Fleet, Log, MS, PROMPT, SECOND};
+use crate::{
+    client::Error,
+    op::{Acl, Grant, Principal, Rights},
+    path::Path,
+    service::{Followed, Service},
+    sim::{Cluster, builder::MachineKind, clients::ClientKind},
+};
+
+/// Returns the value that a follower has at [`HOT`].
+type Reader = Box<dyn Fn() -> Option<Bytes>>;
+
+fn fleet(clients: ClientKind) -> Fleet {
+    Fleet::of(Cluster::builder().machines(MachineKind::Host).clients(clients).costs(true))
+}
+
+/// Starts followers with `follow`, beside a job, and lets another machine write.
+fn check_beside_a_writer(clients: ClientKind, follow: fn(&mut Fleet, &Service) -> Vec<Reader>) {
+    let mut fleet = fleet(clients);
+    let service = fleet.service(0);
+    let writer = fleet.service(1);
+    let terms = Log::new();
+    let _job = fleet.lead(&service, "/job", &terms);
+    fleet.until(|| terms.len() == 1);
+    let readers = follow(&mut fleet, &service);
+    assert_eq!(readers.len(), HANDLES);
+
+    // The long load outlasts the job's lease.
+    let load = Duration::from_millis(length::pick(300, 15_000));
+    let end = fleet.cluster.now() + load;
+    let mut writes = Vec::new();
+    while fleet.cluster.now() < end {
+        for _ in 0..WRITES_PER_10_MS {
+            writes.push(writer.put(HOT, writes.len().to_string()));
+        }
+        fleet.run_for(10 * MS);
+        // One handle is read all the time, and the others only at the end.
+        readers[0]();
+    }
+
+    let began = fleet.cluster.now();
+    fleet.wait(writes.pop().unwrap()).unwrap();
+    fleet.wait(service.put(HOT, "own")).unwrap();
+    let lag = fleet.cluster.now() - began;
+    assert!(lag < PROMPT, "{clients:?} was {lag:?} behind after {load:?}");
+    for reader in &readers {
+        assert_eq!(reader().unwrap(), "own");
+    }
+    assert_eq!(terms.len(), 1, "the job of {clients:?} was interrupted");
+    assert!(terms.last().is_held());
+}
+
+/// Starts all followers at once, and waits for their first values.
+fn start<T: 'static, F>(fleet: &mut Fleet, follow: impl Fn(usize) -> F) -> Vec<Followed<T>>
+where
+    F: Future<Output = Result<Followed<T>, Error>> + 'static,
+{
+    let starting: Vec<F> = (0..HANDLES).map(follow).collect();
+    fleet.wait(async move {
+        let mut followers = Vec::new();
+        for follower in starting {
+            followers.push(follower.await.unwrap());
+        }
+        followers
+    })
+}
+
+/// Follows the subtrees at the first `depth` ancestors of [`HOT`].
+fn follow_trees(fleet: &mut Fleet, service: &Service, depth: usize) -> Vec<Reader> {
+    let trees = start(fleet, |number| service.follow_tree(&HOT[..2 * (1 + number % depth)]));
+    let mut readers = Vec::<Reader>::new();
+    for tree in trees {
+        readers.push(Box::new(move || tree.latest().get(HOT).cloned()));
+    }
+    readers
+}
+
+#[test]
+fn followers_of_one_subtree_keep_up_with_a_writer() {
+    for clients in CLIENTS {
+        check_beside_a_writer(clients, |fleet, service| follow_trees(fleet, service, 1));
+    }
+}
+
+#[test]
+fn followers_of_nested_subtrees_keep_up_with_a_writer() {
+    for clients in length::pick(&CLIENTS[..1], &CLIENTS) {
+        check_beside_a_writer(*clients, |fleet, service| follow_trees(fleet, service, 8));
+    }
+}
+
+#[test]
+fn followers_of_one_value_keep_up_with_a_writer() {
+    for clients in length::pick(&CLIENTS[..1], &CLIENTS) {
+        check_beside_a_writer(*clients, |fleet, service| {
+            let mut readers = Vec::<Reader>::new();
+            for value in start(fleet, |_| service.follow(HOT)) {
+                readers.push(Box::new(move || value.latest()));
+            }
+            readers
+        });
+    }
+}
+
+/// Returns the number of watches on all members.
+fn watches(fleet: &Fleet) -> usize {
+    fleet.nodes.iter().map(|node| fleet.cluster.status(*node).unwrap().watches).sum()
+}
+
+#[test]
+fn a_shared_watch_wakes_each_handle_and_ends_with_the_last() {
+    for clients in CLIENTS {
+        let mut fleet = fleet(clients);
+        let service = fleet.service(0);
+        fleet.wait(service.put(HOT, "0")).unwrap();
+        fleet.run_for(SECOND);
+        let others = watches(&fleet);
+        let mut values: Vec<_> = (0..3).map(|_| fleet.wait(service.follow(HOT)).unwrap()).collect();
+        for round in ["1", "2", "3"] {
+            // These tasks are polled only when they are woken.
+            let mut waits = Vec::new();
+            for value in &values {
+                value.get();
+                let value = value.clone();
+                waits.push(service.client().run_cancellable(async move { value.changed().await }));
+            }
+            fleet.run_for(PROMPT);
+            fleet.wait(service.put(HOT, round)).unwrap();
+            for wait in waits {
+                assert_eq!(fleet.wait(wait), Ok(Some(round.into())));
+            }
+            fleet.run_for(PROMPT);
+            assert_eq!(watches(&fleet), others + 1);
+            // The first handle is the one whose watch the others have joined.
+            values.remove(0);
+        }
+        fleet.run_for(PROMPT);
+        assert_eq!(watches(&fleet), others);
+    }
+}
+
+#[test]
+fn a_new_follower_does_not_inherit_an_unreadable_value_from_a_shared_watch() {
+    for clients in CLIENTS {
+        let mut fleet = fleet(clients);
+        let service = fleet.service(0);
+        let old = [(); 2].map(|()| fleet.wait(service.follow_tree("/a")).unwrap());
+        fleet.wait(service.put("/a/other", "1")).unwrap();
+        fleet.wait(service.put(HOT, "secret")).unwrap();
+        let admin = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]);
+        let hot = Path::new(HOT).unwrap();
+        fleet.wait(service.client().set_acl(&hot, admin.unwrap(), None)).unwrap();
+
+        let new = fleet.wait(service.follow_tree("/a")).unwrap();
+        for value in ["2", "3"] {
+            fleet.wait(service.put("/a/other", value)).unwrap();
+        }
+        assert_eq!(new.latest()["/a/other"], "3");
+        assert_eq!(new.latest().get(HOT), None);
+
+        // This change reloads all three from one snapshot.
+        fleet.wait(service.client().set_acl(&hot, Acl::open(), None)).unwrap();
+        fleet.run_for(SECOND);
+        fleet.wait(service.put("/a/other", "4")).unwrap();
+        for tree in old.iter().chain([&new]) {
+            assert_eq!(tree.latest()[HOT], "secret");
+            assert_eq!(tree.latest()["/a/other"], "4");
+        }
+    }
+}
+
+const CLIENTS: [ClientKind; 3] = [ClientKind::Local, ClientKind::Remote, ClientKind::Worker];
+const HOT: &str = "/a/b/c/d/e/f/g/h/hot";
+/// A simulated machine has a whole core, so this stands for 500 handles on a quarter of one.
+const HANDLES: usize = 2_000;
+const WRITES_PER_10_MS: usize = 30;
