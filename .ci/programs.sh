@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/programs.sh 0.1|0.2|0.3|0.4 [--real-time]
+# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5 [--real-time]
 #
 # Compiles the examples, integration tests, benchmarks and packages of that release against this
 # tree, and runs its deterministic tests and its examples. The benchmarks are only compiled.
@@ -63,21 +63,31 @@ create_workspace() {
 # The root package of the release loses its library and depends on the new one instead. Its other
 # sources stay, because some tests include or read them.
 adapt_manifests() {
-    local manifests=("${packages[@]/%//Cargo.toml}")
-    local features
+    local features package
     features=$(toml_list metrics serde sim tls tracing zookeeper)
     rm src/lib.rs
     edit 's/^name = "quorate"$/name = "programs"/' Cargo.toml
     edit "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml
-    edit '/^quorate = /{s|path = "|path = "../|;s|version = "[^"]*", ||}' "${manifests[@]}"
+    for package in "${packages[@]}"; do
+        # The fixtures of 0.5 that use the library are in the package `tests`.
+        [ "$release $package" != "0.5 testkit" ] || continue
+        edit '/^quorate = /{s|path = "|path = "../|;s|version = "[^"]*", ||}' "$package/Cargo.toml"
+    done
 
     case $release in 0.1 | 0.2) return ;; esac
     # A workspace has one root, and one package of each name.
     edit '/^\[workspace\./,/^$/d' Cargo.toml
     edit 's/^name = "testkit"$/name = "released-testkit"/' testkit/Cargo.toml
     edit '/^\[lib\]$/a name = "testkit"' testkit/Cargo.toml
-    edit 's/^testkit = { /&package = "released-testkit", /' \
-        {.,cli,examples/embedding,examples/service,tests/zookeeper}/Cargo.toml
+    for package in . "${packages[@]}"; do
+        [ "$package" != testkit ] || continue
+        edit 's/^testkit = { /&package = "released-testkit", /' "$package/Cargo.toml"
+    done
+
+    case $release in 0.3 | 0.4) return ;; esac
+    # The profile would optimize all tests and benchmarks of a package with this name.
+    edit 's/^name = "quorate-tests"$/name = "released-tests"/' tests/Cargo.toml
+    edit 's/^quorate-tests = /released-tests = /' cli/Cargo.toml
 }
 
 patch_programs() {
@@ -92,7 +102,7 @@ patch_programs() {
             # The test must set its watch before it closes the session, or the znode may be gone.
             edit '53{h;d};54G' tests/zookeeper/sessions.rs
             ;;
-        *)
+        0.3 | 0.4)
             use_built_examples pub testkit/src/example.rs
             # A shutdown now gives the job of a lock its notice, during which writes still succeed.
             edit '/member.put("\/late", "")/d' tests/integration/service/in_process.rs
@@ -100,6 +110,10 @@ patch_programs() {
             local others='.iter().filter(|znode| !znode.0.as_str().starts_with("/quorate"))'
             edit "s#_eq!(tree.latest(), before,#!(tree.latest()$others.eq(before$others),#" \
                 tests/integration/service/recipes/conflicts.rs
+            ;;
+        *)
+            use_built_examples pub testkit/src/example.rs
+            edit '/^\[\[test\]\]$/{N;/"tidy"/{N;N;d}}' tests/Cargo.toml
             ;;
     esac
     case $release in
@@ -135,6 +149,12 @@ patch_programs() {
             # Its bound holds for one pattern of losses. With others, 0.4 itself takes up to 90 s.
             edit 's/run_for(50 \* SECOND)/run_for(150 * SECOND)/' \
                 tests/integration/embedding/datagrams.rs
+            ;;
+        0.5)
+            # The test expects an upgrade to end with the rules of 0.5.
+            local rules="major: ${newest_rules%.*}, minor: ${newest_rules#*.}"
+            edit "/^const NEWEST_RULES/s/major: 0, minor: 5/$rules/" \
+                tests/integration/storage/releases.rs
             ;;
     esac
 }
@@ -181,12 +201,17 @@ select_deterministic_tests() {
         select_tests --test=allocation '*'
         select_tests --bin=quorate 'print::*' 'properties::*' 'serve::*'
     fi
+    case $release in 0.1 | 0.2 | 0.3) return ;; esac
+    select_tests --test=integration 'hidden_paths::*' 'service::distance::*' 'service::scans::*' \
+        '-*::a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller' \
+        '-*::a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down'
+    select_tests --test=simulation '*'
     if [ "$release" = 0.4 ]; then
-        select_tests --test=integration 'embedding::datagrams::*' 'hidden_paths::*' \
-            'service::distance::*' 'service::scans::*' \
-            '-*::a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller' \
-            '-*::a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down'
-        select_tests --test=simulation '*'
+        select_tests --test=integration 'embedding::datagrams::*'
+    else
+        select_tests --test=integration 'embedding::probes::*' 'embedding::slow_loops::*' \
+            'embedding::workers::*' 'service::fenced::*' 'service::lifetimes::*' \
+            'service::watches::*'
     fi
 }
 
@@ -245,9 +270,10 @@ run_examples() {
     local examples=(quickstart embed config_watch simulated_app "swarm --seeds 20"
         "storage_faults --stride 500")
     local example words
-    if [ "$release" = 0.4 ]; then
-        examples+=(driver_cluster etcd_adapter)
-    fi
+    case $release in
+        0.1 | 0.2 | 0.3) ;;
+        *) examples+=(driver_cluster etcd_adapter) ;;
+    esac
     for example in "${examples[@]}"; do
         echo "example $example"
         read -ra words <<<"$example"

@@ -25,8 +25,12 @@ case $release in
         # tools/quickstart only compiles one of the examples again.
         packages=(cli examples/embedding examples/service testkit tests/zookeeper)
         ;;
+    0.5)
+        commit=4dbdbaba358ca0273f42a00d8b3cb05c32581318
+        packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
+        ;;
     *)
-        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3 or 0.4" >&2
+        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4 or 0.5" >&2
         exit 2
         ;;
 esac

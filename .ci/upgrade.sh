@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/upgrade.sh 0.1|0.2|0.3|0.4
+# .ci/upgrade.sh 0.1|0.2|0.3|0.4|0.5
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
 # then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
@@ -14,7 +14,10 @@ work=$target/release-$release
 export_release "$work/source"
 cp Cargo.lock "$work/source"
 # Cargo must not take an earlier build of this tree, with the same version, for the release.
-edit 's/^version = "\(.*\)"$/version = "\1+released"/' "$work/source/Cargo.toml"
+manifests=("$work/source/Cargo.toml")
+# The other packages depend on the library, so they are told apart by its version.
+[ "$release" != 0.5 ] || manifests+=("$work/source/testkit/Cargo.toml")
+edit 's/^version = "\(.*\)"$/version = "\1+released"/' "${manifests[@]}"
 {
     printf '\n[workspace]\nmembers = %s\n\n' "$(toml_list shared-features "${packages[@]}")"
     awk '/^\[/ { keep = /^\[profile\.dev/ } keep' Cargo.toml

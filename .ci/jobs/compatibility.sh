@@ -15,7 +15,7 @@ semver() {
     done
 }
 
-releases=(0.1 0.2 0.3 0.4)
+releases=(0.1 0.2 0.3 0.4 0.5)
 
 job compatibility
 for release in "${releases[@]}"; do
