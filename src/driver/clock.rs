@@ -18,7 +18,7 @@ use crate::{
 ///
 /// On Linux, macOS and Windows, the monotonic clock advances while the machine is suspended. After
 /// a resume, a handle thus knows immediately that its lease has expired, while the cluster's clock
-/// counts at most one tick for a pause of over two election timeouts.
+/// counts at most two election timeouts of the pause.
 ///
 /// No monotonic clock counts the time for which a virtual machine was paused. Handles treat a
 /// forward jump of the wall clock as such a pause: a holder whose lease may have expired in it is

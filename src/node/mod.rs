@@ -213,7 +213,7 @@ impl Node {
     /// A driver that was delayed calls this once, and does not replay the missed ticks. Elections
     /// allow for the delay. Leases age by at most one interval, because the node cannot know when
     /// in that time its input has arrived, so a slow loop makes them expire late. A
-    /// [`Host`](crate::driver::Host) knows, and counts all of the time.
+    /// [`Host`](crate::driver::Host) knows, and counts up to two election timeouts.
     ///
     /// # Errors
     ///

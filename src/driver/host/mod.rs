@@ -151,7 +151,8 @@ impl Host {
     ///
     /// This blocks only on the log, and not at all under a [`Driver`](crate::driver::Driver) or
     /// with [disk jobs](HostBuilder::disk_jobs). The time between two turns counts for leases and
-    /// elections, unless it exceeds two election timeouts (1 s), which is taken as a pause.
+    /// elections. If it exceeds two election timeouts (1 s), it is taken as a pause: leases age by
+    /// only that much, and no election is hastened.
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
     /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, as `Instant` does

@@ -35,8 +35,7 @@ impl Host {
     /// Returns the most time that the node counts of a `pause` of this host.
     #[cfg(feature = "sim")]
     pub(crate) fn counted_of(&self, pause: Duration) -> Duration {
-        let deferred = self.tick_interval.saturating_mul(DEFERRED_MAX + 1);
-        if pause <= self.node.turn_time_max() { pause } else { deferred.min(pause) }
+        pause.min(self.node.turn_time_max())
     }
 
     pub(super) fn tick(&mut self, now: Now) {

@@ -22,8 +22,6 @@ pub(in crate::node) struct Clock {
     /// The time up to which leases have been charged. A host keeps it within one tick of the
     /// arrival of any input.
     pub(in crate::node) counted_until: Duration,
-    /// Whether the last gap between two readings was too long for a slow turn.
-    pub(in crate::node) has_paused: bool,
 }
 
 impl Clock {
@@ -42,7 +40,8 @@ impl Clock {
 
 impl Config {
     /// Returns the longest time between two ticks that is a slow loop and not a pause. It is the
-    /// longest election timeout, so a leader that takes more may have been replaced.
+    /// longest election timeout, so a leader that takes more may have been replaced. Of a pause,
+    /// only this much counts against leases.
     pub(crate) fn turn_time_max(&self) -> Duration {
         self.election_timeout().saturating_mul(2)
     }
@@ -68,16 +67,8 @@ impl Node {
     pub(in crate::node) fn count_time(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.clock.counted_until);
         self.clock.counted_until += passed;
-        let is_pause = passed > self.config.turn_time_max();
-        // One pause after another is a very slow loop, on which leases must still expire.
-        let is_isolated_pause = is_pause && !self.clock.has_paused;
-        // A late turn reads the clock twice.
-        if passed >= self.config.tick_interval / 2 {
-            self.clock.has_paused = is_pause;
-        }
         // The owner of a bare node does not say when its input has arrived.
-        let counts_all =
-            self.mistakes.is_hosted && !is_isolated_pause && !Mutant::CountsOneTick.active();
+        let counts_all = self.mistakes.is_hosted && !Mutant::CountsOneTick.active();
         let counted_max =
             if counts_all { self.config.turn_time_max() } else { self.config.tick_interval };
         let counted = passed.min(counted_max);

@@ -250,7 +250,6 @@ impl Node {
                 tick: 0,
                 last_index: 0,
                 counted_until: Duration::ZERO,
-                has_paused: false,
             },
             disk: Disk::new(owner, config.election_ticks, next_write),
             log_end: LogEnd::default(),

@@ -58,6 +58,35 @@ fn a_lease_ends_even_if_every_turn_is_as_long_as_a_pause() {
 }
 
 #[test]
+fn a_batch_of_over_a_second_counts_as_one_second_although_fast_turns_follow_it() {
+    const TTL: Duration = Duration::from_secs(10);
+    for (batch_ms, between_ms) in [(900, 100), (1_100, 100), (1_100, 1_500), (2_000, 200)] {
+        let batch = Duration::from_millis(batch_ms);
+        let between = Duration::from_millis(between_ms);
+        let mut world = World::ready();
+        let [leader, follower, _] = world.roles();
+        let live = world.finish(world.client(follower).open_session(TTL)).unwrap();
+        let asked_at = world.now();
+        let key = world.finish(world.client(follower).open_session(TTL)).unwrap().leave();
+        let lease = key.session.lease();
+        let has_expired =
+            |world: &World| world.servers[&leader].host.node().view().lease(lease).is_none();
+
+        let mut counted = Duration::ZERO;
+        while !has_expired(&world) {
+            // An expiry waits for the last two batches, and for a renewal interval.
+            assert!(counted <= TTL + 3 * SECOND, "{batch:?}, {between:?}: it is late");
+            let resumes_at = world.now() + batch;
+            world.servers.values_mut().for_each(|server| server.busy_until = resumes_at);
+            world.until(|world| has_expired(world) || world.now() >= resumes_at + between);
+            counted += batch.min(SECOND) + between;
+        }
+        assert!(world.now() >= asked_at + TTL, "{batch:?}, {between:?}: it is early");
+        assert!(live.over().is_none(), "{batch:?}, {between:?}");
+    }
+}
+
+#[test]
 fn a_pause_of_all_processes_deposes_no_leader_that_resumes_last() {
     for pause_ms in [700, 950, 1_500] {
         for phase in 0..4 {
@@ -100,8 +129,8 @@ fn slow_followers_notice_a_silent_leader_in_real_time() {
 
 #[test]
 fn a_pause_of_all_processes_expires_no_session() {
-    // The second is longer than a slow turn can be.
-    for pause in [Duration::from_millis(950), 60 * SECOND] {
+    // The last two are longer than a slow turn can be.
+    for pause in [Duration::from_millis(950), Duration::from_millis(1_100), 60 * SECOND] {
         for phase in 0..8 {
             let mut world = World::ready();
             let worker = world.start_worker("worker");

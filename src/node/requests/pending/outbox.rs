@@ -467,7 +467,7 @@ mod tests {
 
     fn clock(tick: u64) -> Clock {
         let now = Now { mono: Duration::from_millis(50 * tick), wall_ms: 0 };
-        Clock { now, tick, last_index: 0, counted_until: now.mono, has_paused: false }
+        Clock { now, tick, last_index: 0, counted_until: now.mono }
     }
 
     /// What leaves now, as numbers.
