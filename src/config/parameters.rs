@@ -18,9 +18,12 @@ impl Parameters {
             && finite.into_iter().chain([self.ttl_us_max]).all(|us| us <= INTERVAL_US_MAX)
     }
 
-    /// Returns the time to which a session or lease TTL is added to get its deadline: the
-    /// replicated clock plus one tick (docs/design/sessions.md, "Replicated time").
-    pub(crate) fn deadline_base(&self, clock_us: u64) -> u64 {
+    /// Adds the safety margin of one tick to a time on the replicated clock.
+    ///
+    /// That clock can lag behind the arrival of a request by up to a tick. The deadline of every
+    /// session, lease, TTL znode and container therefore comes from this function, or it could
+    /// expire before its TTL has passed (docs/design/sessions.md, "Deadlines").
+    pub(crate) fn with_margin(&self, clock_us: u64) -> u64 {
         let spare_us = if Mutant::NoSpareTick.active() { 0 } else { self.tick_us };
         clock_us.saturating_add(spare_us)
     }

@@ -9,6 +9,7 @@ use crate::{
     mutant::Mutant,
     op::{Outcome, Reply},
     path::Path,
+    release::Release,
 };
 
 impl Namespace {
@@ -46,7 +47,14 @@ impl Namespace {
 
     /// Deletes a znode if it is still due and has not been recreated.
     pub(super) fn reap_node(&mut self, path: Path, czxid: Zxid) -> Applied {
-        if !self.state.tree.is_due(&path, czxid, self.state.clock_us) {
+        let state = &self.state;
+        let Some(end_us) = state.tree.lifetime_end(&path, czxid) else {
+            return Applied::NotReaped { path };
+        };
+        // Earlier releases apply this command without the margin, and all members must agree.
+        let has_margin = state.release >= Release::V0_6;
+        let deadline_us = if has_margin { state.parameters.with_margin(end_us) } else { end_us };
+        if state.clock_us < deadline_us {
             return Applied::NotReaped { path };
         }
         self.remove([Arc::clone(path.shared())]);

@@ -423,7 +423,7 @@ impl<'a> Run<'a> {
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {
         let session = self.actor.session.ok_or(OpError::LeaseWithoutSession)?;
         let Frozen { sessions, parameters, .. } = &mut *self.state;
-        let base_us = parameters.deadline_base(self.at.clock_us);
+        let base_us = parameters.with_margin(self.at.clock_us);
         let at = (base_us, self.at.zxid);
         let (lease, ttl_us) = sessions.grant(session, as_micros(ttl), at, parameters)?;
         self.wrote = true;

@@ -419,13 +419,17 @@ impl Namespace {
 
     /// Returns the path and `czxid` of up to `max` znodes that can be reaped at `clock_us`,
     /// earliest deadline first.
+    ///
+    /// Only the leader asks, so the safety margin applies under the rules of every release.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
-        let tree = &self.state.tree;
-        let named = |path: &Arc<str>| {
+        let Frozen { tree, parameters, .. } = &self.state;
+        let named = |(_, path): &(u64, Arc<str>)| {
             let znode = tree.get(path)?;
             Some((Path::from_shared_checked(Arc::clone(path)), znode.czxid))
         };
-        tree.due(clock_us).take(max).filter_map(named).collect()
+        let due =
+            tree.expiring().take_while(|(end_us, _)| parameters.with_margin(*end_us) <= clock_us);
+        due.take(max).filter_map(named).collect()
     }
 
     pub(crate) fn session(&self, id: SessionId) -> Option<SessionState> {
@@ -529,7 +533,7 @@ impl Namespace {
 
     /// Returns the time to which a TTL is added to get the deadline of a session or lease.
     fn deadline_base(&self) -> u64 {
-        self.state.parameters.deadline_base(self.state.clock_us)
+        self.state.parameters.with_margin(self.state.clock_us)
     }
 
     fn reply(&self, result: Result<Outcome, OpError>) -> Reply {

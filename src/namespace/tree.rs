@@ -5,7 +5,7 @@
 //! order.
 //!
 //! Invariants:
-//! - `due` has one entry for each znode with a [`Znode::deadline`], and no other.
+//! - `due` has one entry for each znode with a [`Znode::lifetime_end`], and no other.
 //! - The root exists. Every other znode's parent exists, is not ephemeral, and lists it.
 //! - An operation that fails has changed nothing.
 
@@ -37,7 +37,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct Tree {
     nodes: Table,
-    /// The znodes that the cluster will reap, ordered by deadline.
+    /// The znodes that the cluster will reap, ordered by the end of their lifetime.
     due: OrdSet<(u64, Arc<str>)>,
     /// The delay before an empty container is reaped.
     grace_us: u64,
@@ -81,8 +81,8 @@ impl Tree {
         if grace_before == grace_us {
             return;
         }
-        let deadline = |path: &str| self.get(path).and_then(|znode| znode.deadline(grace_us));
-        let due = self.due.iter().filter_map(|(_, path)| Some((deadline(path)?, Arc::clone(path))));
+        let end = |path: &str| self.get(path).and_then(|znode| znode.lifetime_end(grace_us));
+        let due = self.due.iter().filter_map(|(_, path)| Some((end(path)?, Arc::clone(path))));
         self.due = due.collect();
     }
 
@@ -103,8 +103,8 @@ impl Tree {
     /// Inserts the root, or a znode that its parent already lists. Returns the hash of its path.
     pub(super) fn place(&mut self, znode: Znode) -> u64 {
         let path = znode.path();
-        if let Some(deadline_us) = znode.deadline(self.grace_us) {
-            self.due.insert((deadline_us, Arc::from(path)));
+        if let Some(end_us) = znode.lifetime_end(self.grace_us) {
+            self.due.insert((end_us, Arc::from(path)));
         }
         let hash = digest::of_path(path);
         self.sum.add(digest::of_znode(hash, &znode));
@@ -298,12 +298,9 @@ impl Tree {
         change
     }
 
-    /// Returns the znodes that can be reaped at `clock_us`, earliest deadline first.
-    pub(super) fn due(&self, clock_us: u64) -> impl Iterator<Item = &Arc<str>> {
-        self.due
-            .iter()
-            .take_while(move |(deadline_us, _)| *deadline_us <= clock_us)
-            .map(|(_, path)| path)
+    /// Returns the znodes that will be reaped, with the ends of their lifetimes, earliest first.
+    pub(super) fn expiring(&self) -> impl Iterator<Item = &(u64, Arc<str>)> {
+        self.due.iter()
     }
 
     /// Returns whether any znode is scheduled to be reaped.
@@ -311,12 +308,10 @@ impl Tree {
         !self.due.is_empty()
     }
 
-    /// Returns whether the znode at `path` was created at `czxid` and can be reaped at `clock_us`.
-    pub(super) fn is_due(&self, path: &Path, czxid: Zxid, clock_us: u64) -> bool {
-        self.get(path.as_str()).is_some_and(|znode| {
-            znode.czxid == czxid
-                && znode.deadline(self.grace_us).is_some_and(|deadline| deadline <= clock_us)
-        })
+    /// Returns the [`Znode::lifetime_end`] of the znode at `path`, if it was created at `czxid`.
+    pub(super) fn lifetime_end(&self, path: &Path, czxid: Zxid) -> Option<u64> {
+        let znode = self.get(path.as_str()).filter(|znode| znode.czxid == czxid)?;
+        znode.lifetime_end(self.grace_us)
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&Znode> {
@@ -361,10 +356,10 @@ impl Tree {
         let znode = self.nodes.get_mut(path)?;
         let hash_before = digest::of_znode(hash, znode);
         self.sum.remove(hash_before);
-        let before = znode.deadline(self.grace_us);
+        let before = znode.lifetime_end(self.grace_us);
         let result = change(znode);
         self.sum.add(digest::of_znode(hash, znode));
-        let after = znode.deadline(self.grace_us);
+        let after = znode.lifetime_end(self.grace_us);
         if before != after {
             let path: Arc<str> = Arc::from(path);
             if let Some(before) = before {
@@ -457,8 +452,8 @@ impl Tree {
     /// must update the parent's children and the usage of enclosing quotas.
     fn take_out(&mut self, path: Arc<str>, above: Parent, at: Stamp) -> Change {
         let znode = self.nodes.remove(&path).unwrap_or_default();
-        if let Some(deadline_us) = znode.deadline(self.grace_us) {
-            self.due.remove(&(deadline_us, Arc::clone(&path)));
+        if let Some(end_us) = znode.lifetime_end(self.grace_us) {
+            self.due.remove(&(end_us, Arc::clone(&path)));
         }
         let hash = digest::of_path(&path);
         let data_hash = digest::of_data(hash, znode.payload());

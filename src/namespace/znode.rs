@@ -185,8 +185,9 @@ impl Znode {
         Parent { listing: self.listing(), since_us: self.since_us() }
     }
 
-    /// Returns the time from which the cluster may reap the znode, if any.
-    pub(super) fn deadline(&self, grace_us: u64) -> Option<u64> {
+    /// Returns the time at which the znode's TTL or grace period ends, if one is running. Its
+    /// deadline is later by the safety margin.
+    pub(super) fn lifetime_end(&self, grace_us: u64) -> Option<u64> {
         let special = self.special.as_ref()?;
         if self.children() > 0 {
             return None;

@@ -204,7 +204,8 @@ pub enum Op {
     /// Requires the rules of release 0.4.
     DeleteRange(ChildRange),
     /// Like [`Op::Put`], but the znode ends up as a [TTL znode](CreateMode::Ttl) whose time starts
-    /// now, as after `SET .. EX` in Redis. It does not depend on the writer's session.
+    /// now, as after `SET .. EX` in Redis. It does not depend on the writer's session. Its time
+    /// stands still while the cluster is down or has no leader.
     ///
     /// Missing parents are persistent. Changing the lifetime of an existing znode also requires
     /// [`Rights::DELETE`] on its parent. An ephemeral znode is moved, as by [`Op::PutLeased`].
@@ -348,7 +349,7 @@ pub enum CreateMode {
     Container,
     /// A persistent znode that the cluster deletes once it has no children and its data has not
     /// been set for this long. The TTL is truncated to milliseconds, and must be from 1 ms to
-    /// [`CreateMode::TTL_MAX`].
+    /// [`CreateMode::TTL_MAX`]. Its time stands still while the cluster is down or has no leader.
     Ttl(Duration),
     /// Like [`CreateMode::Ttl`], with the parent's next sequence number appended to the name.
     SequentialTtl(Duration),

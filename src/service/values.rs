@@ -46,6 +46,9 @@ impl Service {
     /// Like [`put`](Self::put), but the cluster deletes the value once it has not been written for
     /// `ttl`, whether or not this process is running. It replaces any earlier value and lifetime.
     ///
+    /// The value lasts for at least `ttl` from this call, as measured by the leader's clock. Its
+    /// time stands still while the cluster is down or has no leader, so an outage prolongs it.
+    ///
     /// A later `put` keeps the TTL, and restarts it. A znode is not deleted while it has children,
     /// and the parents that this creates stay.
     ///

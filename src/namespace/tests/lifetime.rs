@@ -69,6 +69,39 @@ fn a_ttl_counts_from_the_last_change_of_data_on_the_replicated_clock() {
     assert_eq!(names, "/t-0000000001");
 }
 
+/// A leader waits for the margin under any rules. It can still propose a removal before it has
+/// applied a rewrite, so the rules of 0.6 check the margin again, which members of 0.5 do not.
+#[test]
+fn ttl_znodes_and_containers_have_the_margin_of_a_lease() {
+    const TICK_US: u64 = 50;
+    for release in [Release::V0_5, Release::V0_6] {
+        let parameters = Parameters { tick_us: TICK_US, container_grace_us: 1_000, ..quick() };
+        let mut fixture = Fixture::with(parameters);
+        fixture.ns.apply(Command::RaiseRelease { origin: None, release });
+        let ttl = Duration::from_millis(1);
+        let ops = [
+            create("/container", "", CreateMode::Container),
+            create("/container/child", "", CreateMode::Persistent),
+            delete("/container/child", None),
+            create("/created", "", CreateMode::Ttl(ttl)),
+            Op::PutWithTtl { path: path("/put"), data: "".into(), ttl },
+        ];
+        let czxid = fixture.plain(Txn::all(ops)).zxid;
+        let names = ["/container", "/created", "/put"];
+
+        fixture.advance(1_000 + TICK_US - 1);
+        assert_eq!(fixture.due(), [], "{release}");
+        let reaped = names.map(|name| fixture.reap(name, czxid));
+        assert_eq!(reaped, [release == Release::V0_5; 3], "{release}");
+
+        if release == Release::V0_6 {
+            fixture.advance(1);
+            assert_eq!(fixture.due(), names.map(|name| (path(name), czxid)));
+            assert_eq!(names.map(|name| fixture.reap(name, czxid)), [true; 3]);
+        }
+    }
+}
+
 /// A temporary error of a leader's wall clock does not affect the timestamps of later writes.
 #[test]
 fn a_wrong_date_does_not_outlast_itself() {
@@ -120,8 +153,9 @@ fn due_nodes_come_in_pages() {
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Returns parameters with which one entry can advance the clock far, and deadlines have no margin.
 pub(super) fn quick() -> Parameters {
-    Parameters { advance_us_max: 1 << 40, ..parameters() }
+    Parameters { advance_us_max: 1 << 40, tick_us: 0, ..parameters() }
 }
 
 impl Fixture {

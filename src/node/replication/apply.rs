@@ -244,7 +244,7 @@ impl Node {
                 let SessionState { id, epoch, ttl_us, last_seq, .. } = state;
                 self.pending.attach(id, epoch, ttl_us, last_seq);
             }
-            let base_us = self.namespace.parameters().deadline_base(self.namespace.clock_us());
+            let base_us = self.namespace.parameters().with_margin(self.namespace.clock_us());
             let fresh = base_us.saturating_add(state.ttl_us);
             // A repeated open that did not renew the session guarantees no additional time.
             let until =

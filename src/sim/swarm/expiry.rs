@@ -26,12 +26,16 @@ pub(super) struct ExpiryWorkload {
     number: u64,
 }
 
-/// The expected lifetime of a znode that is not deleted, on the replicated clock.
+/// The expected lifetime of a znode that is not deleted. Its times are on the replicated clock,
+/// except for `promised`.
 #[derive(Clone, Debug)]
 pub(super) struct Lifetime {
     pub(super) path: Path,
     /// The earliest time at which the znode may expire.
     pub(super) until: Duration,
+    /// The virtual time until which the writer may rely on the znode. The replicated clock lags
+    /// behind a request, so `until` alone would miss an expiry that is early by that lag.
+    pub(super) promised: Duration,
     /// The time from the request to `until`.
     pub(super) ttl: Duration,
     /// The transaction that created the znode, once known.
@@ -98,7 +102,8 @@ impl ExpiryWorkload {
             (container_grace(records.bounds), false, vec![above, below, gone])
         };
         let until = records.clock + ttl;
-        let lifetime = Lifetime { path, until, ttl, made: Zxid::ZERO, due: None, again };
+        let promised = promise(records, ttl);
+        let lifetime = Lifetime { path, until, promised, ttl, made: Zxid::ZERO, due: None, again };
         self.made.push((lifetime, at.client.txn(Txn::all(ops))));
     }
 
@@ -111,10 +116,9 @@ impl ExpiryWorkload {
         };
         let ended = records.lifetimes.swap_remove(found);
         let write = at.client.set(&ended.path, "again", None);
-        self.made.push((
-            Lifetime { until: records.clock + ended.ttl, due: None, again: false, ..ended },
-            write,
-        ));
+        let until = records.clock + ended.ttl;
+        let promised = promise(records, ended.ttl);
+        self.made.push((Lifetime { until, promised, due: None, again: false, ..ended }, write));
     }
 
     /// Collects responses, and records the promised deadlines.
@@ -173,6 +177,12 @@ impl ExpiryWorkload {
     pub(super) fn is_waiting(&self) -> bool {
         self.granting.is_some() || !self.writes.is_empty() || !self.made.is_empty()
     }
+}
+
+/// Returns the virtual time until which a TTL that is requested now must last. Like the guarantee
+/// of a lease, it allows 1% for the drift of the leader's clock.
+fn promise(records: &Records, ttl: Duration) -> Duration {
+    records.now + ttl * 99 / 100
 }
 
 /// The parent of the leased znodes.

@@ -266,6 +266,7 @@ impl Records {
     /// Checks that no znode expires early, and records the deadlines of those that may now expire.
     fn check_expiry(&mut self, view: &View) -> Result<(), String> {
         let clock = view.clock();
+        let now = self.now;
         let mut early = None;
         let expired = &mut self.expired;
         // The member that reported a znode may have died before the others applied it.
@@ -275,7 +276,7 @@ impl Records {
             }
             // The znode was created shortly after its request, and before now.
             let due = *lifetime.due.get_or_insert(clock + lifetime.ttl);
-            if clock >= lifetime.until {
+            if clock >= lifetime.until && now >= lifetime.promised {
                 expired.push((lifetime.path.clone(), due));
                 return false;
             }
@@ -286,9 +287,10 @@ impl Records {
         });
         match early {
             None => Ok(()),
-            Some(lifetime) => {
-                Err(format!("{} expired at {clock:?}, before {:?}", lifetime.path, lifetime.until))
-            }
+            Some(Lifetime { path, until, promised, .. }) => Err(format!(
+                "{path} expired at {now:?} ({clock:?} on the replicated clock), but must last \
+                 until {promised:?} ({until:?})"
+            )),
         }
     }
 

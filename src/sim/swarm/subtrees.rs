@@ -114,7 +114,15 @@ fn tree_of(subtree: &Path) -> Path {
 
 fn stays(subtree: &Path, made: Zxid) -> Lifetime {
     let path = tree_of(subtree);
-    Lifetime { path, until: FOR_EVER, ttl: FOR_EVER, made, due: None, again: false }
+    Lifetime {
+        path,
+        until: FOR_EVER,
+        promised: FOR_EVER,
+        ttl: FOR_EVER,
+        made,
+        due: None,
+        again: false,
+    }
 }
 
 /// Creates, deletes or rewrites a child.

@@ -1,5 +1,7 @@
 //! Values with a TTL or a lease, and values on containers.
 
+use std::time::Duration;
+
 use quorate::{Check, Consistency, Guard, LimitName, Op, Txn, node::SubmitError};
 
 use super::fixture::{SECOND, on_member_and_remote, path, value};
@@ -25,6 +27,32 @@ fn a_value_with_a_ttl_outlives_its_writer_and_is_renewed_by_the_next_put() {
         assert_eq!(keys.map(|key| sim.read(key)), [value("second"), None, None]);
         sim.run_for(4 * SECOND);
         assert_eq!(sim.wait(next.list("/keys")).unwrap(), ["deep"]);
+    });
+}
+
+#[test]
+fn a_value_lasts_for_its_ttl_from_the_call_at_any_phase_of_a_tick() {
+    const TTL: Duration = Duration::from_secs(2);
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        sim.wait(service.put("/values", "")).unwrap();
+        // The writes are spread over more than one renewal interval.
+        let tasks = Vec::from_iter((0..40).map(|round| {
+            let service = service.clone();
+            sim.spawn(async move {
+                let key = format!("/values/{round}");
+                let followed = service.follow(&key).await.unwrap();
+                service.sleep(Duration::from_millis(round * 17)).await.unwrap();
+                let called_at = service.now();
+                service.put_with_ttl(&key, "value", TTL).await.unwrap();
+                while followed.changed().await.unwrap().is_some() {}
+                service.now() - called_at
+            })
+        }));
+        for task in tasks {
+            let lifetime = sim.join(task);
+            assert!((TTL..TTL + SECOND).contains(&lifetime), "{lifetime:?}");
+        }
     });
 }
 

@@ -156,10 +156,10 @@ pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut 
         }
     }
     compare_leases(ns, model);
-    let deadline = |path: &String| Some((model.node_deadline(path)?, path.clone()));
+    let deadline = |path: &String| Some((model.lifetime_end(path)?, path.clone()));
     let mut due: Vec<_> = model.nodes.keys().filter_map(deadline).collect();
     assert_eq!(ns.has_deadlines(), !model.sessions.is_empty() || !due.is_empty());
-    due.retain(|it| it.0 <= model.clock_us);
+    due.retain(|it| it.0 + model.parameters.tick_us <= model.clock_us);
     due.sort();
     due.truncate(3);
     let czxid = |path: &String| model.stat(path).unwrap().czxid;
@@ -292,14 +292,13 @@ pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
                 usage.bytes += znode.data().len() as u64;
             }
         }
-        let deadline_us = znode.deadline(state.parameters.container_grace_us);
-        due.extend(deadline_us.map(|deadline_us| (deadline_us, path.to_string())));
+        let end_us = znode.lifetime_end(state.parameters.container_grace_us);
+        due.extend(end_us.map(|end_us| (end_us, path.to_string())));
         owners.extend(znode.owner.map(|owner| (path.to_string(), owner)));
     }
     owners.sort();
     due.sort();
-    let named: Vec<_> = due.into_iter().map(|(_, path)| path).collect();
-    assert!(state.tree.due(u64::MAX).map(|path| path.to_string()).eq(named));
+    assert!(state.tree.expiring().map(|(end_us, path)| (*end_us, path.to_string())).eq(due));
     assert_eq!(owned, owners);
     assert_eq!((state.tree.len(), state.tree.weight.bytes), (count, bytes));
     assert_eq!(state.tree.weight.owned, owned.len() as u64);

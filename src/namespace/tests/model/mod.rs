@@ -286,8 +286,8 @@ impl Model {
         self.change(EventKind::Deleted, path, image)
     }
 
-    /// Returns the time from which the cluster may reap a znode.
-    pub(in crate::namespace) fn node_deadline(&self, path: &str) -> Option<u64> {
+    /// Returns the time at which the TTL or the grace period of a znode ends.
+    pub(in crate::namespace) fn lifetime_end(&self, path: &str) -> Option<u64> {
         let node = &self.nodes[path];
         if !self.children(path).is_empty() {
             return None;
@@ -303,7 +303,9 @@ impl Model {
 
     fn reap(&mut self, path: Path, czxid: Zxid) -> Applied {
         let same = self.stat(path.as_str()).is_some_and(|stat| stat.czxid == czxid);
-        let due = same && self.node_deadline(path.as_str()).is_some_and(|at| at <= self.clock_us);
+        let margin_us = if self.release >= Release::V0_6 { self.parameters.tick_us } else { 0 };
+        let is_over = |end_us| end_us + margin_us <= self.clock_us;
+        let due = same && self.lifetime_end(path.as_str()).is_some_and(is_over);
         if !due {
             return Applied::NotReaped { path };
         }
