@@ -12,6 +12,7 @@ use crate::common::{Contents, Result};
 fn main() -> Result<()> {
     common::write(Contents {
         release: Release { major: 0, minor: 3 },
+        configure: |config| config,
         use_later_operations: |_, _, _| Ok(()),
     })
 }

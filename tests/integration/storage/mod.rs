@@ -9,6 +9,7 @@ mod releases;
 // Only Windows lets a reader block changes to a file.
 #[cfg(windows)]
 mod scanner;
+mod values_and_records;
 
 use std::sync::atomic::AtomicU64;
 

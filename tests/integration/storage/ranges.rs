@@ -1,4 +1,4 @@
-//! The znodes that `tests/stores/write_0_4.rs` left behind with the operations of release 0.4.
+//! The znodes that `tests/stores/ranges/mod.rs` left behind with the operations of release 0.4.
 
 use quorate::{List, View};
 

@@ -26,12 +26,13 @@ use quorate::{
     store::{Batch, BoxError, Change, Store},
 };
 
-use super::{ranges, recipes};
+use super::{ranges, recipes, values_and_records};
 
 const V0_1: Release = Release { major: 0, minor: 1 };
 pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
 pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
+pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
 const NEWEST_RULES: Release = Release { major: 0, minor: 6 };
 
 #[test]
@@ -55,6 +56,11 @@ fn stores_of_0_4_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn stores_of_0_5_open_whole_and_their_recipes_continue() {
+    check_directories(V0_5);
+}
+
+#[test]
 fn records_of_0_3_open_whole_and_their_recipes_continue() {
     check_records(V0_3);
 }
@@ -65,6 +71,11 @@ fn records_of_0_4_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn records_of_0_5_open_whole_and_their_recipes_continue() {
+    check_records(V0_5);
+}
+
+#[test]
 fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
     check_restored(V0_3);
 }
@@ -72,6 +83,11 @@ fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
 #[test]
 fn a_cluster_that_0_4_restored_keeps_its_ancestry() {
     check_restored(V0_4);
+}
+
+#[test]
+fn a_cluster_that_0_5_restored_keeps_its_ancestry() {
+    check_restored(V0_5);
 }
 
 #[test]
@@ -87,6 +103,11 @@ fn a_backup_of_0_3_is_restored_whole_and_its_recipes_continue() {
 #[test]
 fn a_backup_of_0_4_is_restored_whole_and_its_recipes_continue() {
     check_backup(V0_4);
+}
+
+#[test]
+fn a_backup_of_0_5_is_restored_whole_and_its_recipes_continue() {
+    check_backup(V0_5);
 }
 
 fn check_restored(release: Release) {
@@ -159,6 +180,9 @@ fn founders() -> [Config; 3] {
 
 fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
     cluster.check_recovered(release, stored);
+    if release >= V0_5 {
+        values_and_records::check_recovered(&cluster.hosts[0].node().view());
+    }
 
     let client = cluster.hosts[1].client();
     let write = client.create(&path("/after"), "written later", CreateMode::Persistent);
@@ -171,9 +195,13 @@ fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
     }
 
     // After the upgrade delay, the newest rules are in force.
-    (0..240).for_each(|_| cluster.step());
+    cluster.run_for(Duration::from_secs(12));
     for host in &cluster.hosts {
         assert_eq!(host.node().status().release, NEWEST_RULES);
+    }
+    if release >= V0_5 {
+        cluster.run_for(values_and_records::EXPIRY);
+        values_and_records::check_expired(&cluster.hosts[0].node().view());
     }
     if release >= V0_3 {
         cluster.check_recipes();
@@ -211,6 +239,9 @@ impl Store for Records {
         Ok(())
     }
 }
+
+/// The virtual time between two rounds of turns.
+const STEP: Duration = Duration::from_millis(50);
 
 /// Hosts on virtual time.
 struct Cluster {
@@ -266,10 +297,16 @@ impl Cluster {
         self.wait(recipes::check_takeover(&service)).expect("the recipes work");
     }
 
+    fn run_for(&mut self, time: Duration) {
+        for _ in 0..time.as_millis() / STEP.as_millis() {
+            self.step();
+        }
+    }
+
     fn step(&mut self) {
         let mono = {
             let mut now = self.now.lock().expect("one thread");
-            *now += Duration::from_millis(50);
+            *now += STEP;
             *now
         };
         for _ in 0..8 {

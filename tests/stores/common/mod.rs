@@ -29,8 +29,8 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 use quorate::{
-    Acl, ClusterId, Config, CreateMode, DigestId, Identities, Identity, Limits, List, Member,
-    NodeId, Now, Op, Path, Quota, Release, Service, Txn, View,
+    Acl, ClusterId, Config, ConfigBuilder, CreateMode, DigestId, Identities, Identity, Limits,
+    List, Member, NodeId, Now, Op, Path, Quota, Release, Service, Txn, View,
     client::{Client, Clock},
     driver::{Host, Inbox, Log, MemoryNetwork},
     node::Consistency,
@@ -46,6 +46,8 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
 pub(crate) struct Contents {
     /// The release that writes the stores.
     pub(crate) release: Release,
+    /// Sets the options that were added after 0.3, on the three founders.
+    pub(crate) configure: fn(ConfigBuilder) -> ConfigBuilder,
     /// Uses the operations that were added after 0.3. It is called for rounds 1 to 4, and the last
     /// round follows the last snapshot.
     pub(crate) use_later_operations: fn(&mut Cluster, &Client, u32) -> Result<()>,
@@ -91,8 +93,8 @@ impl Cluster {
         })
     }
 
-    fn on_stores(stores: &[MemoryStore]) -> Result<Self> {
-        Self::open(founders()?, |config, network| {
+    fn on_stores(stores: &[MemoryStore], configs: Vec<Config>) -> Result<Self> {
+        Self::open(configs, |config, network| {
             let store = stores[config.id().as_u64() as usize - 1].clone();
             let inbox = Inbox::new();
             let transport = network.connect(config.id(), inbox.clone());
@@ -140,7 +142,7 @@ impl Cluster {
         }
     }
 
-    fn run(&mut self, duration: Duration) {
+    pub(crate) fn run(&mut self, duration: Duration) {
         (0..duration.as_millis() / 50).for_each(|_| self.step());
     }
 
@@ -195,10 +197,10 @@ fn limits() -> Limits {
     limits
 }
 
-fn founders() -> Result<Vec<Config>> {
+fn founders(contents: Contents) -> Result<Vec<Config>> {
     let ids = [1, 2, 3].map(node_id);
     let config = |id| Config::founding(ClusterId::named("stores"), id, ids).limits(limits());
-    ids.into_iter().map(|id| Ok(config(id).build()?)).collect()
+    ids.into_iter().map(|id| Ok((contents.configure)(config(id)).build()?)).collect()
 }
 
 /// Returns a client that may read `/secret`.
@@ -209,8 +211,8 @@ fn owner(client: &Client) -> Result<Client> {
 
 /// Returns a backup.
 fn write_directories(dir: &Dir, contents: Contents) -> Result<Vec<u8>> {
-    let backup = fill(Cluster::in_directories(dir, founders()?)?, contents)?;
-    write_expected_status(dir, founders()?)?;
+    let backup = fill(Cluster::in_directories(dir, founders(contents)?)?, contents)?;
+    write_expected_status(dir, founders(contents)?)?;
     Ok(backup)
 }
 
@@ -231,7 +233,7 @@ fn write_expected_status(dir: &Dir, configs: Vec<Config>) -> Result<()> {
 fn write_records(dir: &Dir, contents: Contents) -> Result<()> {
     fs::create_dir(dir)?;
     let mut stores = [(); 3].map(|()| MemoryStore::new());
-    fill(Cluster::on_stores(&stores)?, contents)?;
+    fill(Cluster::on_stores(&stores, founders(contents)?)?, contents)?;
     for (store, id) in stores.iter_mut().zip(1..) {
         let mut file = Vec::new();
         for (key, record) in store.load().map_err(|error| error.to_string())? {
@@ -241,7 +243,8 @@ fn write_records(dir: &Dir, contents: Contents) -> Result<()> {
         }
         fs::write(dir.join(format!("{id}")), file)?;
     }
-    Ok(fs::write(dir.join("expected"), Cluster::on_stores(&stores)?.recovered_status()?)?)
+    let status = Cluster::on_stores(&stores, founders(contents)?)?.recovered_status()?;
+    Ok(fs::write(dir.join("expected"), status)?)
 }
 
 /// Writes every kind of state, both before the last snapshot and after it. Returns a backup.
