@@ -55,7 +55,7 @@ pub enum Error {
     /// usually means that its session has ended. Request the lock again.
     #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
-    /// The lock was lost, or a shutdown interrupted the work under it. The effects of
+    /// The lock was lost, or a shutdown or a move interrupted the work under it. The effects of
     /// the work so far remain. Check what it has done, and request the lock again.
     #[error("the lock was lost, or the service shut down, before the work completed")]
     LockLost,

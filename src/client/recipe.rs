@@ -111,6 +111,11 @@ impl<T> Acquire<T> {
         }
     }
 
+    /// Leaves the queue, as a drop does. The result completes when the znode has been deleted.
+    pub(crate) fn leave(mut self) -> Completion<()> {
+        self.place.take().map_or_else(|| Completion::ready(Ok(())), Held::give_up)
+    }
+
     /// Hands the position to the guard, or leaves the queue after an error.
     fn finish(&mut self, granted: Result<(), Error>) -> Result<T, Error> {
         let place = self.place.take();

@@ -71,6 +71,7 @@ impl Drain {
 
     async fn wait_for(&self, client: &Client, start: Start) {
         let has_ended = || (self.counts.guards.lock()[start as usize] == 0).then_some(());
+        // A job that outlasts this wait loses its term in the next stage.
         let _ = unless(client.sleep(JOB_GRACE), self.counts.changed.wait_for(has_ended)).await;
     }
 

@@ -11,6 +11,7 @@ use super::{
     fitness::Fitness,
     recipes::{Groups, Monitor},
     registry::Registry,
+    releases::Releases,
     reporter::Reporter,
     session::{SessionSlot, Ttl},
     turns::LocalQueue,
@@ -33,6 +34,7 @@ pub(super) struct Inner {
     /// The semaphores at which calls wait, by the path of their mutex.
     pub(super) semaphores: Registry<Monitor>,
     pub(super) updates: Registry<Mutex<LocalQueue>>,
+    pub(super) releases: Releases,
     pub(super) fitness: Fitness,
     pub(super) groups: Groups,
     pub(super) reporter: Reporter,
@@ -56,6 +58,7 @@ impl Inner {
             writes: Writes::default(),
             semaphores: Registry::default(),
             updates: Registry::default(),
+            releases: Releases::default(),
             fitness: Fitness::default(),
             groups: Groups::default(),
             reporter: Reporter::default(),
@@ -111,6 +114,7 @@ impl Inner {
 
     async fn close(self: &Arc<Self>) -> Result<(), Error> {
         let idle = self.job_ended.wait_for(|| self.is_idle().then_some(()));
+        // If a job outlasts this wait, the session is not closed below.
         let _ = unless(self.client.sleep(JOB_GRACE), idle).await;
         self.jobs_awaited.set(());
         // Each write reports its own result.

@@ -9,12 +9,16 @@ use std::{
     time::Duration,
 };
 
+use futures_lite::future::or;
+use futures_util::FutureExt;
+
 use super::{
     Service, Term,
     failure::{Streak, Subject},
     fitness::Monitored,
     inner::Inner,
     recipes::{Claim, Request},
+    releases::Tracked,
     reporter::Role,
     term::InnerLock,
 };
@@ -48,6 +52,8 @@ pub(super) struct JobGuard {
     began: Duration,
     /// The key of the job in the reporter.
     key: u64,
+    /// Whether this is the job of a lock, which later calls may ask for with a timeout.
+    is_lock: bool,
     /// Set if this is the job of a lock within another job.
     inner_lock: Option<InnerLock>,
 }
@@ -57,6 +63,9 @@ struct Job<'a, J> {
     term: &'a Term,
     future: Option<Pin<Box<J>>>,
 }
+
+/// The release after a job that has completed.
+pub(super) type Releasing = Tracked<Completion<()>>;
 
 /// A call of `lead` or of a lock, whether it is async or blocks.
 pub(super) struct Call {
@@ -107,12 +116,14 @@ impl JobGuard {
             claim,
             released: Promise::default(),
             notice: None,
+            is_lock: matches!(role, Role::Lock(_)),
             inner_lock: None,
             began: service.client.now(),
         }))
     }
 
-    /// Asks the job to stop when `cause` completes, and ends its term `notice` later.
+    /// Asks the job to stop when `cause` completes, and ends its term `notice` later, or after the
+    /// locks that it then holds.
     ///
     /// This runs on the host, so that it also reaches a job that blocks its caller's thread.
     pub(super) fn stop_on(
@@ -121,13 +132,9 @@ impl JobGuard {
         notice: Duration,
     ) {
         let term = self.term.clone();
-        let client = self.service.client.clone();
         self.notice = Some(self.service.client.spawn_cancellable(async move {
             cause.await;
-            term.request_stop();
-            client.sleep(notice).await;
-            term.finish_locks().await;
-            term.end();
+            term.stop_after(notice).await;
         }));
     }
 
@@ -170,8 +177,13 @@ impl<J> Drop for Job<'_, J> {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
+        drop(self.inner_lock.take());
         self.term.end();
         self.service.reporter.end(self.key, &self.service);
+        if self.is_lock && !self.released.has_completion() {
+            let released = self.released();
+            self.service.releases.track(&self.service.client, self.term.path(), released);
+        }
         if let Some(claim) = self.claim.take() {
             // The next holder must see the job's writes, including those that it did not await.
             let released = mem::take(&mut self.released);
@@ -207,11 +219,14 @@ impl Call {
         &mut self,
         mut guard: JobGuard,
         output: Option<T>,
-    ) -> Result<Option<(T, Completion<()>)>, Error> {
+    ) -> Result<Option<(T, Releasing)>, Error> {
         let output = output.filter(|_| guard.term.is_uninterrupted());
         let Some(failure) = guard.term.take_failure() else {
             return match (output, self.kind) {
-                (Some(output), _) => Ok(Some((output, guard.released()))),
+                (Some(output), _) => {
+                    let released = guard.released();
+                    Ok(Some((output, Tracked::new(&guard.service, guard.term.path(), released))))
+                }
                 (None, Kind::Leadership) => Ok(None),
                 (None, Kind::Lock) => Err(Error::LockLost),
             };
@@ -240,16 +255,28 @@ impl Call {
         let guard = self.request.service.client().block_on(acquire)?;
         let output = guard.term.catch(|| job(guard.term.clone()));
         let Some((output, released)) = self.end(guard, output)? else { return Ok(None) };
-        check_released(released.wait())?;
+        check_released(released.into_inner().wait())?;
         Ok(Some(output))
     }
 }
 
 async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
+    let Some(outer) = Term::running() else { return acquire_until_shutdown(request).await };
+    let refused = outer.refuses_locks().map(|()| None);
+    if let Some(guard) = or(refused, acquire_until_shutdown(request).map(Some)).await {
+        let mut guard = guard?;
+        guard.inner_lock = InnerLock::enter(&outer, &guard.term);
+        if guard.inner_lock.is_some() {
+            return Ok(guard);
+        }
+    }
+    Err(outer.refuse_lock().await)
+}
+
+async fn acquire_until_shutdown(request: Request) -> Result<JobGuard, Error> {
     let service = request.service.inner.monitored();
-    let mut guard = unless(service.drain.refusing.wait(), request.acquire()).await??;
+    let guard = unless(service.drain.refusing.wait(), request.acquire()).await??;
     guard.term.delay_shutdown(service.drain.delay_for_lock()?);
-    guard.inner_lock = InnerLock::enter();
     Ok(guard)
 }
 

@@ -58,6 +58,7 @@ pub mod operating;
 mod operation;
 mod registration;
 mod registry;
+mod releases;
 mod reporter;
 mod session;
 mod snapshots;

@@ -71,6 +71,7 @@ impl<'a> Turn<'a> {
                 return;
             }
             let first = self.is_first.wait_for(|| self.is_first().then_some(()));
+            // The loop finds out which of the two has happened.
             let _ = unless(client.sleep(left), first).await;
         }
     }

@@ -11,10 +11,10 @@ use std::{
 };
 
 use crate::{
-    client::{Completion, Error, States},
+    client::{Error, States},
     service::{
         Term,
-        job::{Call, JobGuard, Kind, check_released},
+        job::{Call, JobGuard, Kind, Releasing, check_released},
         recipes::Request,
     },
 };
@@ -48,7 +48,7 @@ enum Step<J: Future> {
         guard: Box<JobGuard>,
     },
     Releasing {
-        released: Completion<()>,
+        released: Releasing,
         output: Option<J::Output>,
     },
 }
@@ -130,7 +130,7 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
                     this.end_job(output)?
                 }
                 Step::Releasing { released, output } => {
-                    check_released(ready!(Pin::new(released).poll(cx)))?;
+                    check_released(ready!(Pin::new(&mut **released).poll(cx)))?;
                     return Poll::Ready(output.take().ok_or(Error::Taken));
                 }
             };

@@ -19,6 +19,7 @@ use crate::{
         Service, Term, WhileHeld,
         job::{Call, Kind},
         parse_path,
+        releases::Tracked,
     },
     task::unless,
 };
@@ -40,8 +41,10 @@ impl Service {
     /// # Errors
     ///
     /// Fails with [`Error::LockLost`] if the lease ran out before the work completed, or if the
-    /// work has seen or outlasted the [notice](Term::stopping) of a shutdown. The work is then
-    /// dropped, and its effects so far remain. Otherwise fails as [`lead`](Self::lead) does.
+    /// work has seen or outlasted its [notice](Term::stopping). The work is then dropped, and its
+    /// effects so far remain. [Within another job](crate::manual::jobs#locks-within-jobs) whose
+    /// notice is over, the work does not start, and the error is the same. Otherwise fails as
+    /// [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -89,7 +92,8 @@ impl Service {
     }
 
     /// Returns the lock at `path` with a zero [timeout](Lock::timeout). A job runs only if no other
-    /// contender holds the lock or waits for it.
+    /// contender holds the lock or waits for it. A call of this service that has ended does not
+    /// count, even if it has failed or was cancelled.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -208,6 +212,16 @@ impl fmt::Debug for Lock {
     }
 }
 
+impl Attempt {
+    /// Waits for the releases of this service's earlier calls at `path`, if this call has a timeout
+    /// that their znodes could use up.
+    pub(super) async fn await_releases(&self, path: &Path) {
+        if self.timeout.is_some() {
+            self.inner().releases.wait(path).await;
+        }
+    }
+}
+
 /// A contender in a queue of sequential znodes.
 struct Queue {
     path: Path,
@@ -242,25 +256,30 @@ impl Recipe for Queue {
 
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
+            attempt.await_releases(&self.path).await;
             // Readers do not refuse each other, and a listing for each would make a burst slow.
             if self.role != Role::Reader {
                 attempt.give_up_early(&self.path, self.is_taken(attempt)).await?;
             }
-            let mut place = attempt.join(self.role, &self.path);
+            let place = attempt.join(self.role, &self.path);
+            let mut place = Tracked::new(attempt.inner(), &self.path, place);
             // A stale read can only miss a recipe that has just been created, and does it no harm.
             let stored = attempt.inner().client.get(&self.path, Consistency::Local);
-            let held = unless(place.blocked(), &mut place).await.ok().transpose()?;
+            let held = unless(place.blocked(), &mut *place).await.ok().transpose()?;
+            let claim =
+                held.map(|held| Tracked::new(attempt.inner(), &self.path, Claim::from(held)));
             match stored.await {
                 Ok((data, _)) if is_marker(&data) => {
                     return Err(conflict(&self.path, &data, "a lock or an election"));
                 }
-                _ => {}
+                // The read only detects a conflict, and the contender reports its own errors.
+                Ok(_) | Err(_) => {}
             }
-            if let Some(held) = held {
-                return Ok(held.into());
+            if let Some(claim) = claim {
+                return Ok(claim.into_inner());
             }
             attempt.set_blocked(true);
-            Ok(place.await?.into())
+            Ok((&mut *place).await?.into())
         })
     }
 }

@@ -1,5 +1,6 @@
 //! A job's view of the lock or leadership that it runs under.
 
+mod inner_lock;
 mod observed;
 mod shutdown;
 mod verdict;
@@ -17,7 +18,7 @@ use futures_lite::future::or;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-pub(super) use self::{observed::Loss, shutdown::InnerLock};
+pub(super) use self::{inner_lock::InnerLock, observed::Loss};
 use self::{shutdown::Shutdown, verdict::Verdict};
 use super::{
     inner::{Inner, Latch},
@@ -35,7 +36,7 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::RequestError,
-    task::{Notify, Subscription},
+    task::Subscription,
 };
 
 /// One period of holding a lock, leadership, permit or partition, or one scheduled run. This is
@@ -71,8 +72,8 @@ struct TermState {
     draining: Latch<Error>,
     closing: Latch<Error>,
     shutdown: Mutex<Shutdown>,
-    /// Notified when a job under a lock ends within this one.
-    lock_ended: Notify,
+    /// Set when the job may take no further lock.
+    notice_over: Latch<()>,
     verdict: Mutex<Verdict>,
     ended: Latch<()>,
     /// Set once the job has been asked to stop.
@@ -105,7 +106,7 @@ impl Term {
             draining: service.drain.begun.clone(),
             closing: service.closing.clone(),
             shutdown: Mutex::default(),
-            lock_ended: Notify::default(),
+            notice_over: Latch::new(),
             verdict: Mutex::new(Verdict::Open),
             ended: Latch::new(),
             was_told: AtomicBool::new(false),
@@ -143,7 +144,8 @@ impl Term {
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
     /// the job gets notice: at a [shutdown](super::Service::close), before a
     /// [partition](super::Service::partitions) moves, and when an instance is drained or cannot
-    /// write. A job that has seen it true counts as interrupted.
+    /// write. The job of a lock also gets the notice of the job within which it runs. A job that
+    /// has seen it true counts as interrupted.
     ///
     /// A shutdown gives a job of [`lead`](super::Service::lead) notice only if that has called this
     /// method or [`stopping`](Self::stopping) before.
@@ -223,10 +225,6 @@ impl Term {
 
     pub(super) fn session(&self) -> &Arc<SessionCell> {
         self.0.ownership.session()
-    }
-
-    pub(super) fn request_stop(&self) {
-        self.0.stopping.set(());
     }
 
     fn was_asked_to_stop(&self) -> bool {

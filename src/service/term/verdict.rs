@@ -44,7 +44,7 @@ impl Term {
     }
 
     /// Returns the term of the job that has called this, if a job has.
-    pub(super) fn running() -> Option<Self> {
+    pub(in crate::service) fn running() -> Option<Self> {
         RUNNING.try_with(|running| running.borrow().clone()).ok().flatten()
     }
 

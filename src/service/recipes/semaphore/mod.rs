@@ -27,7 +27,7 @@ use crate::{
     recipes::Layout,
     request::Consistency,
     service::operating::{self, SEMAPHORE_MARKER},
-    service::{Operation, RETRY_DELAY, Service, parse_path, writer::Writer},
+    service::{Operation, RETRY_DELAY, Service, parse_path, releases::Tracked, writer::Writer},
     task::unless,
 };
 
@@ -157,12 +157,24 @@ impl Semaphore {
     }
 
     async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
+        attempt.await_releases(self.path()).await;
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
         let claim = self.arrive(attempt).await?;
         if claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str()) {
             return Ok(claim);
         }
-        self.exchange(attempt, &claim).await
+        let place = Tracked::new(attempt.inner(), self.path(), claim);
+        let permits = self.exchange(attempt, &place).await?;
+        // The exchange has deleted the place.
+        drop(place.into_inner());
+        Ok(permits)
+    }
+
+    /// Submits a transaction that creates permits or a place, and returns the claim on them.
+    async fn claim(&self, attempt: &Attempt, txn: Txn) -> Result<Claim, Error> {
+        let mut claiming = Tracked::new(attempt.inner(), self.path(), attempt.claim(txn));
+        let (_, claim) = (&mut *claiming).await?;
+        claim.ok_or(Error::PlaceLost)
     }
 
     /// Returns whether a caller that arrived now would have to wait.
@@ -193,10 +205,10 @@ impl Semaphore {
     async fn arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
         let mut stored = self.last_stored.lock().clone();
         loop {
-            match attempt.claim(self.arrival(attempt, &stored)?).await {
-                Ok((_, claim)) => {
+            match self.claim(attempt, self.arrival(attempt, &stored)?).await {
+                Ok(claim) => {
                     *self.last_stored.lock() = stored;
-                    return claim.ok_or(Error::PlaceLost);
+                    return Ok(claim);
                 }
                 Err(error) if error.failed_guard().is_some() => {
                     stored = self.znodes.definition.ensure(attempt.inner()).await?;
@@ -234,8 +246,8 @@ impl Semaphore {
                 .guard(place.fence())
                 .guard(self.is_unchanged(&stored))
                 .guard(self.has_room(&stored)?);
-            let error = match attempt.claim(txn).await {
-                Ok((_, claim)) => return claim.ok_or(Error::PlaceLost),
+            let error = match self.claim(attempt, txn).await {
+                Ok(claim) => return Ok(claim),
                 Err(error) => error,
             };
             match error.failed_guard() {

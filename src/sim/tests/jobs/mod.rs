@@ -3,7 +3,9 @@
 mod claims;
 mod failures;
 mod followers;
+mod inner_locks;
 mod operating;
+mod released_locks;
 mod schedule_commands;
 mod table;
 mod takeover;

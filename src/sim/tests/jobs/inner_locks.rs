@@ -1,0 +1,233 @@
+//! A job that must move while the job of a lock runs within it (docs/jobs.md, "Locks within jobs").
+
+#![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
+
+use std::thread;
+
+use futures_util::future::join;
+use testkit::{length, wait};
+
+use super::*;
+use crate::service::{Partitioning, Schedule};
+
+/// A reason for a job to leave its instance.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Move {
+    DrainedLeader,
+    DrainedRun,
+    DrainedPartition,
+    /// The plan gives the partition to an instance that joins.
+    Rebalance,
+}
+
+/// A job on the first instance, which the second would continue.
+struct Pair {
+    fleet: Fleet,
+    reason: Move,
+    own: Service,
+    rival: Service,
+    call: Task<Result<(), Error>>,
+    /// The terms of the second instance.
+    successors: Log<Term>,
+    rival_call: Option<Task<Result<(), Error>>>,
+}
+
+impl Move {
+    const ALL: [Self; 4] =
+        [Self::DrainedLeader, Self::DrainedRun, Self::DrainedPartition, Self::Rebalance];
+
+    fn call<J: Future<Output = ()> + Send + 'static>(
+        self,
+        fleet: &mut Fleet,
+        service: &Service,
+        job: impl FnOnce(Term) -> J + Clone + Send + 'static,
+    ) -> Task<Result<(), Error>> {
+        match self {
+            Self::DrainedLeader => fleet.spawn(service.lead_with("/job", "", job)),
+            Self::DrainedRun => {
+                fleet.spawn(service.schedule("/job", Schedule::every(SECOND), |_, term| job(term)))
+            }
+            Self::DrainedPartition | Self::Rebalance => {
+                let newest = Partitioning::new(1).strategy(|group| vec![group.members.len() - 1]);
+                fleet.spawn(service.partitions("/job", newest, |_, term| job(term)))
+            }
+        }
+    }
+}
+
+impl Pair {
+    /// Runs `test` for each reason, half a second after `job` has started.
+    fn each<J: Future<Output = ()> + Send + 'static>(
+        job: impl FnOnce(Service, Term, Log<&'static str>) -> J + Clone + Send + 'static,
+        test: impl Fn(&mut Self, &Log<&'static str>),
+    ) {
+        for (index, reason) in Move::ALL.into_iter().enumerate() {
+            let is_odd = index % 2 == 1;
+            for &is_remote in length::pick(&[is_odd][..], &[false, true]) {
+                println!("{reason:?}, remote: {is_remote}");
+                let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));
+                let [own, rival] = [0, 1].map(|index| fleet.service(index));
+                own.set_name("own").unwrap();
+                rival.set_name("rival").unwrap();
+                let steps = Log::new();
+                let (job, service, logged) = (job.clone(), own.clone(), steps.clone());
+                let call = reason.call(&mut fleet, &own, |term| {
+                    logged.push("started");
+                    job(service, term, logged)
+                });
+                fleet.until(|| steps.len() > 0);
+                fleet.run_for(SECOND / 2);
+                let successors = Log::new();
+                test(
+                    &mut Self { fleet, reason, own, rival, call, successors, rival_call: None },
+                    &steps,
+                );
+            }
+        }
+    }
+
+    /// Gives the job notice, and returns the time until the second instance runs it.
+    fn hand_over(&mut self) -> Duration {
+        if self.reason != Move::Rebalance {
+            self.fleet.wait(self.rival.put("/quorate/drained/own", "")).unwrap();
+        }
+        let successors = self.successors.clone();
+        self.rival_call = Some(self.reason.call(&mut self.fleet, &self.rival, move |term| {
+            successors.push(term);
+            pending()
+        }));
+        let took = self.fleet.until(|| self.successors.len() > 0);
+        assert!(!self.call.is_finished(), "the call has ended with {:?}", self.call.take());
+        took
+    }
+
+    #[track_caller]
+    fn expect_handover(&mut self, after: Duration) {
+        let took = self.hand_over();
+        assert!(took.abs_diff(after) < 4 * PROMPT, "it has moved after {took:?}");
+    }
+}
+
+/// Makes one payment after another, each under a lock and in 2 s, and ignores notice and errors.
+async fn pay(service: &Service, lock: &str, steps: &Log<&'static str>) {
+    loop {
+        let payment = |_| async {
+            steps.push("charged");
+            service.sleep(2 * SECOND).await.unwrap();
+            steps.push("recorded");
+        };
+        let _ = service.with_lock(lock, payment).await;
+    }
+}
+
+fn count(steps: &Log<&'static str>, step: &str) -> usize {
+    steps.entries().into_iter().filter(|logged| *logged == step).count()
+}
+
+#[test]
+fn a_job_that_takes_a_lock_again_and_again_moves_between_two_of_them() {
+    Pair::each(
+        |service, _, steps| async move { pay(&service, "/invoices", &steps).await },
+        |pair, steps| {
+            pair.expect_handover(5_500 * MS);
+            assert_eq!([count(steps, "charged"), count(steps, "recorded")], [3, 3]);
+        },
+    );
+}
+
+/// There is never a moment at which this job holds no lock, unless the later ones are refused.
+#[test]
+fn a_job_whose_locks_overlap_moves_when_those_of_its_notice_have_ended() {
+    Pair::each(
+        |service, _, steps| async move {
+            let refunds = async {
+                service.sleep(SECOND).await.unwrap();
+                pay(&service, "/refunds", &steps).await;
+            };
+            join(pay(&service, "/invoices", &steps), refunds).await;
+        },
+        |pair, steps| {
+            pair.expect_handover(6_500 * MS);
+            assert_eq!([count(steps, "charged"), count(steps, "recorded")], [6, 6]);
+        },
+    );
+}
+
+#[test]
+fn a_lock_that_hangs_gets_5_s_from_the_notice_or_from_its_own_start() {
+    for (delay, moves_after) in [(Duration::ZERO, 5 * SECOND), (4_500 * MS, 9 * SECOND)] {
+        Pair::each(
+            move |service, _, _| async move {
+                service.sleep(delay).await.unwrap();
+                let _ = service.with_lock("/invoices", |_| pending::<()>()).await;
+            },
+            |pair, _| {
+                pair.expect_handover(moves_after);
+                pair.fleet.wait(pair.own.try_lock("/invoices").run(async |_| ())).unwrap();
+            },
+        );
+    }
+}
+
+/// The outer job returns only because of the notice, which it has not looked at itself. If that
+/// counted as its result, the call of a leader or of partitions would end.
+#[test]
+fn a_notice_reaches_nested_locks_and_interrupts_the_jobs_around_them() {
+    Pair::each(
+        |service, _, steps| async move {
+            let debit = |_| service.with_lock("/accounts/b", |term| term.stopping());
+            if service.with_lock("/accounts/a", debit).await == Err(Error::LockLost) {
+                steps.push("interrupted");
+            }
+        },
+        |pair, steps| {
+            pair.expect_handover(Duration::ZERO);
+            assert_eq!(steps.entries(), ["started", "interrupted"]);
+        },
+    );
+}
+
+#[test]
+fn a_blocking_job_moves_if_its_lock_hangs_is_taken_again_or_is_never_granted() {
+    let jobs: [fn(&Service) -> Result<(), Error>; 3] = [
+        |service| {
+            service.with_lock_blocking("/free", |term| wait::until("its end", || !term.is_held()))
+        },
+        |service| loop {
+            service.with_lock_blocking("/free", drop)?;
+        },
+        |service| service.with_lock_blocking("/taken", drop),
+    ];
+    for job in jobs {
+        let mut fleet = Fleet::of(Cluster::builder());
+        let [own, rival] = [0, 1].map(|index| fleet.service(index));
+        own.set_name("own").unwrap();
+        rival.set_name("rival").unwrap();
+        let _holder = fleet.spawn(rival.with_lock("/taken", |_| pending::<()>()));
+        fleet.run_for(PROMPT);
+        own.client().signal().allow_blocking();
+        let terms = Log::new();
+        let results = Log::new();
+        let (service, started, ended) = (own.clone(), terms.clone(), results.clone());
+        let leader = thread::spawn(move || {
+            service.lead_blocking("/job", |term| {
+                started.push(term);
+                ended.push(job(&service));
+            })
+        });
+        let run_until = |fleet: &mut Fleet, what, condition: &dyn Fn() -> bool| {
+            wait::until(what, || {
+                fleet.run_for(SECOND / 5);
+                condition()
+            });
+        };
+        run_until(&mut fleet, "the first term", &|| terms.len() == 1);
+        let _rival = fleet.lead(&rival, "/job", &terms);
+        fleet.wait(rival.put("/quorate/drained/own", "")).unwrap();
+        run_until(&mut fleet, "the second term", &|| terms.len() == 2);
+        assert_eq!(results.entries(), [Err(Error::LockLost)]);
+        drop(own.close());
+        run_until(&mut fleet, "the end of the call", &|| leader.is_finished());
+        assert_eq!(leader.join().unwrap(), Err(Error::ServiceClosed));
+    }
+}
