@@ -55,7 +55,7 @@ spec:
     metadata:
       labels: { app: orders, service: orders }
     spec:
-      # Permission from may_stop can take a minute, and the service then needs time to shut down.
+      # The hook below, and then a shutdown (docs/jobs.md, "The time of a shutdown").
       terminationGracePeriodSeconds: 120
       affinity:
         # Two voters on one machine would fail together. A topology spread constraint would allow

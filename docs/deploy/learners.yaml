@@ -12,7 +12,8 @@ spec:
     metadata:
       labels: { app: orders-web, service: orders }
     spec:
-      terminationGracePeriodSeconds: 60 # longer than the timeout of `leave`
+      # The patience of `leave`, and a shutdown (docs/jobs.md, "The time of a shutdown").
+      terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

@@ -18,10 +18,9 @@ use crate::{
 /// log, and one for background tasks.
 ///
 /// Stopping or dropping it first [closes](crate::service::Service::close) every service on this
-/// member, which takes at most 6 s plus the time in which queued writes keep completing. It then
-/// waits up to 1 s to commit the release of dropped guards and sessions, and to transfer the Raft
-/// leadership. Without a quorum, the sessions expire instead. On slow disks and networks, these
-/// waits grow with the measured latency, by at most 7.5 s in total with the default intervals.
+/// member. It then commits the release of dropped guards and sessions, and transfers the Raft
+/// leadership. Without a quorum, the sessions expire instead. The manual states
+/// [how long this can take](crate::manual::jobs#the-time-of-a-shutdown).
 ///
 /// ```no_run
 /// # fn example(host: quorate::driver::Host) -> Result<(), Box<dyn std::error::Error>> {
@@ -91,7 +90,7 @@ impl Driver {
     /// Stops the node, completes all pending requests, and waits until its files and sockets are
     /// closed. Returns the cause if the node had already ended.
     ///
-    /// If the disk hangs, this stops waiting after 5 s with the files still open. The data
+    /// If the disk hangs, this eventually returns with the files still open. The data
     /// directory then cannot be reopened until the disk recovers or the process exits. A
     /// [`Store`](crate::store::Store) starts no further commit, and is dropped when its current
     /// one returns. Do not reopen it before that.

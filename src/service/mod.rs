@@ -75,6 +75,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
     client::{Client, Completion, Error, state::services::Shutdown},
+    op::OpError,
     path::Path,
     recipes::Layout,
     request::{Consistency, SubmitError},
@@ -260,7 +261,7 @@ impl Service {
     /// Waits, without a timeout, until the cluster has a quorum and this service has a session.
     ///
     /// Other calls need not wait for this. Use it at startup, so that they do not time out while
-    /// the cluster is still forming.
+    /// the cluster is still forming. It needs no permission on any znode.
     ///
     /// # Errors
     ///
@@ -277,6 +278,10 @@ impl Service {
                 };
                 match attempt.await {
                     Ok(_) => return Ok(()),
+                    // An ACL denies a linearizable read only after a quorum has confirmed it.
+                    Err(error) if matches!(error.op(), Some(OpError::NoAuth { .. })) => {
+                        return Ok(());
+                    }
                     Err(error) => service.back_off(error).await?,
                 }
             }
@@ -285,21 +290,20 @@ impl Service {
 
     /// Shuts down this service and its clones, so that other instances take over.
     ///
-    /// Every job first gets [notice](Term::stopping) and 5 s to return. The exception is a job of
-    /// [`lead`](Self::lead) that has never looked at its notice, whose term ends as soon as it
-    /// holds no lock. Meanwhile the service works as usual, and a job that takes a lock gets 5 s of
-    /// its own. After that:
+    /// Every job first gets [notice](Term::stopping), and time to return while the service works as
+    /// usual. The exception is a job of [`lead`](Self::lead) that has never looked at its notice,
+    /// whose term ends as soon as it holds no lock. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.
-    /// 2. Running jobs get 5 s to end. A blocking job ends when it returns, and an async job when
+    /// 2. Running jobs get time to end. A blocking job ends when it returns, and an async job when
     ///    its [`WhileHeld`] is next polled or is dropped.
     /// 3. Earlier writes complete.
     /// 4. If all jobs have ended, the session is closed. Otherwise it is left to expire, so that no
     ///    other instance gets a lock before its lease has run out.
     ///
-    /// Steps 3 and 4 each wait for at most the request timeout. Dropping the result does not cancel
-    /// the shutdown.
+    /// The manual states [how long this can take](crate::manual::jobs#the-time-of-a-shutdown).
+    /// Dropping the result does not cancel the shutdown.
     ///
     /// # Errors
     ///

@@ -4,6 +4,7 @@ mod claims;
 mod failures;
 mod followers;
 mod inner_locks;
+mod life_cycle;
 mod operating;
 mod released_locks;
 mod schedule_commands;

@@ -1,0 +1,69 @@
+//! The startup and the shutdown of a service.
+
+use super::*;
+use crate::{
+    op::{Acl, DigestId, Grant, Principal, Rights},
+    path::Path,
+};
+
+#[test]
+fn a_tenant_that_may_not_read_the_root_is_ready_when_the_cluster_has_a_quorum() {
+    for is_remote in [false, true] {
+        let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));
+        let service = Service::with_ttl(fleet.client(0), 30 * SECOND);
+        let admin = Principal::Digest(DigestId::of_password("admin", "password").unwrap());
+        let acl = Acl::new([Grant { principal: admin, rights: Rights::ALL }]).unwrap();
+        fleet.wait(service.client().set_acl(&Path::root(), acl, None)).unwrap();
+        assert_eq!(fleet.wait(service.ready()), Ok(()));
+
+        // The session is still open, and the member could deny the read by itself.
+        (0..3).for_each(|index| fleet.isolate(index));
+        let ready = fleet.spawn(service.ready());
+        fleet.run_for(12 * SECOND);
+        assert!(!ready.is_finished());
+        fleet.cluster.heal();
+        fleet.until(|| ready.is_finished());
+        assert_eq!(ready.take(), Ok(()));
+    }
+}
+
+/// Each of the five stages takes almost all of its time.
+#[test]
+fn the_slowest_shutdown_ends_within_the_documented_bound() {
+    for is_remote in [false, true] {
+        let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));
+        let service = Service::with_ttl(fleet.client(0), 60 * SECOND);
+        let terms = Log::new();
+        let hang = |term| {
+            terms.push(term);
+            pending::<()>()
+        };
+        // These calls are not polled again, like jobs that block their threads.
+        let mut early = service.with_lock("/early", hang);
+        fleet.until(|| poll_once(&mut early).is_pending() && terms.len() == 1);
+        let start = fleet.cluster.now();
+        let closed = fleet.spawn(service.close());
+        fleet.run_for(4_800 * MS);
+        let mut late = service.with_lock("/late", hang);
+        fleet.until(|| poll_once(&mut late).is_pending() && terms.len() == 2);
+        (0..3).for_each(|index| fleet.isolate(index));
+        fleet.run_for(5 * SECOND - PROMPT);
+        // The write of a term has no timeout of its own.
+        drop(terms.last().put("/progress", "1"));
+        fleet.expect(Duration::ZERO..=SECOND / 2, || !terms.last().is_held());
+        fleet.run_for(4_800 * MS);
+        drop((early, late));
+        fleet.until(|| closed.is_finished());
+        let took = fleet.cluster.now() - start;
+        assert!((34 * SECOND..=36 * SECOND).contains(&took), "{took:?}, remote: {is_remote}");
+        assert!(closed.take().is_err());
+        assert!(took <= documented_bound());
+    }
+}
+
+fn documented_bound() -> Duration {
+    let manual = include_str!("../../../../docs/jobs.md");
+    let (_, rest) = manual.split_once("A shutdown takes at most ").expect("it states the bound");
+    let (seconds, _) = rest.split_once(" s").unwrap();
+    Duration::from_secs(seconds.parse().unwrap())
+}
