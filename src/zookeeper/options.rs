@@ -75,8 +75,8 @@ pub struct ListenerOptions {
     #[doc(alias = "maxClientCnxns")]
     pub connections_of_address_max: usize,
     /// The memory limit in bytes for incomplete packets, unsent responses and watches of all
-    /// connections. Above it, the connections that use the most are closed. Half of it may be taken by
-    /// changes that wait for connections with very many notifications. Above that half, those
+    /// connections. Above it, the connections that use the most are closed. Half of it may be taken
+    /// by changes that wait for connections with very many notifications. Above that half, those
     /// connections are closed. Default: 1 GiB.
     pub held_bytes_max: usize,
     /// The maximum time that [`Listener::stop`](crate::zookeeper::Listener::stop) waits for
