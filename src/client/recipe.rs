@@ -301,7 +301,7 @@ impl Held {
 
     /// Releases the lock, and fills `promise` when its znode has been deleted.
     pub(crate) fn release(self, promise: Promise<()>) {
-        self.leave(promise);
+        self.ownership.leave(promise);
     }
 
     fn give_up(self) -> Completion<()> {
@@ -309,17 +309,21 @@ impl Held {
         self.release(promise);
         released
     }
+}
 
-    fn leave(&self, promise: Promise<()>) {
-        if self.ownership.give_up() {
-            self.session.client().call(Call::Release { id: self.ownership.id, promise });
+impl Ownership {
+    /// Leaves the queue, unless that has been done. The host deletes the znode, in as many attempts
+    /// as that takes, and then fills `promise`.
+    pub(crate) fn leave(&self, promise: Promise<()>) {
+        if self.give_up() {
+            self.client().call(Call::Release { id: self.id, promise });
         }
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.leave(Promise::default());
+        self.ownership.leave(Promise::default());
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
         state::{
             followed::FollowedCell,
             latency::WriteLatency,
+            retried::RetriedRefusal,
             services::{CLOSE_WAIT, Services},
             writes::WriteQueues,
         },
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) name_changed: Notify,
     logger: Mutex<Logger>,
     pub(crate) write_latency: WriteLatency,
+    pub(crate) retried: RetriedRefusal,
     pub(super) next_id: AtomicU64,
     /// The number of handles of a remote client, or `None` for a member.
     pub(super) handles: Option<AtomicUsize>,
@@ -79,6 +81,7 @@ impl Shared {
             name_changed: Notify::default(),
             logger: Mutex::new(default_logger()),
             write_latency: WriteLatency::default(),
+            retried: RetriedRefusal::default(),
             followed: Mutex::default(),
             read_position: Mutex::default(),
             next_id: AtomicU64::new(1),

@@ -223,6 +223,7 @@ impl Follows {
 
     /// Handles a failed load. A new follower reports the error, and others keep their last value.
     pub(super) fn failed(&mut self, id: u64, error: Error) {
+        self.shared.retried.record(error.clone(), self.shared.clock.now());
         self.forget_watch(id);
         if let Some(group) = self.groups.get(&id) {
             for cell in group.cells.values() {

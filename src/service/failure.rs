@@ -142,7 +142,8 @@ impl FailurePolicy {
     /// Default: 10, whose delays add up to 51 s.
     ///
     /// An attempt counts when it starts, which costs a write. So it also counts if its process
-    /// crashes or loses its lease, but not if the job returns on [notice](super::Term::stopping).
+    /// crashes or loses its lease. It does not count if a shutdown or a drain ends the run, or if
+    /// the future of the call is dropped.
     /// An [at-most-once](super::Schedule::at_most_once) time gets one attempt.
     pub fn run_attempts(self, attempts: u32) -> Self {
         Self { run_attempts: attempts, ..self }

@@ -223,6 +223,10 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             return;
         }
         service.reporter.check(&service);
+        service.waits.check(&service);
+        if !Mutant::KeepsWorkUnfit.active() {
+            service.check_renewals();
+        }
         // A remote client changes members by itself, and a status costs it a request. It asks only
         // after it has found no member with space.
         let was_refused = mem::take(&mut service.fitness.0.state.lock().has_met_full_disk);
@@ -232,6 +236,7 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
         if client.is_remote() && !is_suspect {
             continue;
         }
+        // Without a status the verdict stays as it is, and the next check asks again.
         let status = client.status().await;
         if let Some((status, service)) = status.ok().zip(weak.upgrade()) {
             if !Mutant::KeepsWorkUnfit.active() {

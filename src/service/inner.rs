@@ -10,6 +10,7 @@ use super::{
     drain::Drain,
     fitness::Fitness,
     recipes::{Groups, Monitor},
+    recovery::Waits,
     registry::Registry,
     releases::Releases,
     reporter::Reporter,
@@ -38,6 +39,7 @@ pub(super) struct Inner {
     pub(super) fitness: Fitness,
     pub(super) groups: Groups,
     pub(super) reporter: Reporter,
+    pub(super) waits: Waits,
     pub(super) drain: Drain,
     /// The error for new calls, set when the shutdown ends all jobs.
     pub(super) closing: Latch<Error>,
@@ -62,6 +64,7 @@ impl Inner {
             fitness: Fitness::default(),
             groups: Groups::default(),
             reporter: Reporter::default(),
+            waits: Waits::default(),
             drain: Drain::new(),
             closing: Latch::new(),
             jobs: Mutex::new(0),

@@ -303,7 +303,7 @@ pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Err
     service.follow_drain_marker();
     request.prepare_metrics();
     loop {
-        unless(service.closing.wait(), service.fitness.regained()).await?;
+        request.wait_until_fit().await?;
         if let Ok(guard) = unless(service.fitness.lost(), request.clone().acquire()).await {
             return guard;
         }

@@ -56,6 +56,7 @@ mod name;
 #[doc(hidden)]
 pub mod operating;
 mod operation;
+mod recovery;
 mod registration;
 mod registry;
 mod releases;
@@ -218,6 +219,9 @@ impl Service {
     ///
     /// Without a policy, a failure ends the call. The work then moves to another instance, where it
     /// may fail too. A job under a lock runs once, so its failure always ends its call.
+    ///
+    /// With a policy, these calls also outlast a full quota, or a reached limit on znodes or
+    /// sessions. They log a warning, and continue when there is room.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

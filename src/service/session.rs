@@ -1,5 +1,7 @@
 //! The current session of a service, which is opened on demand and replaced when it is lost.
 
+mod fallback;
+
 use std::{
     fmt,
     pin::Pin,
@@ -14,6 +16,7 @@ use std::{
 use parking_lot::Mutex;
 use slog::warn;
 
+use self::fallback::Fallback;
 use crate::{
     client::{Client, Completion, Error, LeaseState, Session, SessionKey},
     request::Detach,
@@ -31,6 +34,7 @@ pub(super) enum Ttl {
 
 pub(super) struct SessionSlot {
     ttl: Ttl,
+    fallback: Mutex<Fallback>,
     has_warned: AtomicBool,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
@@ -65,6 +69,7 @@ impl SessionSlot {
     pub(super) fn new(ttl: Ttl) -> Self {
         Self {
             ttl,
+            fallback: Mutex::default(),
             has_warned: AtomicBool::new(false),
             state: Mutex::new(SlotState::Empty),
             changed: Notify::default(),
@@ -94,6 +99,9 @@ impl SessionSlot {
     /// Warns once if the cluster has not granted the TTL that the application has chosen.
     fn check_ttl(&self, session: &Session) {
         let Ttl::Regular(ttl) = self.ttl else { return };
+        if self.fallback.lock().ttl.is_some() {
+            return;
+        }
         let differs = session.ttl().abs_diff(ttl) >= Duration::from_millis(1);
         if differs && ttl != super::Service::TTL && !self.has_warned.swap(true, Ordering::Relaxed) {
             warn!(session.client().shared().logger(), "the TTL is outside the cluster's limits, \
@@ -127,7 +135,7 @@ impl SessionSlot {
                                 observer(session.key());
                             }
                             let granted = session.ttl();
-                            if let Ttl::Short(ttl) = self.ttl {
+                            if let Ttl::Short(ttl) = self.next_ttl() {
                                 session.shorten(ttl);
                             }
                             SlotState::Open(session, granted)
@@ -140,12 +148,17 @@ impl SessionSlot {
                     }
                 }
                 _ => {
-                    let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.ttl;
+                    let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.next_ttl();
                     SlotState::Opening(client.open_session(ttl))
                 }
             };
             outdated.push(std::mem::replace(&mut *state, next));
         }
+    }
+
+    /// Returns the TTL that a new session asks for.
+    fn next_ttl(&self) -> Ttl {
+        self.fallback.lock().ttl.map_or(self.ttl, Ttl::Regular)
     }
 
     /// Returns the session if it is live, and the longest TTL that it has had. Opens none.

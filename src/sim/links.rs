@@ -79,6 +79,12 @@ impl Links {
         self.idle_at.retain(|(from, to), _| *from != node && *to != node);
     }
 
+    /// Removes the latency of all existing links.
+    #[cfg(test)]
+    pub(super) fn clear_latencies(&mut self) {
+        self.latencies.clear();
+    }
+
     /// Returns the one-way time of a link. It is zero within a machine.
     pub(super) fn latency(&self, link: (NodeId, NodeId)) -> Duration {
         self.latencies.get(&link).copied().unwrap_or_default()

@@ -22,6 +22,8 @@ use crate::{
 pub(crate) struct Expiry {
     ttl: Duration,
     until_us: AtomicU64,
+    /// The number of renewals that have arrived after the lease had run out.
+    late_renewals: AtomicU64,
     changed: Notify,
     timer: Mutex<Option<Timer>>,
 }
@@ -29,7 +31,8 @@ pub(crate) struct Expiry {
 impl Expiry {
     pub(in crate::client) fn new(ttl: Duration, until: Duration) -> Self {
         let until_us = AtomicU64::new(as_micros(until));
-        Self { ttl, until_us, changed: Notify::default(), timer: Mutex::default() }
+        let late_renewals = AtomicU64::new(0);
+        Self { ttl, until_us, late_renewals, changed: Notify::default(), timer: Mutex::default() }
     }
 
     /// Returns the time before which the lease cannot expire.
@@ -42,8 +45,15 @@ impl Expiry {
         Duration::from_micros(self.until_us.load(Ordering::Acquire))
     }
 
+    pub(crate) fn late_renewals(&self) -> u64 {
+        self.late_renewals.load(Ordering::Relaxed)
+    }
+
     /// Records a renewal, and wakes the observers if they may have seen the lease suspended.
     pub(crate) fn renew(&self, until: Duration, clock: &Clock) {
+        if clock.now() >= self.renewed_until() {
+            self.late_renewals.fetch_add(1, Ordering::Relaxed);
+        }
         self.until_us.fetch_max(as_micros(until), Ordering::AcqRel);
         let in_time = self.timer.lock().as_mut().is_some_and(|timer| {
             clock.now() < timer.deadline() && timer.reschedule(self.until(clock))

@@ -10,6 +10,7 @@ pub(crate) mod gateway;
 pub(crate) mod latency;
 pub(crate) mod outgoing;
 pub(crate) mod remote_queue;
+pub(crate) mod retried;
 pub(crate) mod services;
 pub(crate) mod session;
 pub(crate) mod stream;

@@ -15,8 +15,9 @@ use crate::{
 pub(super) struct Refusal {
     /// The input that makes the recipe try again.
     retry: Input,
-    /// The error to report, if the recipe cannot succeed by trying again.
-    fatal: Option<SubmitError>,
+    error: SubmitError,
+    /// Whether the recipe cannot succeed by trying again.
+    is_fatal: bool,
 }
 
 impl Refusal {
@@ -37,17 +38,17 @@ impl Refusal {
         let retry = Input::WatchEnded(filter);
         // The recipe does not repeat such a watch: it reads again, and watches from there.
         if matches!(error, SubmitError::Compacted { .. }) {
-            return Self { retry, fatal: None };
+            return Self { retry, error, is_fatal: false };
         }
         Self::new(retry, error)
     }
 
     fn new(retry: Input, error: SubmitError) -> Self {
-        let fatal = match error.disposition() {
-            Disposition::Retry | Disposition::Elsewhere => None,
-            Disposition::SessionLost | Disposition::Permanent => Some(error),
+        let is_fatal = match error.disposition() {
+            Disposition::Retry | Disposition::Elsewhere => false,
+            Disposition::SessionLost | Disposition::Permanent => true,
         };
-        Self { retry, fatal }
+        Self { retry, error, is_fatal }
     }
 }
 
@@ -56,12 +57,18 @@ impl Recipes {
     pub(super) fn handle_refusal(
         &mut self,
         id: u64,
-        Refusal { retry, fatal }: Refusal,
+        Refusal { retry, error, is_fatal }: Refusal,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
         let Some(recipe) = self.running.get_mut(&id) else { return };
-        let Some(error) = fatal.map(reported) else { return self.feed(id, retry) };
+        let error = reported(error);
+        if !is_fatal {
+            if let Machine::Contender(contention) = &recipe.machine {
+                contention.session.client().shared().retried.record(error, routes.now);
+            }
+            return self.feed(id, retry);
+        }
         match &recipe.machine {
             // Giving up would hand the lock over under a running job.
             Machine::Contender(contention) if contention.is_granted() => self.feed(id, retry),

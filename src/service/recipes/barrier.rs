@@ -259,6 +259,8 @@ impl Drop for Participant {
     fn drop(&mut self) {
         if let Some(Arrival { znode, session, .. }) = self.arrival.take() {
             let delete = Op::Delete { path: znode, version: None };
+            // This is repeated while the session lasts. If an ACL denies it, the arrival counts
+            // until the session ends, as it does after a crash.
             drop(self.service.inner.txn(Origin::Claim(session), delete.into()));
         }
     }

@@ -44,6 +44,7 @@ use super::{
     inner::Inner,
     job::JobGuard,
     meter::{Counted, Meter, Metric},
+    recovery::{Recovery, Wait},
     reporter,
     writes::Origin,
 };
@@ -108,6 +109,14 @@ impl Request {
         }
     }
 
+    /// Waits until this instance can write and is not drained.
+    pub(super) async fn wait_until_fit(&self) -> Result<(), Error> {
+        let recipe = self.recipe.clone()?;
+        let service = &self.service.inner;
+        let _wait = Recovery::new(&self.service, self.role(&*recipe), recipe.path()).wait();
+        unless(service.closing.wait(), service.fitness.regained()).await
+    }
+
     /// Waits for a claim, in as many sessions as that takes.
     pub(super) async fn acquire(self) -> Result<JobGuard, Error> {
         let recipe = self.recipe.clone()?;
@@ -116,14 +125,19 @@ impl Request {
         let meter = recipe.label().map(|label| Meter::new(label, recipe.path()));
         let _waiter = meter.as_ref().map(|meter| meter.count(&WAITERS));
         let start = service.client.now();
-        let role = self.role.unwrap_or(reporter::Role::Lock(recipe.label().unwrap_or("lock")));
+        let role = self.role(&*recipe);
+        let recovery = Recovery::new(&self.service, role, recipe.path());
+        let wait = Arc::new(recovery.wait());
         let acquire = async {
             loop {
                 let attempt = async {
                     let attempt = Attempt::new(&self.service, self.data.clone()).await?;
-                    recipe.acquire(&Attempt { timeout: timeout.clone(), ..attempt }).await
+                    let wait = Some(Arc::clone(&wait));
+                    recipe.acquire(&Attempt { timeout: timeout.clone(), wait, ..attempt }).await
                 };
-                match unless(service.closing.wait(), attempt).await? {
+                let acquired = unless(service.closing.wait(), attempt).await?;
+                wait.set_blocked(false);
+                match acquired {
                     Ok(mut claim) => {
                         claim.holder = meter.as_ref().map(|meter| meter.count(&HOLDERS));
                         let waited = service.client.now().saturating_sub(start);
@@ -140,13 +154,17 @@ impl Request {
                     Err(error @ Error::NotAcquired { .. }) => return Err(error),
                     Err(error) => {
                         service.check_open()?;
-                        service.back_off(error).await?;
+                        recovery.retry(error).await?;
                     }
                 }
             }
         };
         let Some(timeout) = &timeout else { return acquire.await };
         unless(timeout.expired(&self.service, recipe.path()), acquire).await?
+    }
+
+    fn role(&self, recipe: &dyn Recipe) -> reporter::Role {
+        self.role.unwrap_or(reporter::Role::Lock(recipe.label().unwrap_or("lock")))
     }
 }
 
@@ -184,22 +202,28 @@ pub(super) struct Attempt {
     /// The data for the claim's znodes.
     data: Bytes,
     timeout: Option<Timeout>,
+    /// `None` if the recipe runs no job.
+    wait: Option<Arc<Wait>>,
 }
 
 impl Attempt {
     async fn new(service: &Service, data: Bytes) -> Result<Self, Error> {
         let session = service.inner.session().await?;
-        Ok(Self { service: service.clone(), session, data, timeout: None })
+        Ok(Self { service: service.clone(), session, data, timeout: None, wait: None })
     }
 
     fn inner(&self) -> &Arc<Inner> {
         &self.service.inner
     }
 
-    /// Reports whether the recipe waits for other holders. Only then does its timeout take effect.
+    /// Reports whether the recipe waits for other holders. Only then does its timeout take effect,
+    /// and only otherwise is a long wait logged.
     fn set_blocked(&self, is_blocked: bool) {
         if let Some(timeout) = &self.timeout {
             timeout.set_blocked(is_blocked);
+        }
+        if let Some(wait) = &self.wait {
+            wait.set_blocked(is_blocked);
         }
     }
 

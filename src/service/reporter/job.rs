@@ -188,15 +188,24 @@ impl Role {
 
     /// Returns the series of the recipe to which a term with this `path` belongs.
     pub(in crate::service) fn meter(self, path: &Path) -> Meter {
-        let (recipe, depth) = match self {
-            Self::Lock(recipe) => (recipe, 0),
-            Self::Leadership => ("election", 0),
-            Self::Scheduler | Self::Run => ("schedule", 1),
-            Self::Membership => ("partitions", 0),
-            Self::Partition => ("partitions", 2),
+        let recipe = match self {
+            Self::Lock(recipe) => recipe,
+            Self::Leadership => "election",
+            Self::Scheduler | Self::Run => "schedule",
+            Self::Membership | Self::Partition => "partitions",
+        };
+        Meter::new(recipe, &self.root(path))
+    }
+
+    /// Returns the path of the recipe to which a term with this `path` belongs.
+    pub(in crate::service) fn root(self, path: &Path) -> Path {
+        let depth = match self {
+            Self::Lock(_) | Self::Leadership | Self::Membership => 0,
+            Self::Scheduler | Self::Run => 1,
+            Self::Partition => 2,
         };
         let root = (0..depth).try_fold(path.clone(), |path, _| path.parent());
-        Meter::new(recipe, root.as_ref().unwrap_or(path))
+        root.unwrap_or_else(|| path.clone())
     }
 
     /// Creates the series of losses before the first one.

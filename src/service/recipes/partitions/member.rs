@@ -37,6 +37,7 @@ use crate::{
         meter::Meter,
         operating::PARTITIONS_MARKER,
         recipes::{Attempt, Claim, Recipe, Request, check_range, definition::Definition},
+        recovery::Recovery,
         reporter::Role,
         snapshots::Znodes,
     },
@@ -73,10 +74,11 @@ impl GroupMember {
         check_range("number of partitions", options.count, COUNT_MAX)?;
         let paths = Paths::new(path)?;
         let meter = Meter::new("partitions", &paths.root);
-        let supervise = |policy| Supervisor::new(policy, service, "partitions", &paths.root);
-        let own = options.on_failure.clone().map(supervise);
-        let supervisor = own.or_else(|| service.supervisor("partitions", &paths.root));
-        let service = service.clone();
+        let service = match options.on_failure.clone() {
+            Some(policy) => service.with_failure_policy(policy),
+            None => service.clone(),
+        };
+        let supervisor = service.supervisor("partitions", &paths.root);
         Ok(Self { service, paths, options, meter, supervisor, presence: Arc::default() })
     }
 
@@ -169,11 +171,12 @@ impl GroupMember {
         let members =
             Followed::<Znodes>::start(service.client(), paths.members.clone(), scope, Arc::clone);
         let count = Followed::value(service.client(), paths.owners.clone());
+        let recovery = &Recovery::new(service, Role::Membership, &paths.root);
         let probation = try_join(
-            end_probations(service, term, members.clone()),
+            end_probations(service, recovery, term, members.clone()),
             self.presence.maintain(service, term),
         );
-        let planner = Planner { service, paths, options, term, plan, count, members };
+        let planner = Planner { service, recovery, paths, options, term, plan, count, members };
         let duties = or(planner.run(), probation.map_ok(drop));
         let must_leave = or(service.inner.fitness.lost(), term.states().lost());
         unless(must_leave, duties).await.unwrap_or(Ok(()))

@@ -115,7 +115,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::NoThread`], or as [`partitions`](Self::partitions) does.
+    /// Fails as [`partitions`](Self::partitions) does, and with [`Error::NoThread`] unless there is
+    /// a failure policy.
     ///
     /// # Panics
     ///

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_lite::future::or;
 use futures_util::future::BoxFuture;
 
 use super::member::GroupMember;
@@ -19,7 +20,9 @@ use crate::{
         meter::Metric,
         operating::PARTITIONS_MARKER,
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
+        recovery::Recovery,
         registration::deleted,
+        reporter::Role,
     },
     task::unless,
 };
@@ -62,9 +65,9 @@ impl Recipe for Owner {
                 {
                     return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
                 }
-                let _ =
-                    unless(client.sleep(RECHECK_INTERVAL), deleted(client, &self.path, &followed))
-                        .await;
+                attempt.set_blocked(true);
+                or(deleted(client, &self.path, &followed), client.sleep(RECHECK_INTERVAL)).await;
+                attempt.set_blocked(false);
             }
         })
     }
@@ -95,7 +98,8 @@ impl Task<'_> {
         self,
         start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
     ) -> Result<(), Exit<T>> {
-        let GroupMember { service, supervisor, meter, .. } = self.member;
+        let GroupMember { service, paths, supervisor, meter, .. } = self.member;
+        let recovery = Recovery::new(service, Role::Membership, &paths.root);
         let mut is_first_term = true;
         let mut streak = Streak::default();
         while let Some(mut guard) = self.acquire().await.map_err(Exit::Failed)? {
@@ -106,7 +110,15 @@ impl Task<'_> {
             let released = guard.released();
             let term = guard.term().clone();
             let output = self.run_term(Arc::new(guard), start.clone()).await;
-            let output = output.map_err(Exit::Failed)?;
+            let output = match output {
+                Ok(output) => output,
+                // The job could not be started.
+                Err(error) => {
+                    let retry = unless(self.revoked.wait(), recovery.retry(error));
+                    retry.await.unwrap_or(Ok(())).map_err(Exit::Failed)?;
+                    continue;
+                }
+            };
             let Some(supervisor) = supervisor else {
                 // The other jobs get their notice without waiting for the release.
                 self.raise(term.take_failure())?;
@@ -125,7 +137,7 @@ impl Task<'_> {
                 meter.increment(&FAILURES);
                 let subject = Subject::Partition(self.partition);
                 let delay = supervisor.restart(subject, cause, &mut streak, ran_for);
-                let _ = unless(self.revoked.wait(), service.client().sleep(delay)).await;
+                or(service.client().sleep(delay), self.revoked.wait()).await;
             }
         }
         Ok(())
@@ -143,6 +155,7 @@ impl Task<'_> {
         let cause = async move {
             revoked.wait().await;
             if let Some(term) = mutant {
+                // The deliberate bug needs no result.
                 drop(term.txn(Op::Delete { path: term.fence().path, version: None }.into()));
             }
         };

@@ -17,13 +17,15 @@ use crate::{
     client::Error,
     op::{Check, Guard, Op, Relation, Txn},
     service::{
-        Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, snapshots::Znodes,
+        Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, recovery::Recovery,
+        snapshots::Znodes,
     },
     task::unless,
 };
 
 pub(super) struct Planner<'a> {
     pub(super) service: &'a Service,
+    pub(super) recovery: &'a Recovery,
     pub(super) paths: &'a Paths,
     pub(super) options: &'a Partitioning,
     /// The term of the membership.
@@ -40,9 +42,11 @@ impl Planner<'_> {
     /// older ones have stalled.
     pub(super) async fn run(self) -> Result<(), Error> {
         // The first change of each is its initial value.
+        let loading = self.recovery.wait();
         self.plan.changed().await?;
         self.count.changed().await?;
         self.members.changed().await?;
+        drop(loading);
         let own = self.term.fence().path;
         loop {
             let Some((old, stored)) = self.plan.get().zip(self.count.get()) else {
@@ -53,6 +57,7 @@ impl Planner<'_> {
             let znodes = self.members.get();
             let members = roster(&znodes);
             let Some(rank) = members.iter().position(|member| member.name == own.name()) else {
+                let _wait = self.recovery.wait();
                 self.changed().await?;
                 continue;
             };
@@ -119,12 +124,14 @@ impl Planner<'_> {
     }
 
     async fn write(&self, txn: Txn) -> Result<(), Error> {
+        let _wait = self.recovery.wait();
         match self.term.txn(txn).await {
             Ok(_) => Ok(()),
+            // Another planner was faster, or the group was deleted. The followers will show it.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
                 self.service.sleep(RETRY_DELAY).await
             }
-            Err(error) => self.service.inner.back_off(error).await,
+            Err(error) => self.recovery.retry(error).await,
         }
     }
 

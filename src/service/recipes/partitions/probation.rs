@@ -18,7 +18,10 @@ use crate::{
     mutant::Mutant,
     op::{Check, CreateMode, Guard, Op, Relation, Txn},
     path::Path,
-    service::{Followed, Service, Term, recipes::Attempt, snapshots::Znodes, writes::Origin},
+    service::{
+        Followed, Service, Term, recipes::Attempt, recovery::Recovery, snapshots::Znodes,
+        writes::Origin,
+    },
     task::unless,
 };
 
@@ -108,6 +111,7 @@ impl Presence {
         let Some(entry) = self.0.lock().take() else { return };
         let check = Check::Value { is: Relation::Equal, to: entry.data() };
         let delete = Txn::new(Op::Delete { path: entry.path.clone(), version: None });
+        // If this fails, the next call of this instance only starts on probation.
         drop(service.inner.txn(Origin::Service, delete.guard(Guard { path: entry.path, check })));
     }
 }
@@ -116,6 +120,7 @@ impl Presence {
 /// members with the same identity: this one runs, so they are not its successors.
 pub(super) async fn end_probations(
     service: &Service,
+    recovery: &Recovery,
     term: &Term,
     members: Followed<Znodes>,
 ) -> Result<Infallible, Error> {
@@ -147,7 +152,8 @@ pub(super) async fn end_probations(
         }
         for write in ended {
             match write.await {
-                Err(error) if !error.is_no_node() => service.inner.back_off(error).await?,
+                Err(error) if !error.is_no_node() => recovery.retry(error).await?,
+                // A znode that is gone belonged to a member that has left, or is proven.
                 _ => {}
             }
             wait = RECHECK_DELAY;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::{history::RunReport, system_time};
 use crate::{
-    client::{Client, LeaseState},
+    client::{LeaseState, completion::Promise},
     mutant::Mutant,
-    op::Op,
     service::{
         FailureCause, Term,
         failure::{self, Subject, Supervisor},
+        inner::Inner,
         job::JobGuard,
     },
     task::Task,
@@ -85,15 +85,17 @@ impl Attempt {
     /// This runs on the host, because the job may block the thread of the leader.
     pub(super) fn enforce_timeout(
         &self,
-        client: &Client,
+        service: &Arc<Inner>,
         leadership: &Arc<JobGuard>,
         run: Term,
         report: &Arc<RunReport>,
     ) -> Option<Task> {
+        let client = &service.client;
         let timeout = client.sleep(self.supervisor.policy.run_timeout?);
         let attempt = self.clone();
         let leadership = Arc::downgrade(leadership);
         let report = Arc::downgrade(report);
+        let service = Arc::clone(service);
         let host = client.clone();
         Some(client.spawn_cancellable(async move {
             timeout.await;
@@ -114,11 +116,14 @@ impl Attempt {
             // The guard keeps the claim, even if the call is dropped or its service is closed.
             host.spawn(async move {
                 delay.await;
-                let term = leadership.term();
-                term.expect_deletion();
-                let delete = Op::Delete { path: term.fence().path, version: None };
-                // If this fails, the claim has ended already, or ends with the guard.
-                let _ = term.txn(delete.into()).await;
+                let term = leadership.term().clone();
+                // The last owner of the guard releases the claim, but a blocked call never does.
+                if Arc::into_inner(leadership).is_none() {
+                    term.expect_deletion();
+                    // Unlike a write of the term, a release outlasts a suspended lease. The host
+                    // warns if the cluster refuses it.
+                    service.after_writes(move || term.ownership().leave(Promise::default()));
+                }
             });
         }))
     }

@@ -36,10 +36,11 @@ use crate::{
     service::{
         Operation, Service, Term,
         failure::Supervisor,
-        job::{JobGuard, acquire_while_fit, run_while_held},
+        job::{JobGuard, acquire_while_fit, check_released, run_while_held},
         meter::Meter,
         operating::{SCHEDULE_MARKER, SchedulePaths},
         parse_path,
+        recovery::Recovery,
         reporter::Role,
     },
     task::{guarded, unless},
@@ -257,6 +258,7 @@ struct Scheduler {
     meter: Meter,
     /// `None` if a job that fails ends the call.
     supervisor: Option<Supervisor>,
+    recovery: Recovery,
 }
 
 impl Scheduler {
@@ -271,13 +273,15 @@ impl Scheduler {
                 return Err(Error::invalid("timeout of a run", "0 s", "more than zero"));
             }
         }
+        let paths = SchedulePaths::of(&path)?;
         Ok(Self {
             supervisor,
+            recovery: Recovery::new(service, Role::Scheduler, &paths.election),
             latest_attempt: attempts.join("latest")?,
             attempts,
             service: service.clone(),
             schedule,
-            paths: SchedulePaths::of(&path)?,
+            paths,
             meter: Meter::new("schedule", &path),
             path,
         })
@@ -291,8 +295,10 @@ impl Scheduler {
         let mut clock = Clock::new(&self.service);
         loop {
             inner.drain.begun.get().map_or(Ok(()), Err)?;
+            let mut released = None;
             let ended = match unless(inner.drain.begun.wait(), self.campaign()).await? {
-                Ok((candidates, controls, guard)) => {
+                Ok((candidates, controls, mut guard)) => {
+                    released = Some(guard.released());
                     let guard = Arc::new(guard);
                     let lead = async {
                         let leader =
@@ -303,28 +309,29 @@ impl Scheduler {
                 }
                 Err(error) => Err(error),
             };
-            let Err(error) = ended else { continue };
-            // An operator has changed, created or deleted a part of the record.
-            let is_outdated = matches!(
-                error.op_cause(),
-                Some(
-                    OpError::GuardFailed { .. }
-                        | OpError::NoNode { .. }
-                        | OpError::NodeExists { .. }
-                )
-            );
-            if !is_outdated {
-                inner.back_off(error).await?;
+            match ended {
+                Err(error) if !is_outdated(&error) => {
+                    let retry = self.recovery.retry(error);
+                    unless(inner.drain.begun.wait(), retry).await??;
+                }
+                // The next leader reads the record again.
+                Ok(()) | Err(_) => {}
+            }
+            // A claim that cannot be deleted stays ahead of every candidate, including this one.
+            if let Some(released) = released {
+                check_released(unless(inner.drain.begun.wait(), released).await?)?;
             }
         }
     }
 
     /// Waits for the leadership, and tells other leaders the time meanwhile.
     async fn campaign(&self) -> Result<(Candidates, Controls, JobGuard), Error> {
+        let preparing = self.recovery.wait();
         self.definition().ensure(&self.service.inner).await?;
         let election = &self.paths.election;
         let loads = try_join(Candidates::load(&self.service, election), Controls::load(self));
         let (candidates, controls) = loads.await?;
+        drop(preparing);
         let mut candidacy = self.service.candidacy(election, candidates.data());
         candidacy.role = Some(Role::Scheduler);
         let guard = unless(candidates.answer(&self.schedule), acquire_while_fit(&candidacy)).await;
@@ -348,6 +355,15 @@ impl Scheduler {
             parts: vec![(self.paths.last.clone(), encode(unix_ms(self.service.system_time())))],
         }
     }
+}
+
+/// Returns whether a write has failed because an operator has changed, created or deleted a part of
+/// the record.
+fn is_outdated(error: &Error) -> bool {
+    matches!(
+        error.op_cause(),
+        Some(OpError::GuardFailed { .. } | OpError::NoNode { .. } | OpError::NodeExists { .. })
+    )
 }
 
 fn encode(ms: u64) -> Bytes {

@@ -6,6 +6,7 @@ mod followers;
 mod inner_locks;
 mod life_cycle;
 mod operating;
+mod recovery;
 mod released_locks;
 mod schedule_commands;
 mod table;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::future::try_join4;
 
 pub(super) use self::controls::Controls;
+use self::retries::Refund;
 use super::{
     Scheduler, as_millis,
     attempts::{Attempt, Count},
@@ -22,6 +23,7 @@ use super::{
     clock::{self, Clock, Readings},
     encode,
     history::History,
+    is_outdated,
     record::Record,
     system_time,
 };
@@ -248,9 +250,7 @@ impl<'a> Leader<'a> {
             self.scheduler.meter.record(&LATENESS, lateness);
             match (self.run_job(Occasion::Due(due), attempt.as_ref(), job).await?, attempt) {
                 (Ended::Complete, _) => {}
-                (Ended::Interrupted, attempt) => {
-                    return self.withdraw(attempt.as_ref()).await.map(|()| false);
-                }
+                (Ended::Interrupted, _) => return Ok(false),
                 (Ended::Failed(failure), None) => {
                     return Err(failure.raise(service, &self.scheduler.path));
                 }
@@ -273,7 +273,15 @@ impl<'a> Leader<'a> {
 
     async fn complete(&mut self, due: u64) -> Result<(), Error> {
         self.record.complete(&self.scheduler.schedule, due);
-        self.save().await
+        // If this leader resigned at a full quota, each of its successors would repeat the run.
+        loop {
+            match self.save().await {
+                Err(error) if error.op().is_some() && !is_outdated(&error) => {
+                    self.retry(error).await?;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Ends the fence of the last run. If that fails, the next write does it.
@@ -295,6 +303,7 @@ impl<'a> Leader<'a> {
         let is_requested = matches!(occasion, Occasion::Requested(_));
         // A request or an at-most-once time is recorded already, so no other leader would run it.
         let is_recorded = is_requested || self.scheduler.schedule.is_at_most_once;
+        let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
         if !is_recorded && service.inner.drain.begun.get().is_some() {
             return Ok(Ended::Interrupted);
         }
@@ -303,19 +312,22 @@ impl<'a> Leader<'a> {
         let fence = Guard { check, ..self.guard.term().fence() };
         let token = self.token.expect("a leader without a token resigns");
         let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
+        refund.set_run(run.term());
         run.stop_on(self.scheduler.must_resign(), JOB_GRACE);
         let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
         let report = Arc::new(self.history.begin(due, self.clock.now(), is_requested));
         let _timeout = attempt.and_then(|attempt| {
-            attempt.enforce_timeout(service.client(), self.guard, run.term().clone(), &report)
+            attempt.enforce_timeout(&service.inner, self.guard, run.term().clone(), &report)
         });
         let output = run.run(|| job(system_time(due), term.clone())).await;
         Ok(match (run.term().take_failure(), output) {
             (Some(failure), _) => {
+                refund.cancel();
                 report.fail(failure.cause());
                 Ended::Failed(failure)
             }
             (None, Some(())) => {
+                refund.cancel();
                 report.complete();
                 Ended::Complete
             }
@@ -458,13 +470,11 @@ impl<'a> Leader<'a> {
     /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
     /// That ends the fence of the last run, and yields the fence and the token of the next.
     async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
-        let inner = &self.scheduler.service.inner;
+        let _wait = self.scheduler.recovery.wait();
         let written = loop {
             match self.guard.term().txn(txn.clone()).await {
                 // A full disk must not make the job run again and again.
-                Err(error) if error.is_retryable() && !inner.fitness.is_lost() => {
-                    inner.back_off(error).await?;
-                }
+                Err(error) if error.is_retryable() => self.retry(error).await?,
                 result => break result?,
             }
         };
@@ -475,6 +485,14 @@ impl<'a> Leader<'a> {
             self.token = Some(stat.mzxid);
         }
         Ok(*stat)
+    }
+
+    /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
+    async fn retry(&self, error: Error) -> Result<(), Error> {
+        let Scheduler { service, recovery, .. } = self.scheduler;
+        unless(service.inner.fitness.lost(), recovery.retry(error.clone()))
+            .await
+            .unwrap_or(Err(error))
     }
 
     fn set_own_data(&self, data: Bytes) -> Op {

@@ -1,6 +1,6 @@
 //! A leader's account of the attempts at a due time (docs/design/recipes.md, "Schedule").
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
 use bytes::Bytes;
 
@@ -8,9 +8,19 @@ use super::{ANSWER_MAX, Attempt, Leader, Scheduler, put};
 use crate::{
     client::Error,
     op::{Op, Txn},
-    service::FailureCause,
+    service::{FailureCause, Term},
     task::unless,
 };
+
+/// Takes back the attempt of a run that has made way for a shutdown or another instance, when this
+/// is dropped. A shutdown drops the whole leader of a run that outlasts its notice, so no later
+/// step of that leader could do it.
+pub(super) struct Refund<'a> {
+    scheduler: &'a Scheduler,
+    /// `None` if there is no attempt to take back.
+    leadership: Option<&'a Term>,
+    run: Option<Term>,
+}
 
 impl Leader<'_> {
     /// Returns the attempts at `due` so far, if there is a failure policy.
@@ -37,18 +47,6 @@ impl Leader<'_> {
         Ok(attempt)
     }
 
-    /// Takes back an attempt that has made way for a shutdown or another instance. The leader must
-    /// then resign.
-    pub(super) async fn withdraw(&self, attempt: Option<&Attempt>) -> Result<(), Error> {
-        let inner = &self.scheduler.service.inner;
-        let had_notice = inner.drain.begun.get().is_some() || inner.fitness.is_lost();
-        if !had_notice || attempt.is_none_or(|attempt| attempt.is_at_most_once) {
-            return Ok(());
-        }
-        let delete = Op::Delete { path: self.scheduler.latest_attempt.clone(), version: None };
-        self.guard.term().txn(delete.into()).await.map(drop)
-    }
-
     /// Reports a failed attempt, and waits for the next. Returns whether this instance goes on.
     pub(super) async fn back_off(
         &mut self,
@@ -67,5 +65,45 @@ impl Leader<'_> {
             Ok(!self.has_successor(ANSWER_MAX, Duration::MAX).await?)
         };
         unless(scheduler.must_resign(), stays).await.unwrap_or(Ok(false))
+    }
+}
+
+impl<'a> Refund<'a> {
+    pub(super) fn new(
+        scheduler: &'a Scheduler,
+        leadership: &'a Term,
+        attempt: Option<&Attempt>,
+    ) -> Self {
+        let is_counted = attempt.is_some_and(|attempt| !attempt.is_at_most_once);
+        let leadership = if is_counted { Some(leadership) } else { None };
+        Self { scheduler, leadership, run: None }
+    }
+
+    pub(super) fn set_run(&mut self, run: &Term) {
+        self.run = Some(run.clone());
+    }
+
+    /// Keeps the attempt counted, because its run has completed or failed.
+    pub(super) fn cancel(mut self) {
+        self.leadership = None;
+    }
+}
+
+impl Drop for Refund<'_> {
+    fn drop(&mut self) {
+        let Some(leadership) = self.leadership else { return };
+        // The run may have failed or timed out just before its leader was dropped.
+        let has_failed = self.run.as_ref().is_some_and(|run| run.take_failure().is_some());
+        let service = &self.scheduler.service.inner;
+        let had_notice = service.drain.begun.get().is_some() || service.fitness.is_lost();
+        // The run may have cost the lease, as it may crash the process.
+        let has_lost_lease = leadership.loss().is_some() && !had_notice;
+        if has_failed || has_lost_lease || thread::panicking() {
+            return;
+        }
+        let delete = Op::Delete { path: self.scheduler.latest_attempt.clone(), version: None };
+        // The release of the claim waits for this write. If it fails, the attempt counts, as it
+        // does after a crash.
+        drop(leadership.txn(delete.into()));
     }
 }

@@ -1,0 +1,23 @@
+//! The latest refusal that the host has handled by trying again, and so has reported to no caller.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::client::Error;
+
+/// The likely cause for a warning about a call that makes no progress. No decision depends on it.
+#[derive(Debug, Default)]
+pub(crate) struct RetriedRefusal(Mutex<Option<(Duration, Error)>>);
+
+impl RetriedRefusal {
+    pub(crate) fn record(&self, error: Error, now: Duration) {
+        *self.0.lock() = Some((now, error));
+    }
+
+    /// Returns the refusal, if it has occurred at or after `time`.
+    pub(crate) fn since(&self, time: Duration) -> Option<Error> {
+        let latest = self.0.lock();
+        latest.as_ref().filter(|(at, _)| *at >= time).map(|(_, error)| error.clone())
+    }
+}

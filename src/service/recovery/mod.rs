@@ -1,0 +1,209 @@
+//! The rule for a request of a recipe that fails (docs/design/recipes.md, "Failed requests").
+//!
+//! **A job that is due, and that nobody else holds, runs unless it is paused or drained. Otherwise
+//! its call ends with an error, or a warning names its path and the cause.**
+//!
+//! A recipe therefore passes each error that it cannot resolve to [`Recovery::retry`], and holds a
+//! [`Wait`] while it waits for a request that has no timeout.
+
+mod waits;
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+
+pub(super) use self::waits::{Wait, Waits};
+use super::{Service, failure, inner::Inner, reporter::Role};
+use crate::{
+    client::Error,
+    op::{LimitName, OpError},
+    path::Path,
+    request::SubmitError,
+    task::unless,
+};
+
+/// The handler for the failed requests of one retry loop.
+pub(super) struct Recovery {
+    service: Arc<Inner>,
+    job: Arc<Job>,
+    /// Whether a failure policy applies. Other calls end at a shortage.
+    has_policy: bool,
+}
+
+/// The job that the requests are for.
+struct Job {
+    /// The path that the application has passed to the call.
+    path: Path,
+    /// Whether the job also runs on a drained instance.
+    is_lock: bool,
+    streak: Mutex<Option<Streak>>,
+}
+
+/// Errors that have followed each other closely.
+#[derive(Clone)]
+struct Streak {
+    began_at: Duration,
+    latest: Error,
+    latest_at: Duration,
+    /// The number of errors that were shortages.
+    shortages: u32,
+    /// The time after which another error begins a new streak.
+    ends_at: Duration,
+}
+
+/// The way in which the cause of an error can go away.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Cause {
+    /// It usually passes by itself, such as an election or a lost session.
+    Transient,
+    /// It passes when others release a resource, such as the room in a quota.
+    Shortage,
+    /// It needs a change of the program, the permissions or the recipe's znodes.
+    Permanent,
+}
+
+impl Recovery {
+    /// Creates the handler for a job whose claim has this `role` and `path`.
+    pub(super) fn new(service: &Service, role: Role, path: &Path) -> Self {
+        let is_lock = matches!(role, Role::Lock(_));
+        let job = Job { path: role.root(path), is_lock, streak: Mutex::new(None) };
+        Self {
+            service: Arc::clone(&service.inner),
+            job: Arc::new(job),
+            has_policy: service.failure_policy.is_some() && !is_lock,
+        }
+    }
+
+    /// Waits until the request that has failed with `error` may be repeated. Warns at once of a
+    /// shortage, and of other errors once they have lasted for [`PATIENCE`].
+    ///
+    /// Fails with the error that must end the call.
+    pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
+        let cause = Cause::of(&error);
+        if cause == Cause::Permanent || (cause == Cause::Shortage && !self.has_policy) {
+            return Err(error);
+        }
+        let client = &self.service.client;
+        let now = client.now();
+        let streak = self.job.record(&error, now);
+        if cause == Cause::Shortage || now.saturating_sub(streak.began_at) >= PATIENCE {
+            self.service.waits.warn(client, &self.job.path, cause, &error);
+        }
+        if cause == Cause::Transient {
+            return self.service.back_off(error).await;
+        }
+        // Each refused attempt costs an entry in the log, and a shortage can last for hours.
+        let delay = client.sleep(failure::delay(streak.shortages));
+        unless(self.service.closing.wait(), delay).await?;
+        if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
+    }
+
+    /// Records that the job cannot run until the result is dropped. The service warns if that takes
+    /// longer than [`PATIENCE`].
+    pub(super) fn wait(&self) -> Wait {
+        Wait::begin(&self.service, Arc::clone(&self.job))
+    }
+}
+
+impl Job {
+    /// Adds `error` to the current streak, or begins a new one. Returns that streak.
+    fn record(&self, error: &Error, now: Duration) -> Streak {
+        let mut current = self.streak.lock();
+        let earlier = current.take().filter(|streak| now < streak.ends_at);
+        let began_at = earlier.as_ref().map_or(now, |streak| streak.began_at);
+        let mut shortages = earlier.map_or(0, |streak| streak.shortages);
+        // The next request may take a whole timeout to fail.
+        let mut gap_max = 2 * PATIENCE;
+        if Cause::of(error) == Cause::Shortage {
+            shortages = shortages.saturating_add(1);
+            gap_max += failure::delay(shortages);
+        }
+        let ends_at = now.saturating_add(gap_max);
+        let streak = Streak { began_at, latest: error.clone(), latest_at: now, shortages, ends_at };
+        *current = Some(streak.clone());
+        streak
+    }
+
+    /// Returns the latest error, if it has occurred at or after `since`.
+    fn error_since(&self, since: Duration) -> Option<Error> {
+        let streak = self.streak.lock();
+        streak
+            .as_ref()
+            .filter(|streak| streak.latest_at >= since)
+            .map(|streak| streak.latest.clone())
+    }
+}
+
+impl Cause {
+    fn of(error: &Error) -> Self {
+        if error.is_transient() {
+            return Self::Transient;
+        }
+        let is_shortage = match (error, error.op_cause()) {
+            (Error::NoThread { .. }, _) | (_, Some(OpError::Quota { .. })) => true,
+            (Error::Submit(SubmitError::Limit { limit, .. }), _)
+            | (_, Some(OpError::Limit { limit, .. })) => is_shared(*limit),
+            _ => false,
+        };
+        if is_shortage { Self::Shortage } else { Self::Permanent }
+    }
+}
+
+/// Returns whether a limit counts what others use too. Any other limit refuses the same request
+/// every time.
+fn is_shared(limit: LimitName) -> bool {
+    match limit {
+        LimitName::Sessions
+        | LimitName::SessionLeases
+        | LimitName::Leases
+        | LimitName::Ephemerals
+        | LimitName::Nodes
+        | LimitName::QuotaNodes
+        | LimitName::QuotaBytes
+        | LimitName::WindowCount
+        | LimitName::WindowBytes => true,
+        LimitName::PayloadBytes
+        | LimitName::PathBytes
+        | LimitName::Guards
+        | LimitName::Operations
+        | LimitName::TxnBytes
+        | LimitName::ResultBytes
+        | LimitName::SubtreeNodes
+        | LimitName::NodeTtl
+        | LimitName::NestedQuotas
+        | LimitName::ParentPathBytes => false,
+    }
+}
+
+/// The time for which a job may be kept from running without a warning. An election, or a remote
+/// client's move to another member, takes less.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{op::Rights, request::RequestError};
+
+    #[test]
+    fn only_a_limit_that_others_can_make_room_in_is_a_shortage() {
+        let path = Path::root();
+        let refused = |error: OpError| Error::from(RequestError::Op(error));
+        let limit = |limit| OpError::Limit { limit, value: 2, max: 1 };
+        let quota =
+            OpError::Quota { path: path.clone(), limit: LimitName::QuotaBytes, value: 2, max: 1 };
+        let sessions = SubmitError::Limit { limit: LimitName::Sessions, value: 2, max: 1 };
+        for (error, expected) in [
+            (SubmitError::DiskFull.into(), Cause::Transient),
+            (Error::timed_out(), Cause::Transient),
+            (refused(OpError::InTxn { index: 1, cause: Box::new(quota) }), Cause::Shortage),
+            (refused(limit(LimitName::Nodes)), Cause::Shortage),
+            (sessions.into(), Cause::Shortage),
+            (Error::NoThread { why: "the limit is reached".into() }, Cause::Shortage),
+            (refused(limit(LimitName::PayloadBytes)), Cause::Permanent),
+            (refused(OpError::NoAuth { path, right: Rights::CREATE }), Cause::Permanent),
+            (Error::ServiceClosed, Cause::Permanent),
+        ] {
+            assert_eq!(Cause::of(&error), expected, "{error}");
+        }
+    }
+}

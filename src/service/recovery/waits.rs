@@ -1,0 +1,126 @@
+//! The warnings about jobs that cannot run.
+//!
+//! Contenders and claims repeat refused requests without a timeout, so their calls see no error.
+//! The periodic check of the service finds such calls, which therefore need no timer each.
+
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use slog::warn;
+
+use super::{Cause, Job, PATIENCE};
+use crate::{
+    client::Client,
+    path::Path,
+    service::{fitness::Monitored, inner::Inner},
+};
+
+/// The calls of a service that wait to run a job.
+#[derive(Default)]
+pub(in crate::service) struct Waits {
+    waiting: Mutex<BTreeMap<u64, Waiting>>,
+    /// The time of each warning of the last [`WARNING_INTERVAL`]. Many calls can share a path.
+    warned_at: Mutex<BTreeMap<(Path, Cause), Duration>>,
+    /// The time since which the lease of the session has been suspended.
+    suspended_since: Mutex<Option<Duration>>,
+}
+
+/// One call's entry in [`Waits`], which is removed when this is dropped.
+pub(in crate::service) struct Wait {
+    service: Monitored,
+    id: u64,
+}
+
+#[derive(Clone)]
+struct Waiting {
+    job: Arc<Job>,
+    /// The time since which it has waited for the cluster, or `None` while it waits for a holder.
+    since: Option<Duration>,
+}
+
+impl Waits {
+    /// Warns of each job that has waited for too long, and not for another holder.
+    pub(in crate::service) fn check(&self, service: &Inner) {
+        let now = service.client.now();
+        self.warned_at.lock().retain(|_, at| now.saturating_sub(*at) < WARNING_INTERVAL);
+        let suspended_since = {
+            let is_suspended = service.session.is_suspended();
+            let mut since = self.suspended_since.lock();
+            *since = if is_suspended { since.or(Some(now)) } else { None };
+            *since
+        };
+        let is_drained = service.fitness.is_drained();
+        let mut overdue = Vec::new();
+        for Waiting { job, since } in self.waiting.lock().values() {
+            // Without a lease, a call would not get the claim even if its holder is gone.
+            let Some(since) = since.or(suspended_since) else { continue };
+            if now.saturating_sub(since) >= PATIENCE && (job.is_lock || !is_drained) {
+                overdue.push((Arc::clone(job), since));
+            }
+        }
+        // A logger may block, which must not keep calls from beginning or ending.
+        for (job, since) in overdue {
+            self.explain(service, &job, since);
+        }
+    }
+
+    /// Logs that the job at `path` cannot run, unless that was logged recently.
+    pub(super) fn warn(&self, client: &Client, path: &Path, cause: Cause, why: &dyn fmt::Display) {
+        let now = client.now();
+        let key = (path.clone(), cause);
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.get(&key).is_some_and(|at| now.saturating_sub(*at) < WARNING_INTERVAL) {
+            return;
+        }
+        warned_at.insert(key, now);
+        drop(warned_at);
+        let remedy = if cause == Cause::Shortage {
+            "free some room, or raise the limit"
+        } else {
+            "check the cluster's quorum, its disks and the network"
+        };
+        warn!(client.shared().logger(), "a job cannot run on this instance, which keeps trying: \
+            {remedy}"; "path" => %path, "why" => %why);
+    }
+
+    /// Warns with the most specific cause that is known of a wait that began at `since`.
+    fn explain(&self, service: &Inner, job: &Job, since: Duration) {
+        let client = &service.client;
+        let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
+        if let Some(obstacle) = service.fitness.obstacle().filter(|_| !job.is_lock) {
+            self.warn(client, &job.path, Cause::Transient, &obstacle);
+        } else if let Some(error) = error {
+            self.warn(client, &job.path, Cause::of(&error), &error);
+        } else if service.session.is_suspended() {
+            self.warn(client, &job.path, Cause::Transient, &"the session is not being renewed");
+        } else {
+            self.warn(client, &job.path, Cause::Transient, &"its requests are not being answered");
+        }
+    }
+}
+
+impl Wait {
+    pub(super) fn begin(service: &Arc<Inner>, job: Arc<Job>) -> Self {
+        let id = service.client.next_id();
+        let since = Some(service.client.now());
+        service.waits.waiting.lock().insert(id, Waiting { job, since });
+        Self { service: service.monitored(), id }
+    }
+
+    /// Records whether the call waits for other holders, which may take any time.
+    pub(in crate::service) fn set_blocked(&self, is_blocked: bool) {
+        let now = self.service.client.now();
+        let mut waiting = self.service.waits.waiting.lock();
+        let entry = waiting.get_mut(&self.id).expect("only its owner removes an entry");
+        entry.since = if is_blocked { None } else { entry.since.or(Some(now)) };
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        self.service.waits.waiting.lock().remove(&self.id);
+    }
+}
+
+/// The time after which a warning is repeated.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,0 +1,269 @@
+//! Jobs that are kept from running, and either resume or say why.
+
+use std::future::ready;
+
+use super::*;
+use crate::{
+    net::log_capture::LogCapture,
+    op::{Acl, Grant, Principal, Quota, Rights},
+    service::{FailureCause, Schedule},
+};
+
+fn capture_log(fleet: &Fleet) -> LogCapture {
+    let log = LogCapture::default();
+    for index in 0..3 {
+        fleet.client(index).shared().set_logger(log.logger());
+    }
+    log
+}
+
+fn count_lines(log: &LogCapture, texts: &[&str]) -> usize {
+    log.text().lines().filter(|line| texts.iter().all(|text| line.contains(text))).count()
+}
+
+fn lose_quorum(fleet: &mut Fleet) {
+    fleet.isolate(0);
+    fleet.isolate(1);
+}
+
+fn set_quota(fleet: &mut Fleet, quota: Option<Quota>) {
+    fleet.wait(fleet.client(2).set_quota(&"/app".parse().unwrap(), quota)).unwrap();
+}
+
+/// Runs a schedule whose job logs its due times, and returns at once.
+fn schedule(
+    fleet: &mut Fleet,
+    service: &Service,
+    runs: &Log<std::time::SystemTime>,
+) -> Task<Result<(), Error>> {
+    let runs = runs.clone();
+    fleet.spawn(service.schedule("/app/job", Schedule::every(SECOND), move |due, _| {
+        runs.push(due);
+        ready(())
+    }))
+}
+
+#[test]
+fn a_blocked_run_that_times_out_without_a_quorum_gives_up_its_claim() {
+    for is_remote in [false, true] {
+        let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));
+        let failures = Log::new();
+        let service = Service::with_ttl(fleet.client(0), 3 * SECOND)
+            .with_failure_policy(failures.policy().run_timeout(SECOND));
+        let terms = Log::new();
+        let started = terms.clone();
+        let mut blocked = service.schedule("/app/job", Schedule::every(SECOND), move |_, term| {
+            started.push(term);
+            pending()
+        });
+        fleet.until(|| poll_once(&mut blocked).is_pending() && terms.len() == 1);
+        let runs = Log::new();
+        let other = fleet.service(1);
+        let _next = schedule(&mut fleet, &other, &runs);
+        fleet.run_for(SECOND / 2);
+        lose_quorum(&mut fleet);
+        fleet.run_for(4 * SECOND);
+        assert_eq!(failures.last().cause, FailureCause::TimedOut);
+        fleet.cluster.heal();
+        fleet.expect(Duration::ZERO..=10 * SECOND, || runs.len() > 0);
+    }
+}
+
+#[test]
+fn only_calls_with_a_policy_outlast_a_full_quota() {
+    let nodes = Quota { nodes_hard: Some(1), ..Quota::default() };
+    let bytes = Quota { bytes_hard: Some(1), ..Quota::default() };
+    for (quota, has_policy) in [(nodes, true), (bytes, true), (nodes, false)] {
+        let mut fleet = Fleet::of(Cluster::builder());
+        let log = capture_log(&fleet);
+        let plain = fleet.service(0);
+        let supervised = plain.with_failure_policy(Log::new().policy());
+        let service = if has_policy { &supervised } else { &plain };
+        fleet.wait(plain.put("/app", "data")).unwrap();
+        set_quota(&mut fleet, Some(quota));
+        let runs = Log::new();
+        let terms = Log::new();
+        let [lead, own] = [terms.clone(), terms.clone()].map(|terms| {
+            move |term| {
+                terms.push(term);
+                pending::<()>()
+            }
+        });
+        let calls = [
+            schedule(&mut fleet, service, &runs),
+            fleet.spawn(service.lead_with("/app/leader", "address", lead)),
+            fleet.spawn(service.partitions("/app/group", 1, move |_, term| own(term))),
+        ];
+        let lock = supervised.lock("/app/lock").data("holder").run(|_| ready(()));
+        assert!(fleet.wait(lock).unwrap_err().to_string().contains("quota exceeded"));
+        fleet.run_for(3 * SECOND);
+        if !has_policy {
+            for call in calls {
+                assert!(call.take().unwrap_err().to_string().contains("quota exceeded"));
+            }
+            continue;
+        }
+        for path in ["path=/app/job", "path=/app/leader", "path=/app/group"] {
+            assert_eq!(count_lines(&log, &[path, "quota exceeded"]), 1, "{}", log.text());
+        }
+        set_quota(&mut fleet, None);
+        fleet.expect(Duration::ZERO..=5 * SECOND, || runs.len() > 0 && terms.len() == 2);
+        assert!(calls.iter().all(|call| !call.is_finished()));
+    }
+}
+
+#[test]
+fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    let service = fleet.service(0).with_failure_policy(Log::new().policy());
+    let runs = Log::new();
+    let started = runs.clone();
+    let timer = fleet.client(0);
+    // The record lists the next 16 times, so it grows when this changes their number.
+    let is_frequent = Arc::new(Mutex::new(false));
+    let frequent = Arc::clone(&is_frequent);
+    let times = Schedule::new(move |after| {
+        let is_listed = *frequent.lock() || after < std::time::UNIX_EPOCH + 1_700_000_010 * SECOND;
+        after + if is_listed { 2 * SECOND } else { 400 * 86_400 * SECOND }
+    });
+    let call = fleet.spawn(service.schedule("/app/job", times, move |due, _| {
+        started.push(due);
+        timer.sleep(SECOND)
+    }));
+    fleet.until(|| runs.len() == 1);
+    set_quota(&mut fleet, Some(Quota { bytes_hard: Some(1), ..Quota::default() }));
+    *is_frequent.lock() = true;
+    fleet.run_for(5 * SECOND);
+    assert_eq!(count_lines(&log, &["path=/app/job", "quota exceeded"]), 1, "{}", log.text());
+    set_quota(&mut fleet, None);
+    fleet.until(|| runs.len() >= 3);
+    assert!(runs.entries().is_sorted_by(|one, next| one < next), "{:?}", runs.entries());
+    assert!(!call.is_finished());
+}
+
+#[test]
+fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    fleet.wait(fleet.service(0).put("/app", "")).unwrap();
+    let rights = Rights::READ | Rights::WRITE | Rights::CREATE;
+    let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+    fleet.wait(fleet.client(0).set_acl(&"/app".parse().unwrap(), acl, None)).unwrap();
+    let runs = Log::new();
+    let calls = [0, 1].map(|index| {
+        let service = fleet.service(index).with_failure_policy(Log::new().policy());
+        schedule(&mut fleet, &service, &runs)
+    });
+    // The first handover.
+    fleet.expect(5 * SECOND..=7 * SECOND, || calls.iter().any(Task::is_finished));
+    let ended = calls.iter().find(|call| call.is_finished()).unwrap().take();
+    assert!(matches!(ended, Err(Error::NotReleased(_))), "{ended:?}");
+    assert_eq!(count_lines(&log, &["path=/app/job", "permission denied"]), 1, "{}", log.text());
+}
+
+#[test]
+fn a_call_warns_once_a_minute_while_it_waits_for_the_cluster_and_never_for_a_holder() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    let terms = Log::new();
+    let _holder = fleet.lead(&fleet.service(0), "/held", &terms);
+    fleet.until(|| terms.len() == 1);
+    let service = fleet.service(1);
+    let _waiters = [(); 3].map(|()| fleet.lead(&service, "/held", &terms));
+    fleet.run_for(15 * SECOND);
+    assert_eq!(count_lines(&log, &["cannot run"]), 0, "{}", log.text());
+
+    let log = LogCapture::default();
+    fleet.client(1).shared().set_logger(log.logger());
+    lose_quorum(&mut fleet);
+    let _lock = fleet.spawn(service.with_lock("/free", |_| ready(())));
+    let warnings = |path| count_lines(&log, &["cannot run", path]);
+    fleet.run_for(9 * SECOND);
+    assert_eq!([warnings("path=/free"), warnings("path=/held")], [0, 0]);
+    fleet.run_for(2 * SECOND);
+    assert_eq!(warnings("path=/free"), 1);
+    fleet.run_for(58 * SECOND);
+    assert_eq!([warnings("path=/free"), warnings("path=/held")], [1, 1]);
+    fleet.run_for(3 * SECOND);
+    assert_eq!(warnings("path=/free"), 2);
+}
+
+#[test]
+fn a_run_that_outlasts_an_orderly_shutdown_uses_up_no_attempt() {
+    for drops_call in [false, true] {
+        let mut fleet = Fleet::of(Cluster::builder());
+        let failures = Log::new();
+        let runs = Log::new();
+        for attempts in 1..=3 {
+            let service = fleet.service(0).with_failure_policy(failures.policy().run_attempts(1));
+            let started = runs.clone();
+            let call =
+                fleet.spawn(service.schedule("/job", Schedule::every(SECOND), move |due, _| {
+                    started.push(due);
+                    pending()
+                }));
+            fleet.until(|| runs.len() == attempts);
+            // An application may select between its signal and the call.
+            let _kept = (!drops_call).then_some(call);
+            fleet.wait(service.close()).unwrap();
+        }
+        assert_eq!(runs.entries(), [runs.last(); 3]);
+        assert_eq!(failures.entries(), []);
+    }
+}
+
+/// Builds a cluster with a fast takeover, whose third machine is `round_trip` from the others.
+fn with_distant_machine(round_trip: Duration) -> Fleet {
+    let builder = Cluster::builder().config(|config| config.fast_takeover(SECOND / 2));
+    let mut fleet =
+        Fleet::of(builder.round_trips(move |_, other| if other == 2 { round_trip } else { MS }));
+    fleet.nodes = fleet.cluster.nodes();
+    fleet.wait(fleet.client(0).transfer_leader(fleet.nodes[0])).unwrap();
+    fleet
+}
+
+#[test]
+fn an_instance_that_is_too_distant_for_its_ttl_falls_back_to_a_longer_one() {
+    for round_trip in [300 * MS, 500 * MS] {
+        let mut fleet = with_distant_machine(round_trip);
+        let log = capture_log(&fleet);
+        let distant = fleet.service(2);
+        let terms = Log::new();
+        let runs = Log::new();
+        let started = terms.clone();
+        let _calls = [
+            fleet.lead(&distant, "/leader", &terms),
+            schedule(&mut fleet, &distant, &runs),
+            fleet.spawn(distant.partitions("/group", 1, move |_, term| {
+                started.push(term);
+                pending()
+            })),
+        ];
+        fleet.run_for(25 * SECOND);
+        let before = [terms.len(), runs.len()];
+        fleet.run_for(10 * SECOND);
+        let held: Vec<Term> = terms.entries().into_iter().filter(Term::is_held).collect();
+        assert_eq!((held.len(), terms.len()), (2, before[0]), "{}", log.text());
+        assert!(held.iter().all(|term| (2 * SECOND..=6 * SECOND).contains(&term.ttl())));
+        assert!(runs.len() >= before[1] + 2, "the schedule has stopped");
+        assert!(count_lines(&log, &["falls back to a longer TTL", "ttl=500ms"]) == 1);
+    }
+}
+
+#[test]
+fn an_instance_returns_to_its_short_ttl_without_an_interruption_once_writes_are_fast() {
+    let mut fleet = with_distant_machine(300 * MS);
+    let terms = Log::new();
+    let _call = fleet.lead(&fleet.service(2), "/leader", &terms);
+    fleet.run_for(15 * SECOND);
+    let term = terms.last();
+    assert!(term.is_held() && term.ttl() == 2 * SECOND);
+    // A probe finds the link as slow as before.
+    fleet.run_for(60 * SECOND);
+    assert_eq!(term.ttl(), 2 * SECOND);
+    fleet.cluster.network.links.clear_latencies();
+    fleet.expect(Duration::ZERO..=60 * SECOND, || term.ttl() == SECOND / 2);
+    fleet.run_for(3 * SECOND);
+    assert!(term.is_held());
+}
