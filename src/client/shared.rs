@@ -55,6 +55,8 @@ pub(crate) struct Shared {
     logger: Mutex<Logger>,
     pub(crate) write_latency: WriteLatency,
     pub(crate) retried: RetriedRefusal,
+    #[cfg(test)]
+    pub(crate) test_hooks: super::state::test_hooks::TestHooks,
     pub(super) next_id: AtomicU64,
     /// The number of handles of a remote client, or `None` for a member.
     pub(super) handles: Option<AtomicUsize>,
@@ -82,6 +84,8 @@ impl Shared {
             logger: Mutex::new(default_logger()),
             write_latency: WriteLatency::default(),
             retried: RetriedRefusal::default(),
+            #[cfg(test)]
+            test_hooks: Default::default(),
             followed: Mutex::default(),
             read_position: Mutex::default(),
             next_id: AtomicU64::new(1),

@@ -48,6 +48,8 @@ pub(crate) struct Routes {
     pub(crate) now: Duration,
     /// A lower bound for the submission time of the requests that have not timed out.
     oldest_request: Duration,
+    #[cfg(test)]
+    pub(super) submitted: crate::client::state::test_hooks::RequestCounts,
 }
 
 /// A request in flight.
@@ -127,6 +129,12 @@ pub(crate) enum Routed {
 impl Routes {
     /// Registers the recipient of a response.
     pub(crate) fn expect(&mut self, ticket: Ticket, write: Option<SessionWrite>, waiter: Waiter) {
+        #[cfg(test)]
+        {
+            self.submitted.all += 1;
+            self.submitted.writes +=
+                u64::from(write.is_some() || matches!(waiter, Waiter::Session(..)));
+        }
         let before =
             self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
         debug_assert!(before.is_none(), "{ticket:?} has two recipients");

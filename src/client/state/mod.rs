@@ -14,5 +14,7 @@ pub(crate) mod retried;
 pub(crate) mod services;
 pub(crate) mod session;
 pub(crate) mod stream;
+#[cfg(test)]
+pub(crate) mod test_hooks;
 pub(crate) mod writes;
 pub(super) mod written;

@@ -274,6 +274,10 @@ impl Dispatcher {
 
     /// Wakes the waiters whose responses were delivered.
     pub(crate) fn wake(&mut self) {
+        #[cfg(test)]
+        {
+            *self.shared.test_hooks.submitted.lock() = self.routes.submitted;
+        }
         self.follows.wake();
         self.wakers.drain(..).for_each(wake);
     }

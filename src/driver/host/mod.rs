@@ -172,7 +172,10 @@ impl Host {
         self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
         if !self.over {
-            self.node.set_disk(self.disk.disk_use());
+            let disk_use = self.disk.disk_use();
+            #[cfg(test)]
+            let disk_use = self.shared.test_hooks.disk_use(disk_use);
+            self.node.set_disk(disk_use);
             self.follow_permission(now.mono);
             // Only a drained node takes a tick. Until its first one it dates requests at zero,
             // which is not the origin of the application's clock.

@@ -137,6 +137,11 @@ impl RemoteClient {
         }
     }
 
+    #[cfg(test)]
+    pub(in crate::sim) fn set_request_timeout(&mut self, request_timeout: Duration) {
+        self.host.set_options(LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout });
+    }
+
     /// Wakes the client, because the application may have made a request.
     pub(super) fn wake(&mut self, now: Duration) {
         if self.client.signal().has_work(false) {

@@ -1,0 +1,141 @@
+//! An instance with one call, whose job runs until the test ends it.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    task::Wake,
+};
+
+use super::*;
+use crate::task::{Notify, unless};
+
+pub(super) struct Instance {
+    pub(super) service: Service,
+    pub(super) job: Job,
+    /// Whether a call is made whenever there is none, as by a supervisor.
+    pub(super) is_wanted: bool,
+    /// Whether the job blocks its thread, so that the call is not polled.
+    pub(super) is_blocked: bool,
+    make_call: Call,
+    call: Option<LocalBoxFuture<'static, Result<(), Error>>>,
+    next_call_at: Duration,
+    /// The call is polled only when it is woken, so that a lost wake-up stops its job.
+    woken: Arc<Woken>,
+}
+
+/// The job of an instance. Clones refer to the same state.
+#[derive(Clone, Default)]
+pub(super) struct Job {
+    state: Arc<Mutex<JobState>>,
+    ordered: Notify,
+}
+
+#[derive(Default)]
+struct JobState {
+    running: Option<Term>,
+    order: Option<Order>,
+    /// The tokens of the terms that have begun since the test last looked.
+    tokens: Vec<Zxid>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Order {
+    Return,
+    Fail,
+}
+
+struct Running(Job);
+
+struct Woken(AtomicBool);
+
+impl Instance {
+    pub(super) fn new(client: Client, name: &str, make_call: Call) -> Self {
+        let policy = FailurePolicy::restart(|_| {}).run_timeout(RUN_TIMEOUT);
+        let service = Service::with_ttl(client, TTL).with_failure_policy(policy);
+        service.set_name(name).unwrap();
+        Self {
+            service,
+            job: Job::default(),
+            is_wanted: false,
+            is_blocked: false,
+            make_call,
+            call: None,
+            next_call_at: Duration::ZERO,
+            woken: Arc::new(Woken(AtomicBool::new(false))),
+        }
+    }
+
+    /// Makes or polls the call. Returns its error if it has ended with one.
+    pub(super) fn poll(&mut self, now: Duration) -> Option<Error> {
+        if self.call.is_none() && self.is_wanted && now >= self.next_call_at {
+            self.call = Some((self.make_call)(&self.service, self.job.clone()));
+            self.woken.wake_by_ref();
+        }
+        let call = self.call.as_mut()?;
+        if self.is_blocked || !self.woken.0.swap(false, Ordering::Relaxed) {
+            return None;
+        }
+        let waker = Waker::from(Arc::clone(&self.woken));
+        let Poll::Ready(result) = call.poll_unpin(&mut Context::from_waker(&waker)) else {
+            return None;
+        };
+        self.call = None;
+        self.next_call_at = now + SECOND;
+        result.err()
+    }
+
+    /// Drops the future of the call.
+    pub(super) fn cancel(&mut self) {
+        self.is_wanted = false;
+        self.call = None;
+    }
+
+    pub(super) fn has_call(&self) -> bool {
+        self.call.is_some()
+    }
+
+    /// Returns the term of the job, if it runs and may act.
+    pub(super) fn term(&self) -> Option<Term> {
+        self.job.state.lock().running.clone().filter(Term::is_held)
+    }
+}
+
+impl Job {
+    pub(super) async fn run(self, term: Term) {
+        let _running = Running::begin(&self, &term);
+        let ordered = self.ordered.wait_for(|| self.state.lock().order.take());
+        if unless(term.stopping(), ordered).await == Ok(Order::Fail) {
+            term.fail("no database");
+        }
+    }
+
+    /// Ends the current term, or the next one.
+    pub(super) fn order(&self, order: Option<Order>) {
+        self.state.lock().order = order;
+        self.ordered.notify_all();
+    }
+
+    pub(super) fn take_tokens(&self) -> Vec<Zxid> {
+        std::mem::take(&mut self.state.lock().tokens)
+    }
+}
+
+impl Running {
+    fn begin(job: &Job, term: &Term) -> Self {
+        let mut state = job.state.lock();
+        assert!(state.running.replace(term.clone()).is_none(), "an instance runs its job twice");
+        state.tokens.push(term.token());
+        Self(job.clone())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.state.lock().running = None;
+    }
+}
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
