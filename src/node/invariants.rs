@@ -68,6 +68,7 @@ impl Node {
         self.order.check_invariants(&self.config, self.clock.tick)?;
         self.early.check_invariants()?;
         self.pending.check_invariants()?;
+        self.check_claims()?;
         self.reads.rounds.check_invariants()?;
         self.freshness.check_invariants()?;
         let mut sent = self.transfers.outgoing.values().chain(self.transfers.states.values());

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the znode of each tracked claim is in the tree, and its session is attached here. A
 //! claim leaves the table, with an update for its holder, in the step that breaks either condition.
+//! Checked by `check_claims`.
 
 #![cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only hosted recipes have claims"))]
 
@@ -12,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use foldhash::fast::FixedState;
 
+#[cfg(any(test, feature = "sim"))]
+use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     id::SessionId,
     mutant::Mutant,
@@ -57,6 +60,16 @@ impl Node {
     /// Returns whether a claim has ended since the host last took the updates.
     pub(crate) fn has_claim_updates(&self) -> bool {
         !self.claims.updates.is_empty()
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(in crate::node) fn check_claims(&self) -> Result<(), String> {
+        for claim in self.claims.by_id.values().take(SCAN_MAX) {
+            let is_attached = self.pending.session(claim.session).is_some();
+            ensure!(is_attached, "{claim:?} is tracked, but its session is not attached");
+            ensure!(is_present(claim, &self.namespace), "{claim:?} is tracked, but was removed");
+        }
+        Ok(())
     }
 }
 

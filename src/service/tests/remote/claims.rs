@@ -10,6 +10,7 @@ use crate::{
     op::{Acl, Grant, Principal, Rights},
     recipes::{State, contender::OwnZnode},
     remote::{PROTOCOL_VERSION, ServerMessage, ServerPayload},
+    request::{Claim, ClaimStatus, Endpoint as _},
 };
 
 /// The version of the protocol in which a client tracks a claim with a watch.
@@ -150,4 +151,23 @@ fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_g
         assert_eq!(tracked(&mut out), 0);
         assert_eq!(kept.state(), State::Lost);
     }
+}
+
+#[test]
+fn a_member_tracks_only_the_znodes_of_the_session_and_each_of_them_once() {
+    let Holder { mut out, session, kept, removed: _removed } = Holder::new(PROTOCOL_VERSION);
+    let other = out.session(12);
+    let mut status_for = |session: &Session| {
+        let claim = Claim { session: session.id(), path: kept.fence().path, as_of: kept.token() };
+        let (id, _) = out.host.link.track_claim(claim).unwrap();
+        out.until("the check", |out| {
+            let answer = out.told.iter().find(|message| message.number == id.0)?;
+            Some(answer.what.clone())
+        })
+    };
+    assert_eq!(status_for(&other), ServerPayload::ClaimChecked(ClaimStatus::Removed));
+    assert!(held(kept.state()));
+    assert_eq!(status_for(&session), ServerPayload::ClaimChecked(ClaimStatus::Present));
+    out.run(SECOND);
+    assert_eq!(kept.state(), State::Lost, "its holder would not hear of a removal");
 }
