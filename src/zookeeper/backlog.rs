@@ -116,6 +116,10 @@ impl Backlog {
                 self.push(Entry::Change(event));
             }
             for id in overloaded {
+                // Lagging would save little work, and its reads would wait for the whole queue.
+                if watches.can_fire_only_a_few_times(id) {
+                    continue;
+                }
                 if let Some(connection) = connections.open(id) {
                     connection.set_lags(true);
                     watches.begin_lag(id);

@@ -107,6 +107,14 @@ impl Watches {
         meant_by(meant).iter().any(has)
     }
 
+    /// Returns whether a connection has only one-shot watches, and not many of them.
+    pub(super) fn can_fire_only_a_few_times(&self, connection: u64) -> bool {
+        let Some(own) = self.of.get(&connection) else { return true };
+        // The kinds that stay after they have fired sort last.
+        let has_lasting = own.all.last().is_some_and(|(kind, _)| *kind >= Kind::Persistent);
+        !has_lasting && own.all.len() <= FEW_ONE_SHOT_WATCHES
+    }
+
     /// Moves a connection to [`Lane::Lagging`]. Its watches are not triggered there until
     /// [`resume`](Self::resume).
     pub(super) fn begin_lag(&mut self, connection: u64) {
@@ -404,6 +412,10 @@ const TABLES: [[Kind; 3]; 2] = [
     [Kind::Data, Kind::Persistent, Kind::Recursive],
     [Kind::Children, Kind::Persistent, Kind::Recursive],
 ];
+
+/// The one-shot watches with which a connection never lags. Each has needed a request of its own,
+/// which took longer than its notification will.
+const FEW_ONE_SHOT_WATCHES: usize = 1_024;
 
 #[cfg(test)]
 mod tests {

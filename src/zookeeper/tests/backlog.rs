@@ -126,6 +126,21 @@ impl Crowd {
 }
 
 #[test]
+fn a_client_with_some_one_shot_watches_on_the_busy_znodes_does_not_wait_for_the_backlog() {
+    let mut crowd = Crowd::new(usize::MAX);
+    for path in crowd.paths.clone() {
+        crowd.world.send(BYSTANDER, &get(&path, true));
+    }
+    while crowd.responses[BYSTANDER].len() < ZNODES {
+        crowd.run(1);
+    }
+    crowd.lag_behind(20);
+    crowd.ask(&get("/config", false));
+    assert!(!crowd.world.backlog.is_empty());
+    assert_eq!(crowd.notified[BYSTANDER].len(), ZNODES);
+}
+
+#[test]
 fn writers_that_await_each_write_do_not_outrun_their_notifications() {
     let mut crowd = Crowd::new(usize::MAX);
     let mut sent = [0; WRITERS.end];
