@@ -3,7 +3,7 @@
 use std::{
     fmt, mem,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -34,6 +34,10 @@ pub(crate) struct Ownership {
     znode: OnceLock<OwnZnode>,
     /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
     is_given_up: AtomicBool,
+    /// The record that is lost together with this one, if several znodes make up one claim.
+    fence: OnceLock<Weak<Self>>,
+    /// Whether another znode of the claim is gone. If so, this one does not count as held either.
+    is_incomplete: AtomicBool,
     changed: Notify,
 }
 
@@ -66,6 +70,8 @@ impl Ownership {
             standing: Mutex::new(Standing::Waiting(None)),
             znode: OnceLock::new(),
             is_given_up: AtomicBool::new(false),
+            fence: OnceLock::new(),
+            is_incomplete: AtomicBool::new(false),
             changed: Notify::default(),
         }
     }
@@ -78,7 +84,27 @@ impl Ownership {
         );
         // The host publishes after each response, and most change nothing.
         if before != standing {
+            self.pass_on_loss();
             self.changed.notify_all();
+        }
+    }
+
+    /// Makes the loss of this znode end the claim that `fence` stands for.
+    pub(crate) fn bind_to(&self, fence: &Arc<Self>) {
+        assert!(self.fence.set(Arc::downgrade(fence)).is_ok(), "a znode belongs to one claim");
+        // The znode may have been lost while the holder waited for the others.
+        self.pass_on_loss();
+    }
+
+    fn pass_on_loss(&self) {
+        let is_lost = *self.standing.lock() == Standing::Lost;
+        // A release gives up the other znodes before the fence, and is no loss.
+        if !is_lost || self.is_given_up.load(Ordering::Acquire) {
+            return;
+        }
+        if let Some(fence) = self.fence.get().and_then(Weak::upgrade) {
+            fence.is_incomplete.store(true, Ordering::Release);
+            fence.changed.notify_all();
         }
     }
 
@@ -120,7 +146,8 @@ impl Ownership {
         // deadline.
         let lease = self.session.state(&self.client);
         let is_first = *self.standing.lock() == Standing::First;
-        if !is_first || self.is_given_up.load(Ordering::Acquire) {
+        let is_incomplete = self.is_incomplete.load(Ordering::Acquire);
+        if !is_first || is_incomplete || self.is_given_up.load(Ordering::Acquire) {
             return LeaseState::Lost;
         }
         lease

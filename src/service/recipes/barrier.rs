@@ -159,23 +159,34 @@ impl Participant {
         let session = Arc::clone(attempt.session.cell());
         let arrival = Arrival { znode: znode.clone(), session, round, watcher: None };
         let earlier = self.arrival.replace(arrival);
-        match attempt.claim(txn).await {
-            Ok((results, claim)) => {
+        match inner.client.run(attempt.write_and_adopt(txn)).await {
+            Ok((results, adoption)) => {
                 let arrival = self.arrival.as_mut().expect("it was just set");
                 if let Some(Outcome::Exists(Some(stat))) = results.first() {
                     arrival.round = Round::of(stat);
                 }
-                let Some(claim) = claim else { return Ok(self.complete()) };
+                let Some(Outcome::Created { stat: created, .. }) = results.last() else {
+                    // This was the last arrival, whose transaction ends with the next round.
+                    return Ok(self.complete());
+                };
+                let claim = match adoption {
+                    // The last arrival may already have deleted the znode. The watch must still
+                    // report that, because the others may stop as soon as they have passed.
+                    Err(Error::PlaceLost) => None,
+                    adoption => adoption?,
+                };
                 let watch = Watch {
                     kinds: vec![EventKind::DataChanged],
                     once: true,
-                    from: Some(claim.ownership().token()),
+                    from: Some(created.czxid),
                     ..Watch::of(Filter::Node(self.definition.path.clone()), 1)
                 };
                 // Without the watch, a read reveals the end of the round.
                 let watcher = inner.client.watch_with(watch).await.ok();
                 arrival.watcher = watcher.map(Watcher::without_view);
-                claim.ownership().states().lost().await;
+                if let Some(claim) = claim {
+                    claim.ownership().states().lost().await;
+                }
             }
             // The round has ended without this arrival, or the earlier znode still exists.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
@@ -187,11 +198,8 @@ impl Participant {
                 }
             }
             Err(error) => {
-                // The last two can also occur after the znode was created.
-                if !(error.outcome_unknown()
-                    || error == Error::PlaceLost
-                    || error.is_session_lost())
-                {
+                // The znode may have been created before the session was lost.
+                if !(error.outcome_unknown() || error.is_session_lost()) {
                     self.arrival = earlier;
                 }
                 return Err(error);

@@ -176,7 +176,34 @@ pub(super) struct Claim {
     holder: Option<Counted>,
 }
 
+/// The claim on the ephemeral znodes of a transaction, or `None` if it has created none.
+type Adoption = Result<Option<Claim>, Error>;
+
 impl Claim {
+    /// Takes over the ephemeral znodes that a transaction of `session` has created.
+    async fn adopt(session: &Session, results: &[Outcome]) -> Adoption {
+        let mut adopting = Vec::new();
+        for outcome in results {
+            match outcome {
+                Outcome::Created { path, stat } if stat.owner.is_some() => {
+                    let znode = OwnZnode { path: path.clone(), token: stat.czxid };
+                    adopting.push(session.contend(Start::Adopt(znode), identity));
+                }
+                _ => {}
+            }
+        }
+        let mut others = Vec::new();
+        for held in adopting {
+            others.push(held.await?);
+        }
+        let Some(fence) = others.pop() else { return Ok(None) };
+        // A job looks only at its fence. It would otherwise run on after losing another permit.
+        for other in &others {
+            other.ownership().bind_to(fence.ownership());
+        }
+        Ok(Some(Self { fence, others, holder: None }))
+    }
+
     pub(super) fn ownership(&self) -> &Arc<Ownership> {
         self.fence.ownership()
     }
@@ -264,26 +291,30 @@ impl Attempt {
     /// Submits a transaction of several operations. Returns their outcomes, and the claim on the
     /// ephemeral znodes that they created. If the result is dropped, those are deleted again.
     fn claim(&self, txn: Txn) -> Completion<(Vec<Outcome>, Option<Claim>)> {
+        let claiming = self.write_and_adopt(txn);
+        self.session.client().run(async move {
+            let (results, claim) = claiming.await?;
+            Ok((results, claim?))
+        })
+    }
+
+    /// Submits a transaction at once. Returns its outcomes if it succeeds, and separately the
+    /// result of taking over the ephemeral znodes that it created, which may be gone by then.
+    ///
+    /// Run the future on the host, so that it deletes those znodes even if the caller has left.
+    fn write_and_adopt(
+        &self,
+        txn: Txn,
+    ) -> impl Future<Output = Result<(Vec<Outcome>, Adoption), Error>> + Send + use<> {
         let session = self.session.clone();
         let written = self.inner().txn(Origin::Claim(Arc::clone(session.cell())), txn);
-        self.session.client().run(async move {
+        async move {
             let Outcome::Txn { results, .. } = written.await?.outcome else {
-                return Ok((Vec::new(), None));
+                return Ok((Vec::new(), Ok(None)));
             };
-            let adopt = |outcome: &Outcome| match outcome {
-                Outcome::Created { path, stat } if stat.owner.is_some() => {
-                    let znode = OwnZnode { path: path.clone(), token: stat.czxid };
-                    Some(session.contend(Start::Adopt(znode), identity))
-                }
-                _ => None,
-            };
-            let adopting: Vec<_> = results.iter().filter_map(adopt).collect();
-            let mut others = Vec::new();
-            for held in adopting {
-                others.push(held.await?);
-            }
-            Ok((results, others.pop().map(|fence| Claim { fence, others, holder: None })))
-        })
+            let adoption = Claim::adopt(&session, &results).await;
+            Ok((results, adoption))
+        }
     }
 }
 

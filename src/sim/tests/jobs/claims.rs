@@ -9,7 +9,9 @@ use super::{
 use crate::{
     client::{LockGuard, Session},
     config::Limits,
+    op::List,
     recipes::State,
+    request::Consistency,
     service::operating::{Eviction, evict},
     sim::clients::ClientKind,
 };
@@ -50,6 +52,45 @@ fn an_evicted_holder_that_gets_no_events_ends_in_time_and_keeps_its_other_claims
         });
         assert!(is_held(next_guard.take().unwrap().state()));
         assert_eq!((guard.state(), kept_terms.len()), (State::Lost, 1));
+    }
+}
+
+#[test]
+fn a_job_with_several_permits_ends_when_any_of_them_is_removed() {
+    for removed in 0..3 {
+        let mut fleet = Fleet::of(Cluster::builder());
+        let terms = Log::new();
+        let logged = terms.clone();
+        let call = fleet.spawn(fleet.service(0).permits("/pool", 3, 3).run(move |term| {
+            logged.push(term);
+            pending::<()>()
+        }));
+        fleet.until(|| terms.len() == 1);
+        let operator = fleet.client(1);
+        let parent = terms.last().fence().path.parent().unwrap();
+        let list = || operator.list(List::of(parent.clone()), Consistency::Linearizable);
+        let permit = fleet.wait(list()).unwrap().children[removed].path(&parent).unwrap();
+        fleet.wait(operator.delete(&permit, None)).unwrap();
+        fleet.run_for(PROMPT);
+        assert!(!terms.last().is_held());
+        assert!(matches!(call.take(), Err(Error::LockLost)));
+        assert_eq!(fleet.wait(list()).unwrap().children, []);
+    }
+}
+
+#[test]
+fn a_barrier_that_opens_before_an_arrival_is_checked_needs_no_quorum_to_pass() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let services = [fleet.service(0), fleet.service(0)];
+    for round in 0..2 {
+        let calls = services.each_ref().map(|service| fleet.spawn(service.barrier("/gate", 2)));
+        fleet.until(|| calls.iter().any(Task::is_finished));
+        // By now both services have a session, so their arrivals have shared an entry.
+        if round == 1 {
+            fleet.isolate(0);
+        }
+        fleet.expect(Duration::ZERO..=PROMPT, || calls.iter().all(Task::is_finished));
+        assert_eq!(calls.map(|call| call.take()), [Ok(round), Ok(round)]);
     }
 }
 

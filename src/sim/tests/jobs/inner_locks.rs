@@ -189,7 +189,8 @@ fn a_notice_reaches_nested_locks_and_interrupts_the_jobs_around_them() {
 
 #[test]
 fn a_blocking_job_moves_if_its_lock_hangs_is_taken_again_or_is_never_granted() {
-    let jobs: [fn(&Service) -> Result<(), Error>; 3] = [
+    type Job = fn(&Service) -> Result<(), Error>;
+    let jobs: [Job; 3] = [
         |service| {
             service.with_lock_blocking("/free", |term| wait::until("its end", || !term.is_held()))
         },
