@@ -98,6 +98,15 @@ impl Recovery {
         if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }
 
+    /// Handles the error of a check that is repeated anyway. Warns if the cause is permanent, but
+    /// does not end the call, whose running jobs are not affected.
+    pub(super) fn report(&self, error: &Error) {
+        let cause = Cause::of(error);
+        if cause == Cause::Permanent {
+            self.service.waits.warn(&self.service.client, &self.job.path, cause, error);
+        }
+    }
+
     /// Records that the job cannot run until the result is dropped. The service warns if that takes
     /// longer than [`PATIENCE`].
     pub(super) fn wait(&self) -> Wait {

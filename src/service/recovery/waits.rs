@@ -74,10 +74,10 @@ impl Waits {
         }
         warned_at.insert(key, now);
         drop(warned_at);
-        let remedy = if cause == Cause::Shortage {
-            "free some room, or raise the limit"
-        } else {
-            "check the cluster's quorum, its disks and the network"
+        let remedy = match cause {
+            Cause::Transient => "check the cluster's quorum, its disks and the network",
+            Cause::Shortage => "free some room, or raise the limit",
+            Cause::Permanent => "check its permissions",
         };
         warn!(client.shared().logger(), "a job cannot run on this instance, which keeps trying: \
             {remedy}"; "path" => %path, "why" => %why);

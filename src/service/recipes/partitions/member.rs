@@ -2,18 +2,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry, btree_set::Difference},
+    convert::Infallible,
     future::pending,
     panic::resume_unwind,
     pin::pin,
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures_lite::future::or;
 use futures_util::{
     StreamExt, TryFutureExt,
-    future::{BoxFuture, try_join},
+    future::{BoxFuture, try_join3},
     stream::FuturesUnordered,
 };
 
@@ -29,6 +31,7 @@ use crate::{
     client::{Error, state::followed::Scope},
     op::OpError,
     path::Path,
+    request::Consistency,
     service::{
         Followed, Service, Term,
         failure::Supervisor,
@@ -172,14 +175,31 @@ impl GroupMember {
             Followed::<Znodes>::start(service.client(), paths.members.clone(), scope, Arc::clone);
         let count = Followed::value(service.client(), paths.owners.clone());
         let recovery = &Recovery::new(service, Role::Membership, &paths.root);
-        let probation = try_join(
+        let upkeep = try_join3(
             end_probations(service, recovery, term, members.clone()),
             self.presence.maintain(service, term),
+            self.check_access(recovery),
         );
         let planner = Planner { service, recovery, paths, options, term, plan, count, members };
-        let duties = or(planner.run(), probation.map_ok(drop));
+        let duties = or(planner.run(), upkeep.map_ok(drop));
         let must_leave = or(service.inner.fitness.lost(), term.states().lost());
         unless(must_leave, duties).await.unwrap_or(Ok(()))
+    }
+
+    /// Warns while this instance may not read the plan or the members. Their changes are then
+    /// hidden from its followers, so it would miss its partitions without any error.
+    async fn check_access(&self, recovery: &Recovery) -> Result<Infallible, Error> {
+        let client = self.service.client();
+        loop {
+            self.service.sleep(ACCESS_CHECK_INTERVAL).await?;
+            for path in [&self.paths.plan, &self.paths.members] {
+                match client.exists(path, Consistency::Local).await {
+                    Err(error) if !client.is_stopped() => recovery.report(&error),
+                    // The followers report a deletion, and the next sleep a stopped member.
+                    Ok(_) | Err(_) => {}
+                }
+            }
+        }
     }
 
     /// Logs the difference between the current tasks and a new `share`.
@@ -281,5 +301,6 @@ impl Drop for LeaveOnDrop<'_> {
     }
 }
 
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The most partitions that a log record lists.
 const LOGGED_MAX: usize = 32;

@@ -163,6 +163,35 @@ fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
 }
 
 #[test]
+fn a_member_that_may_no_longer_read_its_plan_warns_and_resumes_with_the_permission() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    let terms = Log::new();
+    let join = |fleet: &mut Fleet, index| {
+        let terms = terms.clone();
+        fleet.spawn(fleet.service(index).partitions("/group", 1, move |_, term| {
+            terms.push(term);
+            pending::<()>()
+        }))
+    };
+    let set_rights = |fleet: &mut Fleet, rights| {
+        let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+        fleet.wait(fleet.client(2).set_acl(&"/group/plan".parse().unwrap(), acl, None)).unwrap();
+    };
+    let owner = join(&mut fleet, 0);
+    fleet.until(|| terms.len() == 1);
+    let _successor = join(&mut fleet, 1);
+    fleet.run_for(SECOND);
+    set_rights(&mut fleet, Rights::ADMIN);
+    fleet.run_for(10 * SECOND);
+    assert_eq!(count_lines(&log, &["path=/group", "permission denied"]), 2, "{}", log.text());
+    assert!(terms.last().is_held());
+    set_rights(&mut fleet, Rights::ALL);
+    drop(owner);
+    fleet.expect(Duration::ZERO..=SECOND, || terms.len() == 2);
+}
+
+#[test]
 fn a_call_warns_once_a_minute_while_it_waits_for_the_cluster_and_never_for_a_holder() {
     let mut fleet = Fleet::of(Cluster::builder());
     let log = capture_log(&fleet);

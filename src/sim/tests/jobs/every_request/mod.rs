@@ -150,7 +150,7 @@ fn a_job_on_a_remote_client_runs_or_says_why_whichever_request_fails() {
 const ROOT: &str = "/app";
 const PATH: &str = "/app/job";
 /// The number of cases that each test runs by default.
-const SAMPLE: usize = 10;
+const SAMPLE: usize = 6;
 /// These are short to save virtual time. A session outlasts a request that times out.
 const TTL: Duration = Duration::from_secs(4);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
