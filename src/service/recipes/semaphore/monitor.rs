@@ -292,7 +292,8 @@ impl Task {
             Some(ReadOutcome::Node { data, .. }) => data,
             _ => Bytes::new(),
         };
-        // A persistent znode would take a permit for ever.
+        // A persistent znode would take a permit for ever. If this listing alone has failed, the
+        // next load looks again.
         if let Some(child) = persistent.await.ok().and_then(|mut page| page.children.pop()) {
             return Err(foreign(&permits.join(&child.name)?, &definition.data()));
         }
