@@ -2,7 +2,11 @@
 //!
 //! They keep the queues in the network short, because nothing can pass what is in them.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    time::Duration,
+};
 
 use super::{Link, requests::Operation};
 use crate::{
@@ -19,6 +23,9 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
     waiting: FairQueue<ClientMessage>,
+    /// The watches that start when the member gets them. They go before all that are `waiting`,
+    /// because they would miss the changes of a later write that passed them.
+    new_watches: VecDeque<ClientMessage>,
     /// By number. A request stays until its response arrives, even if it has timed out.
     in_flight: BTreeMap<u64, Sent>,
     /// The number of requests in flight of each flow.
@@ -146,8 +153,15 @@ impl Link {
                 None if is_barrier(&message.what) => return Some(message),
                 // It has timed out, or was withheld or cancelled.
                 None => {}
+                Some(_) if starts_on_arrival(&message.what) => {
+                    self.window.new_watches.push_back(message);
+                    if let Some(watch) = self.next_new_watch() {
+                        return Some(watch);
+                    }
+                }
                 Some((flow, bytes))
                     if self.window.waiting.is_empty()
+                        && self.window.new_watches.is_empty()
                         && self.window.admission(flow, bytes) == Admission::Take =>
                 {
                     return Some(message);
@@ -155,7 +169,13 @@ impl Link {
                 Some((flow, bytes)) => self.window.waiting.push(flow, bytes, message),
             }
         }
-        if self.window.waiting.is_empty() || !self.has_accepted_member() {
+        if !self.has_accepted_member() {
+            return None;
+        }
+        if let Some(watch) = self.next_new_watch() {
+            return Some(watch);
+        }
+        if self.window.waiting.is_empty() || !self.window.new_watches.is_empty() {
             return None;
         }
         let mut waiting = mem::take(&mut self.window.waiting);
@@ -168,6 +188,19 @@ impl Link {
         });
         self.window.waiting = waiting;
         next
+    }
+
+    /// Returns the first of the new watches, if the member can take another request. Their
+    /// responses are small, so the bytes in flight need not hold them up.
+    fn next_new_watch(&mut self) -> Option<ClientMessage> {
+        while self.window.in_flight.len() < COUNT_MAX {
+            let message = self.window.new_watches.pop_front()?;
+            // It may have been cancelled while it waited.
+            if self.watches.contains_key(&message.number) {
+                return Some(message);
+            }
+        }
+        None
     }
 
     /// Records that a message has been put into a frame.
@@ -253,6 +286,11 @@ fn is_list(what: &ClientPayload) -> bool {
         ClientPayload::Read(Read { op: ReadOp::List(_), .. })
             | ClientPayload::Watch { content: true, .. }
     )
+}
+
+/// Returns whether this is a watch that has neither a starting zxid nor a snapshot.
+fn starts_on_arrival(what: &ClientPayload) -> bool {
+    matches!(what, ClientPayload::Watch { watch, content: false, .. } if watch.from.is_none())
 }
 
 /// Returns whether this may be a ping or a probe, which are not pending.

@@ -127,7 +127,8 @@ fn no_message_about_a_watch_overtakes_its_request() {
     let mut link = link();
     fail_over(&mut link);
     let writes = [write(&mut link, 200_000), write(&mut link, 200_000)];
-    let [kept, cancelled] = [(); 2].map(|()| link.watch(Watch::of(Filter::Node(path("/a")), 2)));
+    let watch = Watch { from: Some(Zxid::ZERO), ..Watch::of(Filter::Node(path("/a")), 2) };
+    let [kept, cancelled] = [(); 2].map(|()| link.watch(watch.clone()));
     let kept = kept.unwrap();
     link.credit(kept, 8);
     link.progress(kept);
@@ -147,6 +148,38 @@ fn no_message_about_a_watch_overtakes_its_request() {
         ),
         "{sent:?}"
     );
+}
+
+#[test]
+fn no_write_overtakes_a_watch_that_starts_when_it_arrives() {
+    for count in [1, 2_000] {
+        let mut link = link();
+        let session = open_session(&mut link, TTL, Duration::ZERO);
+        for _ in 0..2 {
+            write(&mut link, 200_000);
+        }
+        let watch = Watch::of(Filter::Node(path("/a")), 1);
+        let mut watches = Vec::from_iter((0..=count).map(|_| link.watch(watch.clone()).unwrap().0));
+        let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+        let later = link.submit(Request::SessionTxn { seq, txn: put(10) }).unwrap().0;
+        let cancelled = watches.pop().unwrap();
+        link.unwatch(WatchId(cancelled));
+        let mut sent = Vec::new();
+        for _ in 0..4 {
+            for message in all_sent(&mut link) {
+                if matches!(message.what, ClientPayload::Watch { .. }) {
+                    let lineage = Lineage::from_bytes([1; 16]);
+                    let armed = ServerPayload::Armed { zxid: Zxid::ZERO, lineage };
+                    tell(&mut link, message.number, armed);
+                    sent.push(message.number);
+                } else if message.number == later {
+                    sent.push(later);
+                }
+            }
+        }
+        watches.push(later);
+        assert_eq!(sent, watches);
+    }
 }
 
 /// Tracks a claim, fails over to a member of `version`, and confirms the attachment and a
