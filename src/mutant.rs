@@ -166,6 +166,8 @@ mutants! {
     FlowsInOneLine, "flows-in-one-line", "flow-control", "requests wait in the order of arrival";
     LinkSendsAll, "link-sends-all", "flow-control", "a remote client has no window for requests";
     LeavesSlowMember, "leaves-slow-member", "flow-control", "writes go at the pace of a quorum";
+    AwaitsSlowMember, "awaits-slow-member", "flow-control", "a backlog waits for a member for ever";
+    QueuesIgnoreTtl, "queues-ignore-ttl", "flow-control", "windows are as long with a short TTL";
     // ZooKeeper clients.
     ReplacedConnectionWrites, "replaced-connection-writes", "zookeeper", "a stale resume is served";
     // Recipes.

@@ -3,6 +3,7 @@
 mod budget;
 mod link;
 mod queue;
+mod queue_time;
 mod throughput;
 
 #[cfg(feature = "tcp")]
@@ -11,6 +12,7 @@ pub(crate) use self::{
     budget::{Budget, Stage},
     link::LinkSpeed,
     queue::{Admission, FairQueue},
+    queue_time::QueueTime,
     throughput::{Throughput, WINDOW_BYTES_MIN},
 };
 use crate::id::SessionId;

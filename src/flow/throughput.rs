@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::LinkSpeed;
+use super::{LinkSpeed, QueueTime};
 
 /// The bytes that a hop has recently carried.
 ///
@@ -24,10 +24,13 @@ impl Throughput {
         WINDOW_BYTES_MIN + self.bytes
     }
 
-    /// Returns the time that counts as recent. Two round trips must fit, or the window would not
-    /// double on a long link.
-    pub(crate) fn horizon(&self) -> Duration {
-        self.latency.unwrap_or_default().saturating_mul(2).clamp(HORIZON_MIN, HORIZON_MAX)
+    /// Returns the time that counts as recent. It exceeds a round trip by at most `queue`.
+    pub(crate) fn horizon(&self, queue: QueueTime) -> Duration {
+        let latency = self.latency.unwrap_or_default();
+        // On a long link, the window doubles only if two round trips fit. With a short TTL it grows
+        // more slowly, because the second round trip ends up as a queue.
+        let round_trips = latency.saturating_add(queue.limit(latency));
+        round_trips.clamp(queue.limit(HORIZON_USUAL), HORIZON_MAX)
     }
 
     /// Records that `bytes` have arrived.
@@ -49,9 +52,9 @@ impl Throughput {
         self.latency = Some(self.latency.map_or(time, |latency| latency.clamp(least, time)));
     }
 
-    /// Forgets the bytes that are no longer recent.
-    pub(crate) fn expire(&mut self, now: Duration) {
-        let horizon = self.horizon();
+    /// Forgets the bytes that are no longer recent, so that the window queues for at most `queue`.
+    pub(crate) fn expire(&mut self, now: Duration, queue: QueueTime) {
+        let horizon = self.horizon(queue);
         let is_old = |(since, _): &&(Duration, u64)| now.saturating_sub(*since) > horizon;
         while let Some(&(_, bytes)) = self.recent.front().filter(is_old) {
             self.bytes -= bytes;
@@ -74,7 +77,7 @@ impl Throughput {
 /// The window of an idle hop. It takes 0.1 s on an [isolating](super::LinkSpeed::ISOLATING) link.
 pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
 /// A write can meet two full windows, and must still take less than a second longer.
-const HORIZON_MIN: Duration = Duration::from_millis(300);
+const HORIZON_USUAL: Duration = Duration::from_millis(300);
 /// Twice the time of a follower's write with the longest supported round trip and commit.
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
 /// The time within which arrivals share a record.
@@ -91,9 +94,9 @@ mod tests {
         let mut throughput = Throughput::default();
         throughput.record(100 * MS, 1_000);
         throughput.record(200 * MS, 500);
-        throughput.expire(400 * MS);
+        throughput.expire(400 * MS, QueueTime::default());
         assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 1_500);
-        throughput.expire(401 * MS);
+        throughput.expire(401 * MS, QueueTime::default());
         assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 500);
         throughput.halve();
         assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 250);
@@ -104,10 +107,25 @@ mod tests {
         let mut throughput = Throughput::default();
         throughput.observe(2 * MS, 100);
         throughput.observe(800 * MS, 500_000);
-        assert_eq!(throughput.horizon(), HORIZON_MIN);
+        assert_eq!(throughput.horizon(QueueTime::default()), HORIZON_USUAL);
         throughput.observe(800 * MS, 125_000);
-        assert_eq!(throughput.horizon(), 1_200 * MS);
+        assert_eq!(throughput.horizon(QueueTime::default()), 1_200 * MS);
         throughput.observe(2 * MS, 100);
-        assert_eq!(throughput.horizon(), HORIZON_MIN);
+        assert_eq!(throughput.horizon(QueueTime::default()), HORIZON_USUAL);
+    }
+
+    #[test]
+    fn a_short_ttl_shortens_the_horizon_and_the_default_ttl_does_not() {
+        let horizon = |latency_ms: u32, ttl_ms: u32| {
+            let mut throughput = Throughput::default();
+            throughput.observe(latency_ms * MS, 0);
+            throughput.horizon(QueueTime::for_ttl(ttl_ms * MS))
+        };
+        assert_eq!(horizon(2, 800), 100 * MS);
+        assert_eq!(horizon(250, 800), 350 * MS, "the link must stay busy for a round trip");
+        for latency_ms in [0, 100, 200, 1_200, 5_000] {
+            let usual = (2 * latency_ms * MS).clamp(HORIZON_USUAL, HORIZON_MAX);
+            assert_eq!(horizon(latency_ms, 10_000), usual);
+        }
     }
 }

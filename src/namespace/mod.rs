@@ -83,6 +83,7 @@ pub(crate) use self::{
 use crate::{
     command::{Command, KeepAlive},
     config::Parameters,
+    flow::QueueTime,
     id::{LeaseId, Lineage, Origin, SecretHash, SessionId, Zxid},
     mutant::Mutant,
     op::{Acl, Detail, Identities, LimitName, OpError, Outcome, Reply, Txn},
@@ -371,6 +372,12 @@ impl Namespace {
     /// Returns the time for which the leader collects keep-alives and expiries.
     pub(crate) fn renewal_us(&self) -> u64 {
         self.state.parameters.renewal_us_for(self.state.sessions.shortest_ttl_us())
+    }
+
+    /// Returns the time for which data may queue ahead of the keep-alives and the renewals.
+    pub(crate) fn queue_time(&self) -> QueueTime {
+        let shortest_us = self.state.sessions.shortest_ttl_us().unwrap_or(u64::MAX);
+        QueueTime::for_ttl(std::time::Duration::from_micros(shortest_us))
     }
 
     /// Returns the TTL of a session.

@@ -37,6 +37,7 @@ impl Node {
             tick_interval: self.config.tick_interval,
         };
         let resend = (!self.is_leader()).then_some(resend);
+        self.pending.set_queue_time(self.namespace.queue_time());
         self.pending.tick(&self.clock, resend, give_up, zxid, &mut self.drain.outputs);
         for waiting in self.reads.tick(self.clock.tick, give_up) {
             self.drain.outputs.push(Output::Read {

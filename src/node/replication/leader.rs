@@ -17,7 +17,11 @@ use crate::{
     mutant::Mutant,
     node::{
         Node,
-        replication::{delays::Delays, pace::Pace, reaper::Reaper},
+        replication::{
+            delays::Delays,
+            pace::{self, Pace},
+            reaper::Reaper,
+        },
     },
     release::Release,
     time::{Now, as_micros},
@@ -285,7 +289,7 @@ impl Node {
         }
         let others = self.membership.members.keys().filter(|id| **id != self.config.id);
         let followers = others.filter_map(|&id| Some((id, streamed(&self.consensus, id)?)));
-        leadership.pace.update(followers, self.clock.now.mono);
+        leadership.pace.update(followers, self.clock.now.mono, self.namespace.queue_time());
         // While the disk or the followers lag, commands accumulate into fewer, larger entries.
         let next_bytes = leadership.next_bytes();
         if self.disk.has_room()
@@ -362,16 +366,27 @@ impl Node {
                 }
                 return;
             }
-            leadership.pace.proposed(self.consensus.last_index(), entry.len() as u64, now.mono);
+            let index = self.consensus.last_index();
+            leadership.pace.proposed(index, entry.len() as u64, now.mono, &self.config);
         }
     }
 
-    /// Forgets the followers that no longer get a stream of entries, and reports, once, that a
-    /// follower limits the writes.
+    /// Decides for which followers the commands of clients go on waiting, and reports those that
+    /// are too slow.
     pub(in crate::node) fn tick_pace(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
         leadership.pace.retain(|id| streamed(&self.consensus, id).is_some());
-        let slowest = leadership.pace.waits_for(self.clock.now.mono);
+        let now = self.clock.now.mono;
+        if pace::is_backlog(leadership.buffer[leadership.urgent..].iter().map(Bytes::len)) {
+            leadership.pace.tick_backlog(&self.membership.voters(), now, &self.config);
+        }
+        let is_member = |id| self.membership.members.contains_key(&id);
+        for member in leadership.pace.tick_holdups(is_member, now) {
+            slog::warn!(self.config.logger, "a member falls behind because it receives writes \
+                more slowly than a quorum does, and its sessions may expire: check its link and \
+                its disk"; "member" => %member);
+        }
+        let slowest = leadership.pace.waits_for(now);
         let Some(slowest) = slowest.filter(|_| !leadership.buffer.is_empty()) else { return };
         leadership.paced_ticks += 1;
         if leadership.paced_ticks == u64::from(self.config.limits.request_ticks_max) {
@@ -412,6 +427,7 @@ pub(in crate::node) fn fitting(parts: &[Bytes], bytes_max: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{flow::QueueTime, id::ClusterId};
 
     #[test]
     fn what_is_larger_than_the_bound_is_taken_when_nothing_else_waits() {
@@ -432,8 +448,10 @@ mod tests {
         let now = Now { mono: Duration::ZERO, wall_ms: 0 };
         let slow = NodeId::new(2).unwrap();
         let mut leadership = Leadership::default();
-        leadership.pace.proposed(1, 1 << 20, now.mono);
-        leadership.pace.update([(slow, 0)].into_iter(), now.mono);
+        let id = NodeId::new(1).unwrap();
+        let config = Config::founding(ClusterId::named("test"), id, [id, slow]).build().unwrap();
+        leadership.pace.proposed(1, 1 << 20, now.mono, &config);
+        leadership.pace.update([(slow, 0)].into_iter(), now.mono, QueueTime::default());
         leadership.push(Bytes::from_static(b"a write"));
         assert_eq!(leadership.take_entry(1 << 20, now, false), None);
         let session = SessionId::new(1).unwrap();

@@ -2,15 +2,18 @@
 //! slowest member").
 //!
 //! A member learns of its renewals from the log, so one that falls behind loses its leases. The
-//! leader therefore keeps a window of entries for each follower that serves clients.
+//! leader therefore keeps a window of entries for each follower that serves clients. That
+//! carries the follower through a burst. Under a lasting load that only a quorum can take, the
+//! writes would time out instead, so a follower may hold up a backlog only for a limited time.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
 use crate::{
-    flow::{LinkSpeed, Throughput},
+    config::Config,
+    flow::{LinkSpeed, QueueTime, Throughput, WINDOW_BYTES_MIN},
     id::NodeId,
     mutant::Mutant,
 };
@@ -22,6 +25,9 @@ pub(super) struct Pace {
     /// The size of all entries of this term.
     bytes: u64,
     followers: BTreeMap<NodeId, Follower>,
+    /// The followers that have recently held up a backlog. These records outlast those in
+    /// `followers`, or a link that keeps losing entries would start over each time.
+    holdups: BTreeMap<NodeId, Holdup>,
     /// The time from which an entry is proposed even if a window is full.
     due_at: Duration,
 }
@@ -46,17 +52,35 @@ struct Follower {
     forwarded_at: Duration,
     /// Whether its connection has closed, and it has acknowledged nothing since.
     is_disconnected: bool,
-    /// Whether its window counts.
+    /// Whether it lacks only entries that may still be on their way.
+    is_close: bool,
+    /// Whether its window counts, unless its [`Holdup`] is over.
     is_awaited: bool,
+}
+
+/// The time for which a follower has held up writes that a quorum would have taken.
+#[derive(Debug, Default)]
+struct Holdup {
+    ticks: u32,
+    /// Whether `ticks` has reached its limit, so that nothing waits for the follower.
+    is_over: bool,
+    /// The last time at which the follower has held up a backlog, or was not close.
+    behind_at: Duration,
+    /// Whether the leader has logged that the follower falls behind.
+    is_reported: bool,
 }
 
 impl Pace {
     /// Records an entry of `bytes` that was just proposed.
-    pub(super) fn proposed(&mut self, index: u64, bytes: u64, now: Duration) {
+    pub(super) fn proposed(&mut self, index: u64, bytes: u64, now: Duration, config: &Config) {
         let start = self.bytes;
         self.bytes += bytes;
         self.entries.push_back(Proposed { index, start, end: self.bytes, at: now });
-        self.due_at = self.due_at.max(now.saturating_add(2 * LinkSpeed::ISOLATING.time(bytes)));
+        // Without a backlog, a write waits for at most two large entries: the last one, and one
+        // that is ahead of it in the buffer. Together they must stay within the limit too.
+        let wait_max = config.tick_interval.saturating_mul(holdup_ticks_max(config)) / 2;
+        let wait = wait_max.min(2 * LinkSpeed::ISOLATING.time(bytes));
+        self.due_at = self.due_at.max(now.saturating_add(wait));
     }
 
     /// Records that `follower` has clients.
@@ -70,12 +94,18 @@ impl Pace {
     }
 
     /// Takes the last acknowledged index of each follower to which entries are streamed.
-    pub(super) fn update(&mut self, streamed: impl Iterator<Item = (NodeId, u64)>, now: Duration) {
+    pub(super) fn update(
+        &mut self,
+        streamed: impl Iterator<Item = (NodeId, u64)>,
+        now: Duration,
+        queue_time: QueueTime,
+    ) {
         let mut least = u64::MAX;
         for (id, matched) in streamed {
             // It may have had clients under the previous leader.
             let new = || Follower { forwarded_at: now, ..Follower::default() };
-            self.followers.entry(id).or_insert_with(new).update(matched, &self.entries, now);
+            let follower = self.followers.entry(id).or_insert_with(new);
+            follower.update(matched, &self.entries, now, queue_time);
             least = least.min(matched);
         }
         let is_needless = |entry: &Proposed| {
@@ -91,21 +121,80 @@ impl Pace {
         self.followers.retain(|id, _| is_streamed(*id));
     }
 
+    /// Counts a tick at which a [backlog](is_backlog) waits against the followers that cause it.
+    /// `voters` includes the leader.
+    pub(super) fn tick_backlog(
+        &mut self,
+        voters: &BTreeSet<NodeId>,
+        now: Duration,
+        config: &Config,
+    ) {
+        let has_room = |id: &&NodeId| {
+            **id == config.id
+                || self.followers.get(id).is_some_and(|follower| follower.has_room(self.bytes))
+        };
+        if voters.iter().filter(has_room).count() <= voters.len() / 2 {
+            // The writes would wait for a quorum anyway. In the leader's buffer, renewals pass them.
+            return;
+        }
+        let slow: Vec<NodeId> = self.full_windows().collect();
+        for id in slow {
+            let holdup = self.holdups.entry(id).or_default();
+            holdup.ticks = holdup.ticks.saturating_add(1);
+            holdup.behind_at = now;
+            holdup.is_over =
+                holdup.ticks >= holdup_ticks_max(config) && !Mutant::AwaitsSlowMember.active();
+        }
+    }
+
+    /// Forgets the holdups of the followers that have kept up for a while, or are no longer
+    /// members. Returns the followers that have begun to fall behind because theirs is over.
+    pub(super) fn tick_holdups(
+        &mut self,
+        is_member: impl Fn(NodeId) -> bool,
+        now: Duration,
+    ) -> Vec<NodeId> {
+        let mut left_behind = Vec::new();
+        self.holdups.retain(|&id, holdup| {
+            if !self.followers.get(&id).is_some_and(|follower| follower.is_close) {
+                holdup.behind_at = now;
+                if holdup.is_over && !holdup.is_reported {
+                    holdup.is_reported = true;
+                    left_behind.push(id);
+                }
+            }
+            is_member(id) && now.saturating_sub(holdup.behind_at) < KEPT_UP_MIN
+        });
+        left_behind
+    }
+
     /// Returns the follower for which the commands of clients have to wait, if there is one.
     pub(super) fn waits_for(&self, now: Duration) -> Option<NodeId> {
         if now >= self.due_at || Mutant::LeavesSlowMember.active() {
             return None;
         }
-        let is_full = |follower: &Follower| {
+        self.full_windows().next()
+    }
+
+    /// Returns the followers whose window counts, and is full.
+    fn full_windows(&self) -> impl Iterator<Item = NodeId> {
+        let is_full = |(id, follower): &(&NodeId, &Follower)| {
             follower.is_awaited
-                && self.bytes - follower.acknowledged >= follower.throughput.window()
+                && !follower.has_room(self.bytes)
+                && !self.holdups.get(id).is_some_and(|holdup| holdup.is_over)
         };
-        self.followers.iter().find(|(_, follower)| is_full(follower)).map(|(id, _)| *id)
+        self.followers.iter().filter(is_full).map(|(id, _)| *id)
     }
 }
 
 impl Follower {
-    fn update(&mut self, matched: u64, entries: &VecDeque<Proposed>, now: Duration) {
+    fn update(
+        &mut self,
+        matched: u64,
+        entries: &VecDeque<Proposed>,
+        now: Duration,
+        queue_time: QueueTime,
+    ) {
         let held = entries.partition_point(|entry| entry.index <= matched);
         let newest = held.checked_sub(1).map(|at| entries[at]);
         if let Some(newest) = newest.filter(|_| matched > self.matched) {
@@ -118,24 +207,54 @@ impl Follower {
             self.is_disconnected = false;
         }
         self.matched = matched;
-        self.throughput.expire(now);
+        self.throughput.expire(now, queue_time);
         let has_clients =
             now.saturating_sub(self.forwarded_at) < CLIENTS_KEPT && !self.is_disconnected;
         let Some(next) = entries.get(held) else {
+            self.is_close = true;
             self.is_awaited = has_clients;
             return;
         };
         self.acknowledged = next.start;
         // A member that has stopped must not hold up the others, and one that catches up counts
-        // only once it is close.
-        let patience = self.throughput.horizon() + LinkSpeed::ISOLATING.time(next.end - next.start);
+        // only once it is close. The short TTL of another session must not make that stricter.
+        let patience = self.throughput.horizon(QueueTime::default())
+            + LinkSpeed::ISOLATING.time(next.end - next.start);
         let is_moving = now.saturating_sub(self.acknowledged_at.max(next.at)) <= patience;
-        let is_close = self.is_awaited || now.saturating_sub(next.at) <= 2 * patience;
         let is_recorded = held > 0 || next.index <= matched + 1 + UNRECORDED_MAX;
-        self.is_awaited = has_clients && is_moving && is_close && is_recorded;
+        self.is_close = is_recorded && now.saturating_sub(next.at) <= 2 * patience;
+        self.is_awaited =
+            has_clients && is_moving && is_recorded && (self.is_awaited || self.is_close);
+    }
+
+    /// Returns whether its window takes more, after entries of `proposed` bytes in this term.
+    fn has_room(&self, proposed: u64) -> bool {
+        proposed - self.acknowledged < self.throughput.window()
     }
 }
 
+/// Returns whether the batches of these sizes, which wait in the leader's buffer, are a backlog.
+///
+/// The leader cannot tell the age of a write, because most of a backlog waits at its member or its
+/// client. But the window of such a sender is full, and so keeps more than one batch in the buffer.
+/// A writer that awaits each write has only one there, beside the small writes of others.
+pub(super) fn is_backlog(sizes: impl Iterator<Item = usize> + Clone) -> bool {
+    let largest = sizes.clone().max().unwrap_or(0);
+    (sizes.sum::<usize>() - largest) as u64 >= BACKLOG_BYTES_MIN
+}
+
+/// Returns the ticks for which a follower may hold up a backlog.
+fn holdup_ticks_max(config: &Config) -> u32 {
+    config.limits.request_ticks_max / HOLDUPS_PER_TIMEOUT
+}
+
+/// A write that was held up must have most of its timeout left, to get through the backlog.
+const HOLDUPS_PER_TIMEOUT: u32 = 5;
+/// The time for which a follower must be close, and hold up no backlog, until its holdup is
+/// forgotten.
+const KEPT_UP_MIN: Duration = Duration::from_secs(5);
+/// Less than a full window of any sender, even of a link that is full of tiny requests.
+const BACKLOG_BYTES_MIN: u64 = WINDOW_BYTES_MIN / 4;
 /// The lag from which a follower is no longer awaited.
 const AWAITED_LAG_MAX: Duration = Duration::from_secs(5);
 /// The time for which a follower counts as having clients. A session with the default TTL sends
@@ -145,44 +264,4 @@ const CLIENTS_KEPT: Duration = Duration::from_secs(30);
 const UNRECORDED_MAX: u64 = 2;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::flow::WINDOW_BYTES_MIN;
-
-    const MS: Duration = Duration::from_millis(1);
-    const ID: NodeId = NodeId::new(2).unwrap();
-
-    /// Returns a pace whose follower has entry 10, and lacks a full window after it.
-    fn full(now: Duration) -> Pace {
-        let mut pace = Pace::default();
-        pace.update([(ID, 10)].into_iter(), Duration::ZERO);
-        pace.proposed(11, WINDOW_BYTES_MIN / 2, now);
-        pace.update([(ID, 10)].into_iter(), now);
-        assert_eq!(pace.waits_for(now), None);
-        pace.proposed(12, WINDOW_BYTES_MIN / 2, now);
-        pace.update([(ID, 10)].into_iter(), now);
-        pace
-    }
-
-    #[test]
-    fn a_full_window_delays_commands_until_it_opens_or_the_least_pace_is_due() {
-        let mut pace = full(MS);
-        assert_eq!(pace.waits_for(100 * MS), Some(ID));
-        assert_eq!(pace.waits_for(110 * MS), None);
-        pace.update([(ID, 11)].into_iter(), 50 * MS);
-        assert_eq!(pace.waits_for(50 * MS), None);
-    }
-
-    #[test]
-    fn a_follower_that_has_stopped_or_has_no_clients_is_not_awaited() {
-        let mut pace = full(MS);
-        pace.proposed(13, 1 << 20, 1_000 * MS);
-        pace.update([(ID, 10)].into_iter(), 1_000 * MS);
-        assert_eq!(pace.waits_for(1_000 * MS), None);
-        let mut pace = full(MS);
-        pace.disconnected(ID);
-        pace.update([(ID, 10)].into_iter(), MS);
-        assert_eq!(pace.waits_for(MS), None);
-        assert_eq!(full(CLIENTS_KEPT).waits_for(CLIENTS_KEPT), None);
-    }
-}
+mod tests;

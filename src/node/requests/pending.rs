@@ -24,7 +24,7 @@ use self::{
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::{Config, Limits},
-    flow::{FairQueue, Flow},
+    flow::{FairQueue, Flow, QueueTime},
     id::{LeaseId, SessionId, Zxid},
     mutant::Mutant,
     node::{
@@ -258,6 +258,11 @@ impl PendingCommands {
             self.keep_alives.leases_of(session).map(move |lease| (session, lease))
         };
         self.sessions.keys().flat_map(of).collect()
+    }
+
+    /// Sets the time for which the commands in flight may delay a renewal.
+    pub(crate) fn set_queue_time(&mut self, queue_time: QueueTime) {
+        self.window.set_queue_time(queue_time);
     }
 
     /// Schedules retries for commands unanswered after `resend`, with backoff, and fails

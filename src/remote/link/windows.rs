@@ -10,7 +10,7 @@ use std::{
 
 use super::{Link, requests::Operation};
 use crate::{
-    flow::{Admission, FairQueue, Flow, Source, Throughput},
+    flow::{Admission, FairQueue, Flow, QueueTime, Source, Throughput},
     id::SessionId,
     mutant::Mutant,
     namespace::outcome_bytes,
@@ -140,7 +140,7 @@ impl SendWindow {
 impl Link {
     /// Returns the next message to send. Only the requests of the application wait for the window.
     pub(super) fn next_message(&mut self) -> Option<ClientMessage> {
-        self.window.answered.expire(self.now);
+        self.window.answered.expire(self.now, QueueTime::for_ttl(self.ttl_min));
         if self.window.lists == 0 && self.window.waiting.is_empty() {
             // The next lists may be of other znodes.
             self.window.list_bytes = None;
@@ -238,7 +238,7 @@ impl Link {
         let incoming = &mut self.incoming;
         incoming.received += bytes as u64;
         let Some(end) = &mut incoming.end else { return };
-        incoming.throughput.expire(self.now);
+        incoming.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
         incoming.throughput.record(self.now, bytes as u64);
         let window = incoming.throughput.window();
         if end.saturating_sub(incoming.received) < window / 4 * 3 {

@@ -7,7 +7,7 @@
 
 use std::{mem, time::Duration};
 
-use crate::flow::{LinkSpeed, Throughput, WINDOW_BYTES_MIN};
+use crate::flow::{LinkSpeed, QueueTime, Throughput, WINDOW_BYTES_MIN};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 
@@ -26,6 +26,7 @@ pub(super) struct Window {
     /// Whether work was released since the outbox has last asked.
     has_less_work: bool,
     answered: Throughput,
+    queue_time: QueueTime,
     /// The last time at which a command was sent or seen.
     active_at: Duration,
     now: Duration,
@@ -58,7 +59,11 @@ pub(super) struct Position {
 impl Window {
     pub(super) fn tick(&mut self, now: Duration) {
         self.now = now;
-        self.answered.expire(now);
+        self.answered.expire(now, self.queue_time);
+    }
+
+    pub(super) fn set_queue_time(&mut self, queue_time: QueueTime) {
+        self.queue_time = queue_time;
     }
 
     /// Returns whether a command of `bytes` may be sent. An open window takes any size.
@@ -75,7 +80,8 @@ impl Window {
             return true;
         }
         let in_flight = self.sent_work - self.released_work;
-        reading < WORK_MAX && (in_flight + reading < WORK_MAX || self.silence() >= SILENCE + work)
+        let work_max = self.queue_time.shared_by(WORK_WINDOWS).limit(WORK_MAX);
+        reading < work_max && (in_flight + reading < work_max || self.silence() >= SILENCE + work)
     }
 
     /// Returns whether [`admits_work`](Self::admits_work) may have changed since the last call,
@@ -157,6 +163,8 @@ pub(super) fn excess_time(bytes: usize) -> Duration {
 /// The work in flight from which further work waits. The commands of all members are applied in one
 /// line, and three such windows still take less than a second.
 const WORK_MAX: Duration = Duration::from_millis(200);
+/// The number of those windows that must together stay within the queue time of a short TTL.
+const WORK_WINDOWS: u32 = 3;
 /// The time without an answer after which a shut window admits a small command.
 const SILENCE: Duration = Duration::from_millis(250);
 

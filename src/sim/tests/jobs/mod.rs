@@ -6,6 +6,7 @@ mod failures;
 mod followers;
 mod inner_locks;
 mod life_cycle;
+mod load;
 mod operating;
 mod recovery;
 mod released_locks;

@@ -1,0 +1,144 @@
+use super::*;
+use crate::id::ClusterId;
+
+const MS: Duration = Duration::from_millis(1);
+const TICK: Duration = Duration::from_millis(50);
+const LEADER: NodeId = NodeId::new(1).unwrap();
+const SLOW: NodeId = NodeId::new(2).unwrap();
+const OTHER: NodeId = NodeId::new(3).unwrap();
+
+fn config() -> Config {
+    Config::founding(ClusterId::named("test"), LEADER, [LEADER, SLOW, OTHER]).build().unwrap()
+}
+
+fn acknowledge(pace: &mut Pace, matched: u64, now: Duration) {
+    pace.update([(SLOW, matched)].into_iter(), now, QueueTime::default());
+}
+
+/// Returns a pace whose follower has entry 10, and lacks a full window after it.
+fn full(now: Duration) -> Pace {
+    let mut pace = Pace::default();
+    acknowledge(&mut pace, 10, Duration::ZERO);
+    pace.proposed(11, WINDOW_BYTES_MIN / 2, now, &config());
+    acknowledge(&mut pace, 10, now);
+    assert_eq!(pace.waits_for(now), None);
+    pace.proposed(12, WINDOW_BYTES_MIN / 2, now, &config());
+    acknowledge(&mut pace, 10, now);
+    pace
+}
+
+#[test]
+fn a_full_window_delays_commands_until_it_opens_or_the_least_pace_is_due() {
+    let mut pace = full(MS);
+    assert_eq!(pace.waits_for(100 * MS), Some(SLOW));
+    assert_eq!(pace.waits_for(110 * MS), None);
+    acknowledge(&mut pace, 11, 50 * MS);
+    assert_eq!(pace.waits_for(50 * MS), None);
+}
+
+#[test]
+fn a_follower_that_has_stopped_or_has_no_clients_is_not_awaited() {
+    let mut pace = full(MS);
+    pace.proposed(13, 1 << 20, 1_000 * MS, &config());
+    acknowledge(&mut pace, 10, 1_000 * MS);
+    assert_eq!(pace.waits_for(1_000 * MS), None);
+    let mut pace = full(MS);
+    pace.disconnected(SLOW);
+    acknowledge(&mut pace, 10, MS);
+    assert_eq!(pace.waits_for(MS), None);
+    assert_eq!(full(CLIENTS_KEPT).waits_for(CLIENTS_KEPT), None);
+}
+
+#[test]
+fn an_entry_of_any_size_delays_the_next_for_at_most_a_tenth_of_the_request_timeout() {
+    let mut pace = full(MS);
+    pace.proposed(13, 16 << 20, MS, &config());
+    assert_eq!(pace.waits_for(1_000 * MS), Some(SLOW));
+    assert_eq!(pace.waits_for(1_001 * MS), None);
+}
+
+#[test]
+fn one_large_write_beside_small_ones_is_no_backlog() {
+    assert!(!is_backlog([].into_iter()));
+    assert!(!is_backlog([100, 1 << 20, 100].into_iter()));
+    assert!(is_backlog([100_000, 100_000].into_iter()));
+    assert!(is_backlog([100; 1_000].into_iter()));
+}
+
+/// A leader that has a backlog, and proposes one entry at each tick.
+#[derive(Default)]
+struct Loaded {
+    pace: Pace,
+    index: u64,
+    now: Duration,
+    reported: Vec<NodeId>,
+}
+
+impl Loaded {
+    /// Runs `ticks`, after each of which the two followers lack these numbers of entries. From 10
+    /// on, a window is full, and from 20 on, a follower is not close. Returns the number of ticks
+    /// at which the backlog has waited.
+    fn run(&mut self, ticks: u32, slow_lag: u64, other_lag: u64) -> u32 {
+        let config = config();
+        let voters = BTreeSet::from([LEADER, SLOW, OTHER]);
+        let mut waited = 0;
+        for _ in 0..ticks {
+            self.now += TICK;
+            self.index += 1;
+            self.pace.proposed(self.index, WINDOW_BYTES_MIN / 2, self.now, &config);
+            let lags = [(SLOW, slow_lag), (OTHER, other_lag)];
+            let matched = lags.map(|(id, lag)| (id, self.index.saturating_sub(lag)));
+            self.pace.update(matched.into_iter(), self.now, QueueTime::default());
+            self.pace.forwarded(SLOW, self.now);
+            waited += u32::from(self.pace.waits_for(self.now).is_some());
+            self.pace.tick_backlog(&voters, self.now, &config);
+            self.reported.extend(self.pace.tick_holdups(|_| true, self.now));
+        }
+        waited
+    }
+
+    /// Returns a leader whose followers have kept up so far.
+    fn steady() -> Self {
+        let mut leader = Self::default();
+        assert_eq!(leader.run(40, 0, 0), 0);
+        leader
+    }
+
+    /// Lets both followers fall back to these lags, one entry at a time, and stay there for
+    /// `ticks`. Returns the number of ticks at which the backlog has waited.
+    fn lag(&mut self, ticks: u32, slow_lag: u64, other_lag: u64) -> u32 {
+        // A follower that acknowledged nothing meanwhile would count as stopped.
+        let falling: u32 = (0..slow_lag).map(|lag| self.run(2, lag, lag.min(other_lag))).sum();
+        falling + self.run(ticks, slow_lag, other_lag)
+    }
+}
+
+#[test]
+fn a_follower_holds_up_a_backlog_for_a_fifth_of_the_timeout_until_it_has_kept_up_for_a_while() {
+    let mut leader = Loaded::steady();
+    assert_eq!(leader.lag(400, 30, 0), 40);
+    assert_eq!(leader.reported, [SLOW]);
+
+    leader.run(50, 0, 0);
+    assert_eq!(leader.lag(400, 30, 0), 0, "it has not kept up for long enough");
+
+    leader.run(101, 0, 0);
+    assert_eq!(leader.lag(400, 30, 0), 40);
+    assert_eq!(leader.reported, [SLOW, SLOW]);
+}
+
+#[test]
+fn a_follower_that_is_probed_again_gets_no_new_time() {
+    let mut leader = Loaded::steady();
+    assert_eq!(leader.lag(50, 12, 0), 40);
+    leader.pace.retain(|id| id != SLOW);
+    assert_eq!(leader.run(20, 12, 0), 0);
+}
+
+#[test]
+fn the_time_does_not_count_while_no_quorum_would_take_the_backlog() {
+    let mut leader = Loaded::steady();
+    leader.lag(0, 12, 12);
+    assert_eq!(leader.run(400, 12, 12), 400);
+    assert!(leader.reported.is_empty());
+}

@@ -1,0 +1,166 @@
+//! Jobs and writes under a bulk load (docs/design/flow-control.md, "Windows" and "The slowest
+//! member").
+
+use std::{collections::VecDeque, num::NonZeroU64};
+
+use bytes::Bytes;
+use testkit::length;
+
+use super::*;
+use crate::{op::Filter, path::Path, sim::clients::ClientKind};
+
+const MEGABIT: u64 = 1_000_000;
+/// The positions of the machines in a [`Fleet`].
+const SLOW: usize = 0;
+const FOLLOWER: usize = 1;
+const LEADER: usize = 2;
+
+/// A job on each machine.
+struct Jobs {
+    terms: [Log<Term>; 3],
+    _calls: [Task<Result<(), Error>>; 3],
+}
+
+impl Jobs {
+    /// Starts the jobs with `ttl`, and waits until the promise of a longer first TTL has run out.
+    fn start(fleet: &mut Fleet, ttl: Duration) -> Self {
+        let terms = [Log::new(), Log::new(), Log::new()];
+        let calls = [0, 1, 2].map(|index| {
+            let service = if ttl < Service::TTL {
+                Service::with_fast_takeover(fleet.client(index), ttl)
+            } else {
+                fleet.service(index)
+            };
+            fleet.lead(&service, &format!("/jobs/{index}"), &terms[index])
+        });
+        fleet.until(|| terms.iter().all(|terms| terms.len() == 1 && terms.last().ttl() == ttl));
+        fleet.run_for(2 * SECOND);
+        Self { terms, _calls: calls }
+    }
+
+    fn has_survived(&self, index: usize) -> bool {
+        self.terms[index].len() == 1 && self.terms[index].last().is_held()
+    }
+}
+
+/// Returns members with a job each, and links of 100 Mbit/s. Those of [`SLOW`] have 10 Mbit/s.
+fn with_slow_follower() -> (Fleet, Jobs) {
+    let mut fleet = Fleet::of(Cluster::builder().bandwidth(100 * MEGABIT));
+    let jobs = Jobs::start(&mut fleet, Service::TTL);
+    let narrow = NonZeroU64::new(10 * MEGABIT).unwrap();
+    fleet.cluster.network.links.narrow = Some((fleet.nodes[SLOW], narrow));
+    (fleet, jobs)
+}
+
+/// Writes 20 Mbit/s for `time` without awaiting the writes, and returns the longest time of one.
+fn write_steadily(fleet: &mut Fleet, writer: &Service, time: Duration) -> Duration {
+    let value = Bytes::from(vec![1; 100_000]);
+    let end = fleet.cluster.now() + time;
+    let mut writes = VecDeque::new();
+    let mut longest = Duration::ZERO;
+    while fleet.cluster.now() < end || !writes.is_empty() {
+        if fleet.cluster.now() < end {
+            writes.push_back((writer.put("/data", value.clone()), fleet.cluster.now()));
+        }
+        fleet.run_for(40 * MS);
+        while let Some(result) = writes.front_mut().and_then(|(write, _)| write.try_take()) {
+            result.unwrap();
+            let (_, began) = writes.pop_front().unwrap();
+            longest = longest.max(fleet.cluster.now() - began);
+        }
+    }
+    longest
+}
+
+/// Writes `count` values of 200 kB, with `in_flight` of them at a time.
+fn load(fleet: &mut Fleet, writer: Service, count: usize, in_flight: usize) {
+    let value = Bytes::from(vec![1; 200_000]);
+    fleet.wait(async move {
+        let mut writes = VecDeque::new();
+        for number in 0..count {
+            writes.push_back(writer.put(format!("/files/{}", number % 10), value.clone()));
+            if writes.len() == in_flight {
+                writes.pop_front().unwrap().await.unwrap();
+            }
+        }
+        for write in writes {
+            write.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_slow_follower_delays_the_writes_of_a_quorum_only_briefly_and_then_loses_its_job() {
+    let writers = [(FOLLOWER, false), (LEADER, false), (LEADER, true)];
+    for (index, is_remote) in writers.into_iter().take(length::pick(1, 3)) {
+        let (mut fleet, jobs) = with_slow_follower();
+        let client = if is_remote { remote_client(&mut fleet) } else { fleet.client(index) };
+        let time = length::pick(16, 60) * SECOND;
+        let longest = write_steadily(&mut fleet, &Service::new(client), time);
+        assert!(longest < 2 * SECOND, "{longest:?} on {index}, remote: {is_remote}");
+        assert!(jobs.has_survived(LEADER) && jobs.has_survived(FOLLOWER));
+        assert!(!jobs.has_survived(SLOW));
+    }
+}
+
+/// Adds a machine whose remote client is connected to another member than [`SLOW`].
+fn remote_client(fleet: &mut Fleet) -> Client {
+    fleet.cluster.client_machines = ClientKind::Remote;
+    fleet.cluster.break_ppm = 0;
+    let machine = fleet.cluster.add_client_machine();
+    fleet.cluster.cut(machine, fleet.nodes[SLOW]);
+    fleet.run_for(5 * SECOND);
+    fleet.clients.borrow()[&machine].clone()
+}
+
+#[test]
+fn a_slow_follower_that_has_caught_up_is_carried_through_a_load_that_awaits_each_write() {
+    let (mut fleet, jobs) = with_slow_follower();
+    let writer = fleet.service(LEADER);
+    write_steadily(&mut fleet, &writer, 4 * SECOND);
+    fleet.run_for(10 * SECOND);
+    // The link takes longer for this than the TTL.
+    load(&mut fleet, writer, 80, 1);
+    fleet.run_for(Service::TTL);
+    assert!(jobs.has_survived(SLOW));
+}
+
+#[test]
+fn a_bulk_load_interrupts_no_job_with_a_fast_takeover() {
+    let cases = [
+        (500 * MS, ClientKind::Local, LEADER),
+        (500 * MS, ClientKind::Remote, FOLLOWER),
+        (500 * MS, ClientKind::Local, FOLLOWER),
+        (SECOND, ClientKind::Worker, FOLLOWER),
+    ];
+    for (ttl, clients, index) in cases.into_iter().take(length::pick(2, 4)) {
+        let builder = Cluster::builder().clients(clients).bandwidth(100 * MEGABIT);
+        let builder = builder.commit_latency(5 * MS);
+        let mut fleet = Fleet::of(builder.config(move |config| config.fast_takeover(ttl)));
+        fleet.cluster.break_ppm = 0;
+        let jobs = Jobs::start(&mut fleet, ttl);
+        let writer = Service::with_ttl(fleet.client(index), Service::TTL);
+        load(&mut fleet, writer, length::pick(80, 1_000), 64);
+        fleet.run_for(ttl);
+        let survived = [0, 1, 2].map(|index| jobs.has_survived(index));
+        assert_eq!(survived, [true; 3], "{ttl:?}, {clients:?}, written on {index}");
+    }
+}
+
+#[test]
+fn a_burst_of_events_interrupts_no_remote_job_with_a_fast_takeover() {
+    let ttl = 500 * MS;
+    let builder = Cluster::builder().outside(true).bandwidth(100 * MEGABIT);
+    let builder = builder.commit_latency(5 * MS).round_trips(|_, _| 20 * MS);
+    let mut fleet = Fleet::of(builder.config(move |config| config.fast_takeover(ttl)));
+    fleet.cluster.break_ppm = 0;
+    let jobs = Jobs::start(&mut fleet, ttl);
+    // Each write makes an event for each watch, which is more than the link carries.
+    let files = Filter::Subtree(Path::new("/files").unwrap());
+    let _watchers =
+        [(); 12].map(|()| fleet.wait(fleet.client(FOLLOWER).watch(files.clone(), None)).unwrap());
+    let writer = Service::with_ttl(fleet.client(LEADER), Service::TTL);
+    load(&mut fleet, writer, 12, 1);
+    fleet.run_for(3 * SECOND);
+    assert!(jobs.has_survived(FOLLOWER));
+}
