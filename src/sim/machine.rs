@@ -36,6 +36,8 @@ pub(super) struct Machine {
     pub(super) state: State,
     /// The time until which the process is paused.
     pub(super) paused_until: Duration,
+    /// The factor by which the work of its turns takes longer, as with a part of a core.
+    pub(super) slowdown: u32,
     /// The number of times that the process has started.
     pub(super) lives: u64,
     /// The number of hosts that its processes have opened.
@@ -98,6 +100,7 @@ impl Machine {
             clock: LocalClock::start(Duration::ZERO),
             state: State::Down(Duration::ZERO),
             paused_until: Duration::ZERO,
+            slowdown: 1,
             lives: 0,
             openings: 0,
             connected: 0,

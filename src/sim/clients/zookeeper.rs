@@ -220,9 +220,14 @@ impl Cluster {
         self.zookeeper = Some(streams);
     }
 
-    fn add_stream(&self, streams: &mut Streams, buffers: Rc<Buffers>) {
+    /// Returns the machine that a ZooKeeper client reaches if it dials with `choice`.
+    pub(in crate::sim) fn zookeeper_server(&self, choice: u64) -> NodeId {
         let servers = self.servers();
-        let server = servers[(buffers.choice % servers.len() as u64) as usize];
+        servers[(choice % servers.len() as u64) as usize]
+    }
+
+    fn add_stream(&self, streams: &mut Streams, buffers: Rc<Buffers>) {
+        let server = self.zookeeper_server(buffers.choice);
         let latency = self.network.latency((buffers.client, server));
         let bandwidth = self.network.links.bandwidth_of((buffers.client, server));
         let pipe = || Pipe::new(bandwidth, latency);

@@ -91,7 +91,8 @@ impl Machine {
         let before = Spent::now();
         let turn = host.turn(now, shown, &self.disk, &mut up.line, &mut up.rng);
         let after = Spent::now();
-        let cost = |spent: Spent| if has_costs { spent.since(before) } else { Duration::ZERO };
+        let slowdown = if has_costs { self.slowdown } else { 0 };
+        let cost = |spent: Spent| spent.since(before) * slowdown;
         up.working_until = now + cost(after);
         up.busy_until = up.working_until + self.disk.busy();
         host.start_write(up.working_until, &self.disk);

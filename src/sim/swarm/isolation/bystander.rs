@@ -1,8 +1,10 @@
-//! The clients that must not notice the offender. Each holds a claim, and makes small writes.
+//! The clients that must not notice the offender. Each holds claims, and makes small requests.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
-use super::{Bystander, Shared, offenses::FOLLOWED};
+use futures_util::future::{join, join_all};
+
+use super::{Bystander, Scenario, Shared, jobs::Job};
 use crate::{
     client::Client,
     id::NodeId,
@@ -10,50 +12,72 @@ use crate::{
     sim::{sleep, swarm::zookeeper::crowd::Crowd},
 };
 
-/// Leads an election of its own, in a session with the default TTL.
-pub(super) async fn job(client: Client, machine: NodeId, shared: &Shared) {
-    let service = Service::new(client.clone());
-    while service.ready().await.is_err() {
+/// Runs the jobs of `machine`, and the rivals of the jobs of another machine.
+pub(super) async fn jobs(client: Client, machine: NodeId, scenario: Scenario, shared: &Shared) {
+    let usual = Service::with_ttl(client.clone(), Service::TTL);
+    let short = scenario.short_ttl.map(|ttl| Service::with_fast_takeover(client.clone(), ttl));
+    while usual.ready().await.is_err() {
         sleep(&client, INTERVAL).await;
     }
-    let is_follower = shared.follower.get() == Some(machine);
-    let _followed = if is_follower { Some(service.follow(FOLLOWED).await) } else { None };
-    let client = &client;
-    let mut terms = 0;
-    let job = |term: Term| {
-        terms += 1;
-        if terms > 1 {
-            shared.fail(format!("the job on machine {machine} was interrupted"));
+    let mut campaigns = Vec::new();
+    for job in scenario.jobs() {
+        if job.machine != machine && super::rival_of(job.machine) != machine {
+            continue;
         }
-        async move {
-            loop {
-                let phase = shared.phase.get();
-                let began = client.now();
-                // A failure is a timeout, which the time shows.
-                let _ = term.put(format!("/progress/{machine}"), "1").await;
-                shared.record(Bystander::Job(machine), phase, client.now() - began);
-                sleep(client, INTERVAL).await;
-            }
+        let service = if job.is_short { short.as_ref().expect("it has a TTL") } else { &usual };
+        let writes = job == Job { machine, is_short: false, is_evicted: false };
+        let client = &client;
+        let work = move |term| async move {
+            if writes { write(client, term, machine, shared).await } else { pending().await }
+        };
+        campaigns.push(job.campaign(service, machine, shared, work));
+    }
+    let follow = async {
+        while shared.offender.get().is_none() {
+            sleep(&client, INTERVAL).await;
+        }
+        if shared.follower.get() == Some(machine) {
+            let Err(error) = scenario.offense.follow(&usual).await;
+            shared.fail(format!("machine {machine} cannot follow: {error}"));
         }
     };
-    let ended: Result<(), _> = service.lead(format!("/jobs/{machine}"), job).await;
-    shared.fail(format!("the job on machine {machine} has ended with {ended:?}"));
+    join(join_all(campaigns), follow).await;
 }
 
-/// Keeps a session on the server of ZooKeeper's offenders.
+async fn write(client: &Client, term: Term, machine: NodeId, shared: &Shared) {
+    loop {
+        let phase = shared.phase.get();
+        let began = client.now();
+        // A failure is a timeout, which the time shows.
+        let _ = term.put(format!("/progress/{machine}"), "1").await;
+        shared.record(Bystander::Job(machine), phase, client.now() - began);
+        sleep(client, INTERVAL).await;
+    }
+}
+
+/// Keeps a session on the server of ZooKeeper's offenders, and writes and reads in turn.
 pub(super) async fn zookeeper(mut crowd: Crowd, machine: NodeId, shared: &Shared) {
+    let bystander = Bystander::ZooKeeper(machine);
     let why = async {
         crowd.connect(1).await?;
         loop {
-            let phase = shared.phase.get();
-            let began = crowd.client().now();
-            crowd.set_data("/", b"1", 1).await?;
-            shared.record(Bystander::ZooKeeper(machine), phase, crowd.client().now() - began);
+            for is_write in [true, false] {
+                let phase = shared.phase.get();
+                let began = crowd.client().now();
+                if is_write {
+                    crowd.set_data("/", b"1", 1).await?;
+                } else {
+                    crowd.get_data("/", 1).await?;
+                }
+                shared.record(bystander, phase, crowd.client().now() - began);
+            }
             sleep(crowd.client(), INTERVAL).await;
         }
     };
     let why: Result<(), String> = why.await;
-    shared.fail(format!("the ZooKeeper client has ended with {why:?}"));
+    if !shared.is_left_behind(bystander) {
+        shared.fail(format!("the ZooKeeper client has ended with {why:?}"));
+    }
 }
 
 const INTERVAL: Duration = Duration::from_millis(200);

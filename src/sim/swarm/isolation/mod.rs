@@ -1,24 +1,31 @@
 //! Checks that no client can hurt another (docs/design/flow-control.md, "Guarantees").
 //!
-//! One offender makes a mistake within the default limits, while a job runs on every machine. This
-//! has a cluster of its own, because the other workloads need small limits and faults.
+//! One offender makes a mistake within the default limits, while jobs run on every machine, and an
+//! operator evicts some of them. This has a cluster of its own, because the other workloads need
+//! small limits and faults.
 
 mod bystander;
+mod jobs;
 mod offenses;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     num::NonZeroU64,
     rc::Rc,
     time::Duration,
 };
 
-use self::offenses::Offense;
+use self::{
+    jobs::{Job, Jobs},
+    offenses::Offense,
+};
 use super::zookeeper::crowd::Crowd;
 use crate::{
     client::Client,
+    config::ConfigBuilder,
     id::NodeId,
+    service::Service,
     sim::{
         Application, Cluster, Instance, Plan, Program, Rng, Violation,
         builder::MachineKind,
@@ -48,6 +55,10 @@ struct Scenario {
     round_trip: Duration,
     /// Selects the server of ZooKeeper's offenders.
     choice: u64,
+    /// The TTL of further jobs, which have a fast takeover. It shortens the windows of all.
+    short_ttl: Option<Duration>,
+    /// The time from the start of the offense to the evictions.
+    eviction_delay: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -68,6 +79,12 @@ struct Shared {
     offender: Cell<Option<NodeId>>,
     /// The machine whose client follows the path that the offender writes.
     follower: Cell<Option<NodeId>>,
+    /// The machine that evicts jobs.
+    operator: Cell<Option<NodeId>>,
+    /// The bystanders that depend on a member which the leader need not wait for. Their only
+    /// guarantee is that no jobs overlap.
+    left_behind: RefCell<BTreeSet<Bystander>>,
+    jobs: Jobs,
     /// The longest write of each bystander, by the phase in which it began.
     writes: RefCell<BTreeMap<(Bystander, Phase), Duration>>,
     failure: RefCell<Option<String>>,
@@ -88,6 +105,10 @@ impl Shared {
 
     fn fail(&self, why: String) {
         self.failure.borrow_mut().get_or_insert(why);
+    }
+
+    fn is_left_behind(&self, bystander: Bystander) -> bool {
+        self.left_behind.borrow().contains(&bystander)
     }
 
     fn longest(&self, bystander: Bystander, phase: Phase) -> Option<Duration> {
@@ -116,7 +137,7 @@ impl Scenario {
         let machines = MachineKind::ALL[rng.below(MachineKind::ALL.len() as u64) as usize];
         let has_workers = matches!(machines, MachineKind::Host | MachineKind::HealingHost);
         let is_worker = rng.chance(333_000) && has_workers;
-        Self {
+        let mut scenario = Self {
             offense,
             way: ways[rng.below(ways.len() as u64) as usize],
             machines,
@@ -124,7 +145,29 @@ impl Scenario {
             megabits: if rng.chance(500_000) { 10 } else { 100 },
             round_trip: rng.between(Duration::ZERO, ROUND_TRIP_MAX),
             choice: rng.next(),
+            short_ttl: None,
+            eviction_delay: rng.between(Duration::ZERO, EVICTION_DELAY_MAX),
+        };
+        if rng.chance(500_000) || offense == Offense::PipelinedLoad {
+            scenario.short_ttl = Some(SHORT_TTLS[rng.below(SHORT_TTLS.len() as u64) as usize]);
         }
+        if offense == Offense::LastingLoad {
+            // A load beyond a link of 100 Mbit/s would take too long to simulate.
+            scenario.megabits = 10;
+        }
+        scenario
+    }
+
+    /// Returns the jobs of all machines.
+    fn jobs(self) -> Vec<Job> {
+        let kinds: &[bool] = if self.short_ttl.is_some() { &[false, true] } else { &[false] };
+        let mut jobs = Vec::new();
+        for machine in (1..=MACHINES).filter_map(NodeId::new) {
+            for &is_short in kinds {
+                jobs.extend([false, true].map(|is_evicted| Job { machine, is_short, is_evicted }));
+            }
+        }
+        jobs
     }
 
     fn run(self, seed: u64) -> Result<(), Violation> {
@@ -140,7 +183,7 @@ impl Scenario {
         let last = cluster.add_client_machine();
         // All other links are ten times as fast.
         let narrow = match self.offense {
-            Offense::BulkLoad => Some(followers[1]),
+            Offense::BulkLoad | Offense::LastingLoad => Some(followers[1]),
             Offense::EventsOfAnotherWriter => Some(neighbor),
             _ => None,
         };
@@ -149,7 +192,15 @@ impl Scenario {
             links.narrow = links.bandwidth.map(|bandwidth| (narrow, bandwidth));
             links.bandwidth = NonZeroU64::new(10 * self.megabits * 1_000_000);
         }
-        shared.follower.set(narrow.filter(|narrow| *narrow == neighbor));
+        shared.follower.set(match self.offense {
+            Offense::EventsOfAnotherWriter => Some(neighbor),
+            Offense::FollowedTrees => Some(followers[1]),
+            _ => None,
+        });
+        if self.offense == Offense::FollowedTrees {
+            cluster.machine_mut(followers[1]).expect("it is a member").slowdown = 4;
+        }
+        shared.operator.set(Some(if self.way == Way::Leader { followers[0] } else { leader }));
         shared.offender.set(Some(match self.way {
             Way::Leader => leader,
             Way::Follower | Way::ZooKeeper => followers[0],
@@ -158,7 +209,16 @@ impl Scenario {
         let bystanders = cluster.nodes().into_iter().map(Bystander::Job);
         let bystanders: Vec<_> = bystanders.chain([Bystander::ZooKeeper(neighbor)]).collect();
         let all_write = |phase| bystanders.iter().all(|own| shared.longest(*own, phase).is_some());
-        cluster.run_until(START_MAX, |_| all_write(Phase::Start).then_some(()))?;
+        let jobs = self.jobs();
+        let has_its_ttl = |job: &Job| {
+            let ttl = if job.is_short { self.short_ttl } else { Some(Service::TTL) };
+            shared.jobs.ttl(*job) == ttl
+        };
+        let has_started = || all_write(Phase::Start) && jobs.iter().all(has_its_ttl);
+        cluster.run_until(START_MAX, |_| has_started().then_some(()))?;
+        if self.offense == Offense::LastingLoad {
+            shared.left_behind.replace(self.clients_of(followers[1], &cluster));
+        }
         let term = cluster.status(leader).expect("it runs").term;
 
         for (phase, time) in [(Phase::Idle, IDLE), (Phase::Offense, OFFENSE_MAX)] {
@@ -175,19 +235,64 @@ impl Scenario {
         cluster.run_for(RECOVERY)?;
         shared.phase.set(Phase::Calm);
         cluster.run_for(IDLE)?;
+        let lacks_successor = |job: &&Job| job.is_evicted && !shared.jobs.has_successor(**job);
+        let end = cluster.now() + SUCCESSION_MAX;
+        cluster.run_until(2 * SUCCESSION_MAX, |cluster| {
+            let is_done = jobs.iter().find(lacks_successor).is_none();
+            (is_done || cluster.now() >= end).then_some(())
+        })?;
 
         let last_term = cluster.nodes().into_iter().filter_map(|id| cluster.status(id));
         if last_term.map(|status| status.term).max() != Some(term) {
             return Err(cluster.violation("isolation", "there was an election"));
         }
         bystanders.iter().for_each(|bystander| self.check_writes(*bystander, &shared));
+        for job in &jobs {
+            self.check_job(*job, &shared);
+        }
         shared.failure.take().map_or(Ok(()), |why| Err(cluster.violation("isolation", why)))
     }
 
+    /// Returns the bystanders that run on `member`, or are connected to it.
+    fn clients_of(self, member: NodeId, cluster: &Cluster) -> BTreeSet<Bystander> {
+        let mut clients = BTreeSet::from([Bystander::Job(member)]);
+        for machine in &cluster.machines {
+            let outside = machine.process().and_then(|process| process.outside.as_ref());
+            if outside.is_some_and(|outside| outside.server() == Some(member)) {
+                clients.insert(Bystander::Job(machine.id));
+            }
+        }
+        if cluster.zookeeper_server(self.choice) == member {
+            clients.extend(NodeId::new(NEIGHBOR).map(Bystander::ZooKeeper));
+        }
+        clients
+    }
+
+    fn check_job(self, job: Job, shared: &Shared) {
+        if job.is_evicted {
+            if !shared.jobs.has_successor(job) {
+                shared.fail(format!("{job:?} has no successor"));
+            }
+            return;
+        }
+        // Under a lasting load, only the member that is left behind has the narrow links.
+        let is_fast = self.megabits >= 100 || self.offense == Offense::LastingLoad;
+        let spares_short_ttl = is_fast && !self.offense.has_values_over_200_kb();
+        let must_survive = !shared.is_left_behind(Bystander::Job(job.machine))
+            && (!job.is_short || spares_short_ttl);
+        match shared.jobs.interrupted_at(job) {
+            Some(at) if must_survive => shared.fail(format!("{job:?} was interrupted at {at:.3?}")),
+            _ => {}
+        }
+    }
+
     fn check_writes(self, bystander: Bystander, shared: &Shared) {
+        if shared.is_left_behind(bystander) {
+            return;
+        }
         // A response waits for the earlier events of its own client.
         let has_events = |machine| {
-            shared.follower.get() == Some(machine)
+            self.offense == Offense::EventsOfAnotherWriter && shared.follower.get() == Some(machine)
                 || self.offense.watches()
                     && self.way == Way::Client
                     && shared.offender.get() == Some(machine)
@@ -205,7 +310,7 @@ impl Scenario {
         for (phase, bound) in bounds {
             match shared.longest(bystander, phase) {
                 Some(time) if time > bound => shared.fail(format!(
-                    "a write of {bystander:?} took {time:.3?} in {phase:?}, and {idle:.3?} before"
+                    "a call of {bystander:?} took {time:.3?} in {phase:?}, and {idle:.3?} before"
                 )),
                 None if phase == Phase::Calm => {
                     shared.fail(format!("{bystander:?} does not write"))
@@ -222,6 +327,9 @@ impl Scenario {
         let builder = Cluster::builder()
             .plan(&Plan::new(seed))
             .machines(self.machines)
+            .config(move |config| {
+                self.short_ttl.into_iter().fold(config, ConfigBuilder::fast_takeover)
+            })
             .costs(true)
             .disk_thread(true)
             .commit_latency(COMMIT)
@@ -237,7 +345,12 @@ impl Scenario {
 
     fn programs(self, machine: NodeId, shared: &Rc<Shared>, sockets: &Sockets) -> Programs {
         let state = Rc::clone(shared);
-        let job = Program::new(async move |client| bystander::job(client, machine, &state).await);
+        let jobs =
+            Program::new(async move |client| bystander::jobs(client, machine, self, &state).await);
+        let state = Rc::clone(shared);
+        let operator = Program::new(async move |client| {
+            jobs::operator(client, machine, self.eviction_delay, &state).await;
+        });
         let state = Rc::clone(shared);
         let own_sockets = sockets.clone();
         let zookeeper = Program::new(async move |client: Client| {
@@ -262,11 +375,16 @@ impl Scenario {
             }
             state.phase.set(Phase::Recovery);
         });
-        Programs([job, zookeeper, offender])
+        Programs([jobs, operator, zookeeper, offender])
     }
 }
 
-struct Programs([Program; 3]);
+/// Returns the machine that also campaigns for the jobs of `machine`.
+fn rival_of(machine: NodeId) -> NodeId {
+    NodeId::new(machine.as_u64() % MACHINES + 1).expect("it is not zero")
+}
+
+struct Programs([Program; 4]);
 
 impl Application for Programs {
     fn poll(&mut self, at: &mut Instance<'_>) {
@@ -276,6 +394,12 @@ impl Application for Programs {
 
 /// The id of the first machine that is no member.
 const NEIGHBOR: u64 = 4;
+/// The three members, and two machines with only a client. Their ids count from 1.
+const MACHINES: u64 = 5;
+const SHORT_TTLS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(1)];
+const EVICTION_DELAY_MAX: Duration = Duration::from_secs(4);
+/// The time for an eviction, and for a member that was left behind to catch up.
+const SUCCESSION_MAX: Duration = Duration::from_secs(60);
 const START_MAX: Duration = Duration::from_secs(30);
 const IDLE: Duration = Duration::from_secs(2);
 const OFFENSE_MAX: Duration = Duration::from_secs(150);

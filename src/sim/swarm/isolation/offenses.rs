@@ -1,8 +1,10 @@
 //! Ordinary mistakes of an application, all within the default limits.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, future::pending, time::Duration};
 
 use bytes::Bytes;
+use futures_lite::FutureExt;
+use futures_util::future::try_join_all;
 
 use super::Way;
 use crate::{
@@ -10,6 +12,7 @@ use crate::{
     op::{Children, CreateMode, Filter, List, Op, Txn},
     path::Path,
     request::Consistency,
+    service::Service,
     sim::{sleep, swarm::zookeeper::crowd::Crowd},
 };
 
@@ -32,13 +35,23 @@ pub(super) enum Offense {
     BurstOfSessions,
     /// Reads of a large value, in transactions and without.
     LargeReplies,
+    /// Large writes at a steady rate, which a quorum can take and one member cannot.
+    LastingLoad,
+    /// A client follows thousands of values at once.
+    ManyFollowers,
+    /// Many small writes, while a member with a quarter of a core has many handles that follow them.
+    FollowedTrees,
+    /// ZooKeeper clients that await each transaction, under the recursive watches of many others.
+    WatchedWriters,
+    /// Large writes with many in flight, beside jobs with a fast takeover.
+    PipelinedLoad,
 }
 
 /// The path that [`Offense::EventsOfAnotherWriter`] writes.
-pub(super) const FOLLOWED: &str = "/file";
+const FOLLOWED: &str = "/file";
 
 impl Offense {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Listings,
         Self::WatchedDeletion,
         Self::HeavyTransactions,
@@ -48,6 +61,11 @@ impl Offense {
         Self::Flood,
         Self::BurstOfSessions,
         Self::LargeReplies,
+        Self::LastingLoad,
+        Self::ManyFollowers,
+        Self::FollowedTrees,
+        Self::WatchedWriters,
+        Self::PipelinedLoad,
     ];
 
     /// Returns the ways in which it can be committed.
@@ -58,7 +76,12 @@ impl Offense {
                 &[Way::Leader, Way::Follower, Way::Client]
             }
             // A client might connect to the slower member, which would set its pace.
-            Self::BulkLoad | Self::EventsOfAnotherWriter => &[Way::Leader, Way::Follower],
+            Self::BulkLoad | Self::EventsOfAnotherWriter | Self::LastingLoad => {
+                &[Way::Leader, Way::Follower]
+            }
+            Self::FollowedTrees => &[Way::Leader, Way::Follower, Way::Client],
+            Self::ManyFollowers => &[Way::Client],
+            Self::WatchedWriters => &[Way::ZooKeeper],
             _ => &[Way::Leader, Way::Follower, Way::Client, Way::ZooKeeper],
         }
     }
@@ -66,6 +89,22 @@ impl Offense {
     /// Returns whether the offender watches its own changes.
     pub(super) fn watches(self) -> bool {
         self == Self::WatchedDeletion
+    }
+
+    /// Returns whether a single value can occupy a link for longer than a short TTL allows.
+    pub(super) fn has_values_over_200_kb(self) -> bool {
+        self == Self::RetryLoop
+    }
+
+    /// Follows the writes of the offender through the `service` of another machine.
+    pub(super) async fn follow(self, service: &Service) -> Result<Infallible, Error> {
+        if self == Self::FollowedTrees {
+            let _trees = try_join_all((0..500).map(|_| service.follow_tree(DIRECTORY))).await?;
+            pending().await
+        } else {
+            let _value = service.follow(FOLLOWED).await?;
+            pending().await
+        }
     }
 
     /// Makes the mistake, through `crowd` if there is one, on links of `megabits`. Returns once all
@@ -79,14 +118,21 @@ impl Offense {
         let prepared = async {
             let session = client.open_session(TTL).await?;
             session.txn(put(FOLLOWED, 200_000)).await?;
-            if matches!(self, Self::Listings | Self::WatchedDeletion | Self::HeavyTransactions) {
-                fill(&session).await?;
+            match self {
+                // One transaction can just delete as many.
+                Self::Listings | Self::WatchedDeletion | Self::HeavyTransactions => {
+                    fill(&session, 9_999, 0).await?;
+                }
+                Self::ManyFollowers => fill(&session, FOLLOWED_VALUES, 6_000).await?,
+                Self::FollowedTrees | Self::WatchedWriters => fill(&session, CHANGED, 0).await?,
+                _ => {}
             }
             Ok(session)
         };
         let session = prepared.await.map_err(|error: Error| error.to_string())?;
         match crowd {
-            Some(crowd) => self.through_port(crowd, &session).await,
+            Some(crowd) => self.through_port(crowd, &session, megabits).await,
+            None if self == Self::LastingLoad => write_steadily(client, &session, megabits).await,
             None => {
                 let result = self.through_client(client, &session, megabits).await;
                 result.map_err(|error| error.to_string())
@@ -169,6 +215,36 @@ impl Offense {
                 finish(start(100, || session.txn(get()))).await;
                 finish(start(200, || client.get(&path(FOLLOWED), Consistency::Local))).await;
             }
+            Self::ManyFollowers => {
+                let service = Service::with_ttl(client.clone(), TTL);
+                let loads: Vec<_> =
+                    (0..FOLLOWED_VALUES).map(|number| service.follow(child(number))).collect();
+                let mut values = Vec::new();
+                for load in loads {
+                    values.extend(load.await);
+                }
+            }
+            Self::FollowedTrees => {
+                let began = client.now();
+                let mut writes = VecDeque::new();
+                for number in 0..30_000 {
+                    let due = began + Duration::from_secs(1) * number / 3_000;
+                    sleep(client, due.saturating_sub(client.now())).await;
+                    writes.push_back(session.txn(put(&child(number % CHANGED), 10)));
+                }
+                finish(writes).await;
+            }
+            Self::PipelinedLoad => {
+                let mut writes = VecDeque::new();
+                for _ in 0..(8 * second).min(60_000_000) / 200_000 {
+                    writes.push_back(session.txn(put(FOLLOWED, 200_000)));
+                    if writes.len() == 64 {
+                        finish(writes.drain(..1).collect()).await;
+                    }
+                }
+                finish(writes).await;
+            }
+            Self::LastingLoad | Self::WatchedWriters => unreachable!("{self:?} has its own way"),
         }
         // Requests that have timed out may still be on their way.
         while let Err(error) = session.txn(put("/small", 1)).await {
@@ -180,7 +256,12 @@ impl Offense {
         Ok(())
     }
 
-    async fn through_port(self, mut crowd: Crowd, session: &Session) -> Result<(), String> {
+    async fn through_port(
+        self,
+        mut crowd: Crowd,
+        session: &Session,
+        megabits: u64,
+    ) -> Result<(), String> {
         match self {
             Self::Listings => {
                 crowd.connect(40).await?;
@@ -207,21 +288,76 @@ impl Offense {
                 crowd.connect(4).await?;
                 crowd.get_data(FOLLOWED, 50).await
             }
+            Self::WatchedWriters => {
+                crowd.connect(200).await?;
+                crowd.watch_subtree(DIRECTORY).await?;
+                let paths: Vec<String> = (0..CHANGED).map(child).collect();
+                let write = async |mut writer: Crowd| {
+                    writer.connect(1).await?;
+                    for _ in 0..10 {
+                        writer.set_all(&paths).await?;
+                    }
+                    Ok::<(), String>(())
+                };
+                let writers = try_join_all((0..8).map(|_| write(crowd.another())));
+                let written = async { writers.await.map(drop) };
+                written.or(async { Err(crowd.listen().await) }).await?;
+                // The response follows all notifications.
+                crowd.set_data(FOLLOWED, b"", 1).await
+            }
+            Self::PipelinedLoad => {
+                crowd.connect(4).await?;
+                for _ in 0..(megabits / 10).min(5) {
+                    crowd
+                        .set_data(FOLLOWED, &ZEROS[..200_000], if megabits < 100 { 8 } else { 16 })
+                        .await?;
+                }
+                Ok(())
+            }
             _ => unreachable!("{self:?} has no such way"),
         }
     }
 }
 
-/// Creates as many znodes as one transaction can delete.
-async fn fill(session: &Session) -> Result<(), Error> {
+/// Writes three times the `megabits` of the narrow link, without awaiting the writes. Unlike other
+/// offenders, this one is promised that they succeed soon, because a quorum can take them.
+async fn write_steadily(client: &Client, session: &Session, megabits: u64) -> Result<(), String> {
+    let interval = Duration::from_secs(100_000) / (3 * 125_000 * megabits as u32);
+    let began = client.now();
+    let mut writes = VecDeque::new();
+    let mut number = 0;
+    while number < STEADY_WRITES || !writes.is_empty() {
+        if number < STEADY_WRITES {
+            writes.push_back((session.txn(put(FOLLOWED, 100_000)), client.now()));
+        }
+        number += 1;
+        sleep(client, (began + interval * number).saturating_sub(client.now())).await;
+        while let Some((oldest, sent_at)) = writes.front_mut() {
+            if client.now() - *sent_at > HELD_BACK_MAX {
+                return Err(format!("its write at {sent_at:.3?} takes over {HELD_BACK_MAX:?}"));
+            }
+            let Some(result) = oldest.try_take() else { break };
+            result.map_err(|error| error.to_string())?;
+            writes.pop_front();
+        }
+    }
+    Ok(())
+}
+
+/// Creates `count` children of [`DIRECTORY`] with `bytes` each.
+async fn fill(session: &Session, count: u32, bytes: usize) -> Result<(), Error> {
     session.create(&path(DIRECTORY), "", CreateMode::Persistent).await?;
-    let numbers: Vec<u32> = (0..9_999).collect();
-    for batch in numbers.chunks(1_000) {
-        let put =
-            |number| Op::Put { path: path(&format!("{DIRECTORY}/{number}")), data: "".into() };
+    let numbers: Vec<u32> = (0..count).collect();
+    for batch in numbers.chunks((200_000 / bytes.max(1)).min(1_000)) {
+        let data = Bytes::from_static(&ZEROS[..bytes]);
+        let put = |number: &u32| Op::Put { path: path(&child(*number)), data: data.clone() };
         session.txn(Txn::all(batch.iter().map(put))).await?;
     }
     Ok(())
+}
+
+fn child(number: u32) -> String {
+    format!("{DIRECTORY}/{number}")
 }
 
 fn start<T>(count: usize, call: impl FnMut() -> Completion<T>) -> VecDeque<Completion<T>> {
@@ -245,4 +381,12 @@ fn path(text: &str) -> Path {
 
 static ZEROS: [u8; 500_000] = [0; 500_000];
 const DIRECTORY: &str = "/tasks";
+/// The number of values of [`Offense::ManyFollowers`].
+const FOLLOWED_VALUES: u32 = 3_000;
+/// The number of znodes that change under many watches or handles.
+const CHANGED: u32 = 100;
+/// The number of writes of [`Offense::LastingLoad`]. They take longer than the default TTL.
+const STEADY_WRITES: u32 = 400;
+/// A fifth of the request timeout for the slow member, and a second to get through the backlog.
+const HELD_BACK_MAX: Duration = Duration::from_secs(3);
 const TTL: Duration = Duration::from_secs(10);

@@ -35,6 +35,11 @@ impl Crowd {
         &self.client
     }
 
+    /// Returns a crowd without sessions, on the same machine and for the same server.
+    pub(in crate::sim::swarm) fn another(&self) -> Self {
+        Self::new(self.client.clone(), self.sockets.clone(), self.machine, self.choice)
+    }
+
     /// Opens `count` sessions.
     pub(in crate::sim::swarm) async fn connect(&mut self, count: usize) -> Result<(), String> {
         let gives_up_at = self.client.now() + TIMEOUT;
@@ -53,6 +58,12 @@ impl Crowd {
     ) -> Result<(), String> {
         let request = SetDataRequest { path, data: Some(data), version: -1 };
         self.call(&Request::SetData(request), times).await
+    }
+
+    /// Sets the data of all `paths` in one transaction.
+    pub(in crate::sim::swarm) async fn set_all(&mut self, paths: &[String]) -> Result<(), String> {
+        let set = |path| Request::SetData(SetDataRequest { path, data: Some(b"1"), version: -1 });
+        self.call(&Request::Multi(paths.iter().map(String::as_str).map(set).collect()), 1).await
     }
 
     pub(in crate::sim::swarm) async fn get_data(
@@ -75,6 +86,11 @@ impl Crowd {
         self.call(&Request::AddWatch(WatchRequest { path, kind: RECURSIVE }), 1).await
     }
 
+    /// Receives events and keeps the sessions alive, until that fails.
+    pub(in crate::sim::swarm) async fn listen(&mut self) -> String {
+        poll_fn(|_| self.receive().map_or_else(Poll::Ready, |()| Poll::Pending)).await
+    }
+
     async fn call(&mut self, request: &Request<'_>, times: usize) -> Result<(), String> {
         let now = self.client.now();
         for link in &mut self.links {
@@ -86,20 +102,26 @@ impl Crowd {
     /// Waits until all handshakes and requests are answered.
     async fn finish(&mut self) -> Result<(), String> {
         poll_fn(|_| {
-            let now = self.client.now();
-            for link in &mut self.links {
-                while let Some(packet) = link.receive(now) {
-                    link.decode(&packet)?;
-                }
-                if link.is_over(now) {
-                    return Poll::Ready(Err("a connection is closed or silent".to_owned()));
-                }
-                link.ping_if_due(now);
-            }
+            self.receive()?;
             let is_done = self.links.iter().all(|link| link.is_open() && link.pending() == 0);
             if is_done { Poll::Ready(Ok(())) } else { Poll::Pending }
         })
         .await
+    }
+
+    /// Takes the packets that have arrived, and sends the pings that are due.
+    fn receive(&mut self) -> Result<(), String> {
+        let now = self.client.now();
+        for link in &mut self.links {
+            while let Some(packet) = link.receive(now) {
+                link.decode(&packet)?;
+            }
+            if link.is_over(now) {
+                return Err("a connection is closed or silent".to_owned());
+            }
+            link.ping_if_due(now);
+        }
+        Ok(())
     }
 }
 
