@@ -26,6 +26,8 @@ pub(super) struct World {
     pub(super) now: Duration,
     pub(super) watches: Watches,
     pub(super) backlog: Backlog,
+    /// The limit on the watches of each later connection.
+    pub(super) watches_max: usize,
     pub(super) clients: Vec<Client>,
     told: Vec<GatewayEvent>,
 }
@@ -148,7 +150,7 @@ impl World {
         let (peer, secret): (IpAddr, _) = ([127, 0, 0, 1].into(), [id as u8 + 7; 16]);
         let options = ConnectionOptions {
             super_digest: Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into()),
-            watches_max: WATCHES_MAX,
+            watches_max: self.watches_max,
             ..ConnectionOptions::default()
         };
         let who = (id as u64, peer);
