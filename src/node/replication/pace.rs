@@ -28,6 +28,9 @@ pub(super) struct Pace {
     /// The followers that have recently held up a backlog. These records outlast those in
     /// `followers`, or a link that keeps losing entries would start over each time.
     holdups: BTreeMap<NodeId, Holdup>,
+    /// The ticks for which any follower has held up the current backlog, and the time of the last.
+    backlog_ticks: u32,
+    backlog_held_at: Duration,
     /// The time from which an entry is proposed even if a window is full.
     due_at: Duration,
 }
@@ -138,9 +141,19 @@ impl Pace {
             return;
         }
         let slow: Vec<NodeId> = self.full_windows().collect();
+        if slow.is_empty() {
+            return;
+        }
+        if now.saturating_sub(self.backlog_held_at) >= KEPT_UP_MIN {
+            self.backlog_ticks = 0;
+        }
+        self.backlog_ticks = self.backlog_ticks.saturating_add(1);
+        self.backlog_held_at = now;
         for id in slow {
             let holdup = self.holdups.entry(id).or_default();
-            holdup.ticks = holdup.ticks.saturating_add(1);
+            // The second slowest follower shows only once the slowest is left behind. If each had
+            // its own time, enough of them would make a write time out.
+            holdup.ticks = holdup.ticks.saturating_add(1).max(self.backlog_ticks);
             holdup.behind_at = now;
             holdup.is_over =
                 holdup.ticks >= holdup_ticks_max(config) && !Mutant::AwaitsSlowMember.active();

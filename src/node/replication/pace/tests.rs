@@ -72,6 +72,7 @@ struct Loaded {
     index: u64,
     now: Duration,
     reported: Vec<NodeId>,
+    are_followers_learners: bool,
 }
 
 impl Loaded {
@@ -80,7 +81,10 @@ impl Loaded {
     /// at which the backlog has waited.
     fn run(&mut self, ticks: u32, slow_lag: u64, other_lag: u64) -> u32 {
         let config = config();
-        let voters = BTreeSet::from([LEADER, SLOW, OTHER]);
+        let mut voters = BTreeSet::from([LEADER]);
+        if !self.are_followers_learners {
+            voters.extend([SLOW, OTHER]);
+        }
         let mut waited = 0;
         for _ in 0..ticks {
             self.now += TICK;
@@ -141,4 +145,15 @@ fn the_time_does_not_count_while_no_quorum_would_take_the_backlog() {
     leader.lag(0, 12, 12);
     assert_eq!(leader.run(400, 12, 12), 400);
     assert!(leader.reported.is_empty());
+}
+
+#[test]
+fn followers_that_fall_behind_one_after_another_share_the_time() {
+    let mut leader = Loaded { are_followers_learners: true, ..Loaded::steady() };
+    let mut waited = leader.lag(30, 12, 0);
+    for other_lag in 0..12 {
+        waited += leader.run(2, 12, other_lag);
+    }
+    waited += leader.run(60, 12, 12);
+    assert_eq!(waited, 41, "the second one is left behind at its first tick");
 }
