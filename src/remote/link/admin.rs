@@ -122,8 +122,6 @@ impl Link {
             .filter(|(_, request)| now.saturating_sub(request.last_received) >= request_timeout);
         for number in late.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.admin_requests.remove(&number);
-            // No further chunk is requested, so the last one would never free the request's room.
-            self.window.answered(number, now);
             let number = Ticket(number);
             self.link_events.push_back(match self.tried_members.clone() {
                 Some(tried) => LinkEvent::Refused(number, SubmitError::Unreachable { tried }),

@@ -6,7 +6,10 @@
 
 use std::time::Duration;
 
-use super::{Link, liveness::BATCH_WAIT_MAX};
+use super::{
+    Link,
+    liveness::{BATCH_WAIT_MAX, Liveness},
+};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 use crate::{
@@ -76,10 +79,31 @@ impl KeptLease {
         now.saturating_sub(self.requested_at) < self.ttl
     }
 
+    /// Returns the time for which a member may owe a confirmation, before any slack.
+    fn patience(&self) -> Duration {
+        (self.ttl / 6).max(RENEWAL_MAX.min(self.ttl / 12 * 5))
+    }
+
+    /// Returns the time from which a sign of life earns the member more time for the confirmation
+    /// that it owes. That applies only if the TTL is too short for the usual patience.
+    fn sign_of_life_due_at(&self) -> Option<Duration> {
+        let since = self.waiting_since?;
+        if self.patience() >= RENEWAL_MAX {
+            return None;
+        }
+        Some(since + self.patience() / 2)
+    }
+
     /// Returns whether a confirmation is so late that the time to fail over is running out.
-    fn is_overdue(&self, now: Duration, slack: Duration, move_time: Option<Duration>) -> bool {
+    fn is_overdue(&self, now: Duration, slack: Duration, liveness: &Liveness) -> bool {
         let Some(since) = self.waiting_since else { return false };
-        let patience = (self.ttl / 6).max(RENEWAL_MAX.min(self.ttl / 12 * 5));
+        let mut patience = self.patience();
+        if self.sign_of_life_due_at().is_some_and(|due_at| liveness.received_at >= due_at) {
+            // Under load, the queues may take all the time that a renewal has (`QueueTime`). A move
+            // would discard a renewal that is on its way, and start over behind the same queues.
+            patience = self.ttl / 3 * 2;
+        }
+        let move_time = liveness.move_time();
         let waited = now.saturating_sub(since);
         // The slack must not use up the lease, if another member can still renew it. Members that
         // are all slow cannot, and a healthy one also takes a batch and a commit.
@@ -265,7 +289,15 @@ impl Link {
     pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
         let sessions = self.sessions.values().filter(|its| its.is_renewed());
         let mut leases = sessions.flat_map(|its| its.leases.values());
-        leases.any(|kept| kept.is_overdue(self.now, slack, self.liveness.move_time()))
+        leases.any(|kept| kept.is_overdue(self.now, slack, &self.liveness))
+    }
+
+    /// Returns whether a short lease needs to know that its member is alive, and does not.
+    fn awaits_sign_of_life(&self) -> bool {
+        let sessions = self.sessions.values().filter(|session| session.is_renewed());
+        let leases = sessions.flat_map(|session| session.leases.values());
+        let mut due_times = leases.filter_map(KeptLease::sign_of_life_due_at);
+        due_times.any(|due_at| self.liveness.received_at < due_at && due_at <= self.now)
     }
 
     /// Abandons a member that does not renew sessions or leases, before they expire (rule 3).
@@ -276,6 +308,8 @@ impl Link {
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
         if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
             self.leave("a keep-alive timed out");
+        } else if self.is_up() && !self.liveness.is_pinging() && self.awaits_sign_of_life() {
+            self.ping();
         }
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.send_due_keep_alives(session);

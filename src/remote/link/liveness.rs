@@ -14,6 +14,8 @@ use crate::{
 pub(super) struct Liveness {
     /// The last time at which data arrived, or none was expected.
     quiet_since: Duration,
+    /// The last time at which data arrived.
+    pub(super) received_at: Duration,
     /// The send time of a ping after which nothing has arrived.
     pinged_at: Option<Duration>,
     /// The number of recent timeouts, each of which doubles the next.
@@ -101,6 +103,11 @@ impl Liveness {
 impl Link {
     /// Records that data has arrived from the member, even if it is not a whole frame.
     pub(crate) fn heard(&mut self) {
+        self.liveness.received_at = self.now;
+        self.end_silence();
+    }
+
+    fn end_silence(&mut self) {
         self.liveness.quiet_since = self.now;
         self.liveness.pinged_at = None;
     }
@@ -131,7 +138,7 @@ impl Link {
             self.liveness.timeouts = 0;
         }
         if !self.expects_prompt_response() {
-            return self.heard();
+            return self.end_silence();
         }
         match self.liveness.pinged_at {
             Some(at) if self.has_ping_timed_out(now.saturating_sub(at)) => {
@@ -163,7 +170,7 @@ impl Link {
     }
 
     /// Sends a read that the member answers by itself, even during an election.
-    fn ping(&mut self) {
+    pub(super) fn ping(&mut self) {
         self.liveness.pinged_at = Some(self.now);
         let read =
             Read { caller: Caller::world(), op: ReadOp::Barrier, consistency: Consistency::Local };

@@ -76,7 +76,7 @@ impl SendWindow {
     }
 
     /// Makes room for further requests, if `number` is that of one in flight.
-    pub(super) fn answered(&mut self, number: u64, now: Duration) {
+    fn answered(&mut self, number: u64, now: Duration) {
         let Some(Sent { flow, bytes, at, is_list }) = self.in_flight.remove(&number) else {
             return;
         };

@@ -250,6 +250,35 @@ fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
 }
 
 #[test]
+fn a_short_session_leaves_a_silent_member_early_and_a_busy_one_at_the_end_of_its_lease() {
+    for (answers_pings, expected_ms) in [(false, 250), (true, 400)] {
+        let mut link = link();
+        let session = open_session(&mut link, 600 * MS, Duration::ZERO);
+        let sent_at = link.now;
+        link.keep_alive(session, 1, 0).unwrap();
+        all_sent(&mut link);
+        let mut pings = 0;
+        let left_at = (1..1_000).find(|millis| {
+            link.begin_turn(sent_at + *millis * MS);
+            link.maintain_leases();
+            for ping in all_sent(&mut link) {
+                pings += 1;
+                if answers_pings {
+                    let outcome = crate::request::ReadOutcome::Barrier;
+                    tell(
+                        &mut link,
+                        ping.number,
+                        ServerPayload::Found { zxid: Zxid::ZERO, outcome },
+                    );
+                }
+            }
+            link.leaves().is_some()
+        });
+        assert_eq!((left_at, pings), (Some(expected_ms), 1));
+    }
+}
+
+#[test]
 fn a_short_lease_does_not_make_a_client_leave_a_distant_member_that_is_healthy() {
     let mut link = link();
     let session = open_session(&mut link, 3_000 * MS, 450 * MS);

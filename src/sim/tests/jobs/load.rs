@@ -148,6 +148,29 @@ fn a_bulk_load_interrupts_no_job_with_a_fast_takeover() {
 }
 
 #[test]
+fn a_bulk_load_on_the_leader_interrupts_no_fast_job_of_a_client_of_a_follower() {
+    let ttl = 500 * MS;
+    for clients in [ClientKind::Worker, ClientKind::Remote] {
+        let builder = Cluster::builder().bandwidth(100 * MEGABIT);
+        let mut fleet = Fleet::of(builder.config(move |config| config.fast_takeover(ttl)));
+        fleet.cluster.client_machines = clients;
+        fleet.cluster.break_ppm = 0;
+        let machine = fleet.cluster.add_client_machine();
+        fleet.cluster.cut(machine, fleet.nodes[LEADER]);
+        fleet.run_for(5 * SECOND);
+        let service = Service::with_fast_takeover(fleet.clients.borrow()[&machine].clone(), ttl);
+        let terms = Log::new();
+        let _call = fleet.lead(&service, "/job", &terms);
+        fleet.until(|| terms.len() == 1 && terms.last().ttl() == ttl);
+        fleet.run_for(2 * SECOND);
+        let writer = Service::with_ttl(fleet.client(LEADER), Service::TTL);
+        load(&mut fleet, writer, length::pick(80, 1_000), 48);
+        fleet.run_for(ttl);
+        assert!(terms.len() == 1 && terms.last().is_held(), "{clients:?}");
+    }
+}
+
+#[test]
 fn a_burst_of_events_interrupts_no_remote_job_with_a_fast_takeover() {
     let ttl = 500 * MS;
     let builder = Cluster::builder().outside(true).bandwidth(100 * MEGABIT);
