@@ -26,6 +26,7 @@ impl Crowd {
     fn new(bytes_max: usize) -> Self {
         let mut world = World::of(3, crate::Limits::default());
         world.backlog = Backlog::new(bytes_max).busy_at(BUSY);
+        world.watches_max = ZNODES;
         let mut crowd = Self {
             world,
             paths: (0..ZNODES).map(|number| format!("/services/{number}")).collect(),

@@ -71,8 +71,19 @@ impl World {
         let (now, watches) = (Duration::ZERO, Watches::default());
         let crashed = false;
         let backlog = Backlog::new(ListenerOptions::default().held_bytes_max);
-        let mut world =
-            Self { host, others, crashed, gateway, now, watches, backlog, clients, told };
+        let watches_max = WATCHES_MAX;
+        let mut world = Self {
+            host,
+            others,
+            crashed,
+            gateway,
+            now,
+            watches,
+            backlog,
+            watches_max,
+            clients,
+            told,
+        };
         world.run(40);
         world
     }
