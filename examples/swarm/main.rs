@@ -5,6 +5,7 @@
 //! Each seed runs the swarm, a simulation of whole instances, and one of numbered servers.
 //! `--instances` and `--numbered` run only one of the latter, or with a value only that seed of it.
 //! `--offender` does the same for a client that overloads the cluster, which runs only on request.
+//! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -30,6 +31,7 @@ mod instances;
 mod mix;
 mod mutants;
 mod numbered;
+mod obstacles;
 mod offender;
 mod options;
 mod reproduce;
@@ -63,6 +65,7 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let only_instances = take_flag(&mut arguments, "--instances");
     let only_numbered = take_flag(&mut arguments, "--numbered");
     let only_offender = take_flag(&mut arguments, "--offender");
+    let only_obstacles = take_flag(&mut arguments, "--obstacles");
     let options = Options::parse(&arguments, &OPTIONS)?;
     let batch = Batch::from_options(&options, 1000)?;
     let selected = |name, is_flag: bool| match options.get(name) {
@@ -72,7 +75,9 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let instances = selected("--instances", only_instances)?;
     let numbered = selected("--numbered", only_numbered)?;
     let offender = selected("--offender", only_offender)?;
-    if instances.is_some() || numbered.is_some() || offender.is_some() {
+    let obstacles = selected("--obstacles", only_obstacles)?;
+    if instances.is_some() || numbered.is_some() || offender.is_some() || obstacles.is_some() {
+        obstacles.iter().try_for_each(obstacles::table)?;
         offender.iter().try_for_each(offender::table)?;
         instances.iter().try_for_each(instances::table)?;
         return numbered.iter().try_for_each(numbered::table);
@@ -148,7 +153,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 18] = [
+const OPTIONS: [&str; 19] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -167,4 +172,5 @@ const OPTIONS: [&str; 18] = [
     "--instances",
     "--numbered",
     "--offender",
+    "--obstacles",
 ];

@@ -182,6 +182,7 @@ impl Machine {
         let seed = rng.next();
         let configure = Box::new(move |builder: ConfigBuilder| {
             let builder = builder.seed(seed).accept_cut_tail(config.accept_cut_tail);
+            let builder = builder.logger(config.logger.clone());
             let builder =
                 config.fast_takeover.into_iter().fold(builder, ConfigBuilder::fast_takeover);
             builder.limits(config.limits.clone()).retention(config.retention)

@@ -10,6 +10,7 @@ mod expiry;
 mod isolation;
 mod limits;
 mod moving_client;
+mod obstacles;
 mod progress;
 mod queue;
 mod records;
@@ -42,6 +43,7 @@ use crate::{
 
 pub use super::builder::MachineKind;
 pub use isolation::run_offender;
+pub use obstacles::run_obstacles;
 use progress::{Bounds, Progress};
 use records::Records;
 use recovery::Recovery;

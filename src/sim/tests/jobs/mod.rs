@@ -7,6 +7,7 @@ mod followers;
 mod inner_locks;
 mod life_cycle;
 mod load;
+mod obstacles;
 mod operating;
 mod recovery;
 mod released_locks;
