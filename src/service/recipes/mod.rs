@@ -197,11 +197,15 @@ impl Claim {
             others.push(held.await?);
         }
         let Some(fence) = others.pop() else { return Ok(None) };
-        // A job looks only at its fence. It would otherwise run on after losing another permit.
-        for other in &others {
-            other.ownership().bind_to(fence.ownership());
-        }
         Ok(Some(Self { fence, others, holder: None }))
+    }
+
+    /// Makes the loss of any znode end the claim, and not only that of its fence. That does not
+    /// suit a membership, which outlives the znode of its probation.
+    fn require_all(&self) {
+        for other in &self.others {
+            other.ownership().bind_to(self.fence.ownership());
+        }
     }
 
     pub(super) fn ownership(&self) -> &Arc<Ownership> {

@@ -174,7 +174,10 @@ impl Semaphore {
     async fn claim(&self, attempt: &Attempt, txn: Txn) -> Result<Claim, Error> {
         let mut claiming = Tracked::new(attempt.inner(), self.path(), attempt.claim(txn));
         let (_, claim) = (&mut *claiming).await?;
-        claim.ok_or(Error::PlaceLost)
+        let claim = claim.ok_or(Error::PlaceLost)?;
+        // A job looks only at its fence. It would otherwise run on after losing another permit.
+        claim.require_all();
+        Ok(claim)
     }
 
     /// Returns whether a caller that arrived now would have to wait.
