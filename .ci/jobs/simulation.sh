@@ -27,6 +27,7 @@ swarm() {
     # The seeds take the three kinds of machine in turn.
     "$program" --seeds 240
     "$program" --offender --seeds 90
+    "$program" --obstacles --seeds 30
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done
