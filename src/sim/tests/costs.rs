@@ -51,6 +51,6 @@ fn a_deletion_takes_time_for_its_znodes_but_hardly_any_for_its_watches() {
 #[test]
 fn no_offender_hurts_another_client() {
     // The short length has the offenses that take the least time to simulate.
-    let seeds = testkit::length::pick(vec![1], (0..18).collect());
+    let seeds = testkit::length::pick(vec![1], (0..28).collect());
     seeds.into_iter().for_each(|seed| crate::sim::swarm::run_offender(seed).unwrap());
 }
