@@ -90,6 +90,32 @@ fn only_a_member_that_knows_windows_is_sent_their_ends() {
 }
 
 #[test]
+fn a_short_ttl_shortens_the_window_from_the_member() {
+    // Returns the time that the data which the member may still send takes at 10 MB/s.
+    let queue_time = |ttl: Duration| {
+        let mut link = link();
+        let session = open_session(&mut link, ttl, Duration::ZERO);
+        link.keep_alive(session, 1, 0).unwrap();
+        link.member_version = 4;
+        link.open_receive_window();
+        let mut window = 0;
+        for frames in 1..=50 {
+            link.now += 10 * MS;
+            link.note_received(100_000);
+            for message in all_sent(&mut link) {
+                if let ClientPayload::WindowEnd(end) = message.what {
+                    window = end.saturating_sub(frames * 100_000);
+                }
+            }
+        }
+        Duration::from_micros(window / 10)
+    };
+    let [short, usual] = [500 * MS, TTL].map(queue_time);
+    assert!((60 * MS..90 * MS).contains(&short), "{short:?}");
+    assert!((290 * MS..330 * MS).contains(&usual), "{usual:?}");
+}
+
+#[test]
 fn watches_and_admin_requests_count_against_the_window() {
     let requests: [fn(&mut Link); 3] = [
         |link| _ = link.watch(Watch::of(Filter::Node(path("/a")), 1)).unwrap(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use testkit::length;
 
 use super::*;
-use crate::{op::Filter, path::Path, sim::clients::ClientKind};
+use crate::sim::clients::ClientKind;
 
 const MEGABIT: u64 = 1_000_000;
 /// The positions of the machines in a [`Fleet`].
@@ -168,22 +168,4 @@ fn a_bulk_load_on_the_leader_interrupts_no_fast_job_of_a_client_of_a_follower() 
         fleet.run_for(ttl);
         assert!(terms.len() == 1 && terms.last().is_held(), "{clients:?}");
     }
-}
-
-#[test]
-fn a_burst_of_events_interrupts_no_remote_job_with_a_fast_takeover() {
-    let ttl = 500 * MS;
-    let builder = Cluster::builder().outside(true).bandwidth(100 * MEGABIT);
-    let builder = builder.commit_latency(5 * MS).round_trips(|_, _| 20 * MS);
-    let mut fleet = Fleet::of(builder.config(move |config| config.fast_takeover(ttl)));
-    fleet.cluster.break_ppm = 0;
-    let jobs = Jobs::start(&mut fleet, ttl);
-    // Each write makes an event for each watch, which is more than the link carries.
-    let files = Filter::Subtree(Path::new("/files").unwrap());
-    let _watchers =
-        [(); 12].map(|()| fleet.wait(fleet.client(FOLLOWER).watch(files.clone(), None)).unwrap());
-    let writer = Service::with_ttl(fleet.client(LEADER), Service::TTL);
-    load(&mut fleet, writer, 12, 1);
-    fleet.run_for(3 * SECOND);
-    assert!(jobs.has_survived(FOLLOWER));
 }
