@@ -137,7 +137,7 @@ impl Pace {
                 || self.followers.get(id).is_some_and(|follower| follower.has_room(self.bytes))
         };
         if voters.iter().filter(has_room).count() <= voters.len() / 2 {
-            // The writes would wait for a quorum anyway. In the leader's buffer, renewals pass them.
+            // The writes would wait for a quorum anyway. In this buffer, renewals pass them.
             return;
         }
         let slow: Vec<NodeId> = self.full_windows().collect();

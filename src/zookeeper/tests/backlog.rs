@@ -233,7 +233,8 @@ fn a_client_that_begins_to_lag_later_gets_no_change_twice() {
 #[test]
 fn a_write_is_held_for_at_most_a_third_of_the_session_timeout() {
     let mut crowd = Crowd::new(usize::MAX);
-    crowd.lag_behind(40);
+    // The backlog must outlast the hold, also if many turns take no virtual time.
+    crowd.lag_behind(120);
     let writer = WRITERS.start;
     crowd.write(writer);
     crowd.run(COMMIT_TURNS);

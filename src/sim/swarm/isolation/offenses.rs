@@ -39,7 +39,7 @@ pub(super) enum Offense {
     LastingLoad,
     /// A client follows thousands of values at once.
     ManyFollowers,
-    /// Many small writes, while a member with a quarter of a core has many handles that follow them.
+    /// Many small writes, while a member with a quarter of a core follows them many times.
     FollowedTrees,
     /// ZooKeeper clients that await each transaction, under the recursive watches of many others.
     WatchedWriters,
