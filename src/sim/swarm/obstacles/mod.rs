@@ -86,7 +86,7 @@ impl Scenario {
         // The seeds take a quota, a distance, and both in turn.
         let has_quota = seed % 3 != 1;
         let is_distant = seed % 3 != 0;
-        let machines = choose(rng, &MachineKind::ALL);
+        let machines = choose(rng, MachineKind::ALL);
         let clients = match choose(rng, &[ClientKind::Remote, ClientKind::Worker]) {
             _ if rng.chance(500_000) => ClientKind::Local,
             // A `Member` serves no workers.
