@@ -422,6 +422,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_connection_with_few_watches_that_are_all_one_shot_is_spared_the_backlog() {
+        let mut watches = Watches::default();
+        for number in 0..=FEW_ONE_SHOT_WATCHES {
+            assert!(watches.can_fire_only_a_few_times(1));
+            let path = Path::new(&format!("/{number}")).expect("valid");
+            watches.add((1, usize::MAX), Kind::Children, path).expect("there is room");
+        }
+        assert!(!watches.can_fire_only_a_few_times(1));
+        for (connection, kind) in [(2, Kind::Persistent), (3, Kind::Recursive)] {
+            watches.add((connection, 1), kind, Path::root()).expect("there is room");
+            assert!(!watches.can_fire_only_a_few_times(connection));
+        }
+    }
+
+    #[test]
     fn each_table_counts_a_connection_and_a_node_once() {
         let path: Path = "/a".parse().expect("valid");
         let mut watches = Watches::default();

@@ -241,6 +241,30 @@ fn a_new_attachment_is_reported_only_after_the_check_of_its_claims() {
 }
 
 #[test]
+fn another_attachment_on_the_same_connection_checks_the_claims_again_and_nothing_else() {
+    let mut link = link();
+    let session = open_session(&mut link, TTL, Duration::ZERO);
+    let claim = Claim { session, path: path("/a"), as_of: Zxid::ZERO };
+    let (WatchId(claim), _) = link.track_claim(claim).unwrap();
+    let watch =
+        Watch { caller: Caller::Session(session), ..Watch::of(Filter::Node(path("/b")), 9) };
+    let WatchId(watch) = link.watch(watch).unwrap();
+    all_sent(&mut link);
+    let lineage = Lineage::from_bytes([1; 16]);
+    tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Present));
+    tell(&mut link, watch, ServerPayload::Armed { zxid: Zxid::ZERO, lineage });
+
+    link.attach_again(session);
+    let attach = all_sent(&mut link).pop().unwrap().number;
+    let attachment = Attachment { session, epoch: 2, ttl: TTL, until: MS, last_seq: 0, lineage };
+    tell(&mut link, attach, ServerPayload::Attached(attachment));
+    assert_eq!(numbers(&mut link), [claim]);
+    assert!(!is_renewed(&mut link));
+    tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Present));
+    assert!(is_renewed(&mut link));
+}
+
+#[test]
 fn a_member_that_cannot_check_a_claim_is_left_without_a_renewal() {
     let (mut link, claim) = claim_after_a_failover(PROTOCOL_VERSION);
     tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Detached));

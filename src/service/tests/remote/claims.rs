@@ -10,7 +10,7 @@ use crate::{
     op::{Acl, Grant, Principal, Rights},
     recipes::{State, contender::OwnZnode},
     remote::{PROTOCOL_VERSION, ServerMessage, ServerPayload},
-    request::{Claim, ClaimStatus, Endpoint as _},
+    request::{Claim, ClaimStatus, Endpoint as _, Request},
 };
 
 /// The version of the protocol in which a client tracks a claim with a watch.
@@ -78,6 +78,32 @@ fn a_confirmation_does_not_extend_a_removed_claim_although_no_message_of_a_watch
     let promised = holder.removed.state();
     holder.remove();
     holder.assert_only_the_removed_lock_ends(promised);
+}
+
+#[test]
+fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_first() {
+    let Holder { mut out, session, removed, kept } = Holder::new(PROTOCOL_VERSION);
+    let leader = out.trio.leader();
+    let member = leader % 3 + 1;
+    out.members = vec![member];
+    out.disconnect();
+    out.run(SECOND);
+    // After a renewal, the leader holds the next keep-alive for most of an interval.
+    let before = kept.state();
+    out.until("a renewal", |_| (kept.state() != before).then_some(()));
+    let keep_alive = Request::KeepAlive { session: session.id(), epoch: 0, acked: 0 };
+    out.host.link.submit(keep_alive).unwrap();
+    out.told.clear();
+    out.run(Duration::from_millis(50));
+
+    let paused = out.trio.hosts[member as usize - 1].take();
+    out.trio.wait(out.trio.client(leader).delete(&removed.fence().path, None)).unwrap();
+    out.trio.run(Duration::from_millis(600));
+    out.trio.hosts[member as usize - 1] = paused;
+    out.run(Duration::from_millis(100));
+    let mut told: Vec<_> = out.told.iter().map(|message| message.what.clone()).collect();
+    told.retain(|what| matches!(what, ServerPayload::ClaimRemoved | ServerPayload::Renewed));
+    assert_eq!(told, [ServerPayload::ClaimRemoved, ServerPayload::Renewed]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use testkit::length;
 use super::{Fleet, Log, MS, PROMPT, SECOND};
 use crate::{
     client::Error,
-    op::{Acl, Grant, Principal, Rights},
+    op::{Acl, Grant, Identities, Identity, Principal, Rights},
     path::Path,
     service::{Followed, Service},
     sim::{Cluster, builder::MachineKind, clients::ClientKind},
@@ -143,6 +143,29 @@ fn a_shared_watch_wakes_each_handle_and_ends_with_the_last() {
         }
         fleet.run_for(PROMPT);
         assert_eq!(watches(&fleet), others);
+    }
+}
+
+#[test]
+fn followers_with_different_identities_share_neither_events_nor_snapshots() {
+    let mut fleet = fleet(ClientKind::Local);
+    let superuser = Identities::new([Identity::Super]).unwrap();
+    let writer = Service::new(fleet.client(0).with_identities(superuser));
+    fleet.wait(writer.put(HOT, "public")).unwrap();
+    let services = [writer.clone(), fleet.service(0)];
+    let trees = services.each_ref().map(|service| fleet.wait(service.follow_tree("/a")).unwrap());
+    fleet.wait(writer.put("/a/other", "1")).unwrap();
+
+    let admin = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+    fleet.wait(writer.client().set_acl(&Path::new(HOT).unwrap(), admin, None)).unwrap();
+    // Both followers see this change of an ACL, and so are reloaded at the same time.
+    let other = Path::new("/a/other").unwrap();
+    fleet.wait(writer.client().set_acl(&other, Acl::open(), None)).unwrap();
+    for secret in ["before the reload", "after the reload"] {
+        fleet.wait(writer.put(HOT, secret)).unwrap();
+        fleet.run_for(SECOND);
+        assert_eq!(trees[0].latest()[HOT], secret);
+        assert_eq!(trees[1].latest().get(HOT), None);
     }
 }
 
