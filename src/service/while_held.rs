@@ -80,6 +80,8 @@ impl<F, J: Future> WhileHeld<F, J> {
     /// # Panics
     ///
     /// Panics in a simulation (`sim`), as [`Completion::wait`] does.
+    ///
+    /// [`Completion::wait`]: crate::client::Completion::wait
     pub fn wait(self) -> Result<J::Output, Error> {
         let client = self.call.request.service.client().clone();
         client.block_on(self)
