@@ -87,10 +87,11 @@ impl Scenario {
         let has_quota = seed % 3 != 1;
         let is_distant = seed % 3 != 0;
         let machines = choose(rng, MachineKind::ALL);
+        let has_workers = matches!(machines, MachineKind::Host | MachineKind::HealingHost);
         let clients = match choose(rng, &[ClientKind::Remote, ClientKind::Worker]) {
             _ if rng.chance(500_000) => ClientKind::Local,
             // A `Member` serves no workers.
-            _ if machines == MachineKind::Member => ClientKind::Remote,
+            _ if !has_workers => ClientKind::Remote,
             outside => outside,
         };
         let nodes = choose(rng, &[3, 3, 3, 5]);
