@@ -62,7 +62,13 @@ impl World {
             let line = board.connect(id, inbox.clone());
             let boot = Boot { counter: 1, nonce: 1 };
             let restored = Restored::new(StoreId::from_bytes([id.as_u64() as u8; 16]), boot);
-            Host::new(config, Log::Memory, restored, line, inbox).expect("it opens")
+            let host = Host::new(config, Log::Memory, restored, line, inbox).expect("it opens");
+            // On a busy machine the real clock would run ahead of the turns, and count as a delay.
+            let mut draws = u128::from(id.as_u64()) << 64;
+            host.simulated(crate::task::Clock::new(|| Duration::ZERO), move || {
+                draws += 1;
+                draws.to_le_bytes()
+            })
         });
         let host = hosts.next().expect("there is one");
         let others = hosts.collect();
