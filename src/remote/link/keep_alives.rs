@@ -249,8 +249,11 @@ impl Link {
 
     /// Reports the renewals that have waited, if all claims of `session` are checked.
     pub(super) fn report_withheld_renewals(&mut self, session: SessionId) {
-        let its = self.sessions.get(&session).filter(|_| !self.has_unchecked_claim(session));
-        let leases = its.into_iter().flat_map(|its| &its.leases);
+        if self.has_unchecked_claim(session) {
+            return;
+        }
+        let Some(state) = self.sessions.get(&session) else { return };
+        let leases = state.leases.iter();
         let withheld = leases.filter_map(|(lease, kept)| Some((*lease, kept.withheld?)));
         for (lease, until) in withheld.collect::<Vec<_>>() {
             self.report_renewal(session, lease, until);

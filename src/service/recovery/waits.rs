@@ -87,7 +87,9 @@ impl Waits {
     fn explain(&self, service: &Inner, job: &Job, since: Duration) {
         let client = &service.client;
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
-        if let Some(obstacle) = service.fitness.obstacle().filter(|_| !job.is_lock) {
+        // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
+        let obstacle = if job.is_lock { None } else { service.fitness.obstacle() };
+        if let Some(obstacle) = obstacle {
             self.warn(client, &job.path, Cause::Transient, &obstacle);
         } else if let Some(error) = error {
             self.warn(client, &job.path, Cause::of(&error), &error);
