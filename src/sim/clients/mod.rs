@@ -83,6 +83,12 @@ impl Outside {
     pub(super) fn is_balanced(&self) -> bool {
         matches!(self, Self::Remote(remote) if remote.is_balanced())
     }
+
+    /// Returns whether the client was given the address of the machine at `position`. It dials such
+    /// an address as readily as that of a voter, even if the machine has gone.
+    pub(super) fn was_given(&self, position: usize) -> bool {
+        matches!(self, Self::Remote(remote) if remote.was_given(position))
+    }
 }
 
 impl Cluster {

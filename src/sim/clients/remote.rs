@@ -115,7 +115,7 @@ impl RemoteClient {
             vec![BALANCER.to_owned()]
         } else {
             // The first machines may all have been replaced.
-            (0..3).map(address).chain([OWN_MACHINE.to_owned()]).collect()
+            (0..GIVEN_MACHINES).map(address).chain([OWN_MACHINE.to_owned()]).collect()
         };
         let mut shares = Rng::new(rng.next());
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -205,6 +205,10 @@ impl RemoteClient {
     /// Returns whether the client knows only the address of a load balancer.
     pub(super) fn is_balanced(&self) -> bool {
         self.is_balanced
+    }
+
+    pub(super) fn was_given(&self, position: usize) -> bool {
+        !self.is_balanced && position < GIVEN_MACHINES
     }
 
     pub(super) fn server(&self) -> Option<NodeId> {
@@ -532,6 +536,8 @@ fn address(position: usize) -> String {
     format!("{MACHINE}{position}")
 }
 
+/// The number of machines, from the first on, whose addresses a client is given.
+const GIVEN_MACHINES: usize = 3;
 const MACHINE: &str = "machine-";
 const OWN_MACHINE: &str = "localhost";
 const BALANCER: &str = "balancer";

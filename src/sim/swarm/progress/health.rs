@@ -180,13 +180,14 @@ impl Health {
         let broken = (breaks < client.breaks()).then_some(Failure::Closed);
         let bounds = self.bounds;
         let machines = cluster.machines.iter().zip(&self.timelines);
-        let silent = machines.clone().filter(|(machine, timeline)| {
+        let silent = machines.clone().enumerate().filter(|(position, (machine, timeline))| {
             let is_silent = match timeline.condition {
                 Condition::Failed(_) if cluster.clients == ClientKind::Worker => true,
                 condition => condition == Condition::Failed(Failure::Silent),
             };
             let is_reached = cluster.network.is_clear(now, own.id, machine.id);
-            (is_silent || !is_reached) && !cluster.is_temporary(machine.id)
+            let is_dialed_first = !cluster.is_temporary(machine.id) || client.was_given(*position);
+            (is_silent || !is_reached) && is_dialed_first
         });
         let silent = silent.count() as u32;
         let may_stay = now + bounds.relocation(Failure::Silent, silent);
