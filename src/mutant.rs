@@ -196,6 +196,7 @@ mutants! {
     FollowsEmptyTree, "follows-empty-tree", "service", "a followed value starts from a stale tree";
     CutsJobsOff, "cuts-jobs-off", "service", "a shutdown gives the job of a lock no time";
     ClosesUnderJob, "closes-under-job", "service", "a service closes its session while jobs run";
+    ReleasesGuard, "releases-guard", "service", "a shutdown releases a lock whose guard is kept";
 }
 
 impl Mutant {

@@ -52,7 +52,8 @@ pub enum Error {
     #[error("the watch has ended: {0}")]
     WatchEnded(WatchEnd),
     /// The contender lost its position in the queue before it acquired the lock or leadership. This
-    /// usually means that its session has ended. Request the lock again.
+    /// usually means that its session has ended. Request the lock again. A
+    /// [`Candidate`](crate::service::Candidate) reports this for good once it has resigned.
     #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
     /// The lock was lost, or a shutdown or a move interrupted the work under it. The effects of

@@ -67,7 +67,7 @@ struct Job<'a, J> {
 /// The release after a job that has completed.
 pub(super) type Releasing = Tracked<Completion<()>>;
 
-/// A call of `lead` or of a lock, whether it is async or blocks.
+/// A call of `lead` or of a lock, whether it is async, blocks, or belongs to a handle.
 pub(super) struct Call {
     pub(super) request: Request,
     pub(super) kind: Kind,
@@ -164,6 +164,14 @@ impl JobGuard {
         released
     }
 
+    /// Makes the service record the release, so that [`Releases::wait`] includes it.
+    ///
+    /// [`Releases::wait`]: super::releases::Releases::wait
+    pub(super) fn track_release(&mut self) {
+        let released = self.released();
+        self.service.releases.track(&self.service.client, self.term.path(), released);
+    }
+
     pub(super) fn term(&self) -> &Term {
         &self.term
     }
@@ -181,8 +189,7 @@ impl Drop for JobGuard {
         self.term.end();
         self.service.reporter.end(self.key, &self.service);
         if self.is_lock && !self.released.has_completion() {
-            let released = self.released();
-            self.service.releases.track(&self.service.client, self.term.path(), released);
+            self.track_release();
         }
         if let Some(claim) = self.claim.take() {
             // The next holder must see the job's writes, including those that it did not await.
@@ -217,10 +224,19 @@ impl Call {
     /// and the result of the release, or `None` if the job runs again in another term.
     pub(super) fn end<T>(
         &mut self,
+        guard: JobGuard,
+        output: Option<T>,
+    ) -> Result<Option<(T, Releasing)>, Error> {
+        let output = if guard.term.is_uninterrupted() { output } else { None };
+        self.conclude(guard, output)
+    }
+
+    /// Like [`end`](Self::end), for a caller that has decided itself whether `output` counts.
+    pub(super) fn conclude<T>(
+        &mut self,
         mut guard: JobGuard,
         output: Option<T>,
     ) -> Result<Option<(T, Releasing)>, Error> {
-        let output = output.filter(|_| guard.term.is_uninterrupted());
         let Some(failure) = guard.term.take_failure() else {
             return match (output, self.kind) {
                 (Some(output), _) => {

@@ -43,11 +43,13 @@ mod subtrees;
 #[cfg(feature = "serde")]
 mod json;
 
+mod candidate;
 mod drain;
 mod drain_marker;
 mod failure;
 mod fenced;
 mod fitness;
+mod held_lock;
 mod inner;
 mod job;
 mod leases;
@@ -83,13 +85,15 @@ use crate::{
     service::{failure::Supervisor, inner::Inner, session::Ttl, writer::Writer},
 };
 
+pub use candidate::Candidate;
 pub use failure::{FailureCause, FailureCause as PartitionFailureCause, FailurePolicy, JobFailure};
 pub use followed::Followed;
+pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
 pub use operation::Operation;
 pub use recipes::{
-    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule,
+    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule, partition_of,
 };
 pub use registration::Registration;
 pub use term::Term;
@@ -131,8 +135,8 @@ pub use while_held::WhileHeld;
 /// | [conditional writes](#conditional-writes) | [`update`](Self::update) |
 /// | [following values](#following-values) | [`follow`](Self::follow) |
 /// | [discovery](#service-discovery) | [`register`](Self::register), [`living`](Self::living) |
-/// | [leader election](#leader-election) | [`lead`](Self::lead) |
-/// | [locks](#locks) | [`with_lock`](Self::with_lock), [`lock`](Self::lock) |
+/// | [elections](#leader-election) | [`lead`](Self::lead), [`join_election`](Self::join_election) |
+/// | [locks](#locks) | [`with_lock`](Self::with_lock), [`lock`](Self::lock), [`Lock::acquire`] |
 /// | [semaphores](#semaphores) | [`semaphore`](Self::semaphore) |
 /// | [partitions](#partitions) | [`partitions`](Self::partitions) |
 /// | [scheduled jobs](#scheduled-jobs) | [`schedule`](Self::schedule) |
@@ -150,8 +154,9 @@ pub use while_held::WhileHeld;
 ///
 /// # The end of the session
 ///
-/// The session is closed once all clones, registrations and job futures have been dropped and all
-/// writes have completed. [`close`](Self::close) closes it while clones still exist.
+/// The session is closed once all clones, registrations, guards, candidates and job futures have
+/// been dropped and all writes have completed. [`close`](Self::close) closes it while clones still
+/// exist.
 #[derive(Clone)]
 pub struct Service {
     inner: Arc<Inner>,
@@ -296,7 +301,8 @@ impl Service {
     ///
     /// Every job first gets [notice](Term::stopping), and time to return while the service works as
     /// usual. The exception is a job of [`lead`](Self::lead) that has never looked at its notice,
-    /// whose term ends as soon as it holds no lock. After that:
+    /// whose term ends as soon as it holds no lock. A [`Candidate`] steps down at once, and a
+    /// [`HeldLock`] counts as a blocking job that returns when it is dropped. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.

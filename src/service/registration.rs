@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// An ephemeral znode that exists while this instance runs and this handle is kept. Dropping the
-/// handle deletes the znode, without blocking.
+/// handle deletes the znode, without blocking, and [`remove`](Self::remove) also waits for that.
 ///
 /// If the session expires or another client deletes the znode, it is created again with the newest
 /// data.
@@ -71,6 +71,10 @@ struct EntryState {
     is_dropped: bool,
     /// The reason why the znode cannot be created.
     failure: Option<Error>,
+    /// The znodes that may exist, oldest first. One of an earlier session stays until that expires.
+    paths: Vec<Path>,
+    /// The result of the deletion with which the reconciler has ended.
+    deletion: Option<Result<(), Error>>,
 }
 
 #[derive(Clone)]
@@ -94,6 +98,8 @@ impl Registration {
             session: None,
             is_dropped: false,
             failure: None,
+            paths: Vec::new(),
+            deletion: None,
         });
         let number = client.next_id();
         let entry = Arc::new(Entry { parent, number, state, changed: Notify::default() });
@@ -123,6 +129,35 @@ impl Registration {
             state.wanted.number
         });
         self.service.client.await_write(async move { entry.settled(number).await })
+    }
+
+    /// Deletes the znode, as a drop does, and waits until it is gone. A server can thus deregister
+    /// before it closes its listener. The followers of other instances see that a moment later.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an ACL denies the deletion or the member has stopped, and the znode then stays
+    /// until its session ends. Also fails after the request timeout. The deletion continues after
+    /// that, and if the result is dropped.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let here = service.register("/workers", "10.0.0.1:8080").await?;
+    /// here.remove().await?; // or `.wait()?`
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "deregister", alias = "unregister")]
+    pub fn remove(self) -> Completion<()> {
+        let entry = Arc::clone(&self.entry);
+        // The reconciler deletes the znode only while the service exists.
+        let service = Arc::clone(&self.service);
+        let client = service.client.clone();
+        drop(self);
+        client.await_write(async move {
+            let timeout = service.client.sleep(service.client.call_timeout());
+            let removed = unless(timeout, entry.removed(&service)).await;
+            removed.unwrap_or_else(|()| Err(Error::timed_out()))
+        })
     }
 
     #[cfg(feature = "serde")]
@@ -165,6 +200,23 @@ impl Entry {
         self.changed.wait_for(result).await
     }
 
+    /// Waits until no znode is left, after the handle has been dropped.
+    async fn removed(&self, service: &Inner) -> Result<(), Error> {
+        self.changed.wait_for(|| self.state.lock().deletion.clone()).await?;
+        // A session that is over for this instance may not have ended in the cluster yet.
+        let paths = self.state.lock().paths.clone();
+        for path in paths {
+            loop {
+                match service.client.exists(&path, Consistency::Linearizable).await {
+                    Ok(None) => break,
+                    Ok(Some(_)) => service.client.sleep(super::RETRY_DELAY).await,
+                    Err(error) => service.back_off(error).await?,
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn wait_until(&self, condition: fn(&EntryState) -> bool) {
         self.changed.wait_for(|| condition(&self.state.lock()).then_some(())).await;
     }
@@ -183,6 +235,17 @@ impl EntryState {
             (Some(refusal), Some(written)) if refusal.number == self.wanted.number => written,
             _ => &self.wanted,
         }
+    }
+
+    /// Records that a znode may be created at `path`.
+    fn add_path(&mut self, path: &Path) {
+        if self.paths.contains(path) {
+            return;
+        }
+        if self.paths.len() == PATHS_MAX {
+            self.paths.remove(0);
+        }
+        self.paths.push(path.clone());
     }
 
     /// Returns whether the revision `number` would replace data that was accepted before.
@@ -233,16 +296,27 @@ impl Reconciler {
         if let Ok(Err(failure)) = unless(dropped, self.maintain()).await {
             entry.change(|state| state.failure = Some(failure));
         }
-        let Some(Znode { path, session, .. }) = self.znode.take() else { return };
+        let deletion = self.delete().await;
+        entry.change(|state| state.deletion = Some(deletion));
+    }
+
+    /// Deletes the znode, unless the end of its session is going to do that.
+    async fn delete(&mut self) -> Result<(), Error> {
+        let Some(Znode { path, session, .. }) = self.znode.take() else { return Ok(()) };
         // The queue orders this after any create that is still in flight.
         while let Some(service) = self.service.upgrade().filter(|_| session.over().is_none()) {
             let delete = Op::Delete { path: path.clone(), version: None };
             let deleted = service.txn(Origin::Session(Arc::clone(&session)), delete.into()).await;
-            let Err(error) = deleted else { return };
-            if service.back_off(error).await.is_err() {
-                return;
+            match deleted {
+                Err(Error::ServiceClosed) => break,
+                Err(error) if !error.is_no_node() => service.back_off(error).await?,
+                Ok(_) | Err(_) => {
+                    self.entry.state.lock().paths.retain(|other| *other != path);
+                    break;
+                }
             }
         }
+        Ok(())
     }
 
     async fn maintain(&mut self) -> Result<(), Error> {
@@ -274,6 +348,7 @@ impl Reconciler {
         let name = format!("{:014x}-{}", session.id.as_u64(), self.entry.number);
         let parent = self.entry.parent.as_str().trim_end_matches('/');
         let path = parse_path(format!("{parent}/{name}"))?;
+        self.entry.state.lock().add_path(&path);
         // After a rollback of the cluster, a new session may have the id of the old one.
         self.znode.take_if(|znode| !Arc::ptr_eq(&znode.session, &session));
         let znode = self.znode.get_or_insert(Znode { path, session, followed: None });
@@ -337,3 +412,6 @@ pub(super) async fn deleted(client: &Client, path: &Path, followed: &Followed<Op
     }
     pending().await
 }
+
+/// The number of sessions whose znodes a removal waits for. Earlier ones have long expired.
+const PATHS_MAX: usize = 8;

@@ -16,14 +16,17 @@ use super::{
     registry::Registry,
 };
 use crate::{
-    client::{Acquire, Client, Completion, recipe::Held},
+    client::{Acquire, Client, Completion, Error, completion::Promise, recipe::Held},
     op::Outcome,
     path::Path,
 };
 
-/// For each path with a release in progress, a latch that is set after all releases so far.
+/// The latest release of each path that has one in progress.
 #[derive(Default)]
-pub(super) struct Releases(Registry<Mutex<Option<Latch<()>>>>);
+pub(super) struct Releases(Registry<Mutex<Option<Released>>>);
+
+/// The result of a release. It is set once all earlier releases at its path have ended too.
+type Released = Latch<Result<(), Error>>;
 
 /// The owner of znodes that can make other calls wait.
 pub(super) trait Release {
@@ -43,29 +46,41 @@ pub(super) struct Tracked<T: Release> {
 impl Releases {
     /// Records a release of the recipe at `path`, until `release` completes.
     pub(super) fn track(&self, client: &Client, path: &Path, release: Completion<()>) {
-        if release.is_done() {
-            return;
+        if !release.is_done() {
+            self.track_and_report(client, path, release, Promise::default());
         }
+    }
+
+    /// Like [`track`](Self::track), and fills `report` with the result of `release`.
+    fn track_and_report(
+        &self,
+        client: &Client,
+        path: &Path,
+        release: Completion<()>,
+        report: Promise<()>,
+    ) {
         let entry = self.0.get_or_create(path, Mutex::default);
         let done = Latch::new();
         let previous = entry.lock().replace(done.clone());
         client.spawn(async move {
-            // After an error the znode may remain, and then the lock really is not free.
-            let _ = release.await;
+            let result = release.await;
+            report.fill(result.clone());
             if let Some(previous) = previous {
-                previous.wait().await;
+                // Only the order matters here. The host has logged a release that was refused.
+                let _ = previous.wait().await;
             }
-            done.set(());
+            done.set(result);
             drop(entry);
         });
     }
 
-    /// Waits for the releases at `path` that are in progress now. Later ones do not prolong the
-    /// wait. It may never end if the host stops.
-    pub(super) async fn wait(&self, path: &Path) {
+    /// Waits for the releases at `path` that are in progress now, and returns the result of the
+    /// last. Later ones do not prolong the wait. It may never end if the host stops.
+    pub(super) async fn wait(&self, path: &Path) -> Result<(), Error> {
         let latest = self.0.get_or_create(path, Mutex::default).lock().clone();
-        if let Some(latest) = latest {
-            latest.wait().await;
+        match latest {
+            Some(latest) => latest.wait().await,
+            None => Ok(()),
         }
     }
 }
@@ -78,6 +93,16 @@ impl<T: Release> Tracked<T> {
     /// Returns the value, for a new owner.
     pub(super) fn into_inner(mut self) -> T {
         self.value.take().expect("it is consumed only once")
+    }
+}
+
+impl Tracked<Completion<()>> {
+    /// Fills `promise` with the result. The release is recorded at once, because the completion of
+    /// `promise` may be dropped unread.
+    pub(super) fn report_to(self, promise: Promise<()>) {
+        let service = Arc::clone(&self.service);
+        let path = self.path.clone();
+        service.releases.track_and_report(&service.client, &path, self.into_inner(), promise);
     }
 }
 

@@ -50,12 +50,14 @@ impl Contention {
             Phase::Lost => self.fail(Error::PlaceLost, Ok(())),
             Phase::Failed(error) => {
                 let error = Error::from(RequestError::Op(error.clone()));
-                // The znode blocks all later contenders, and its call may have ended or moved on.
-                if self.contender.has_znode() {
-                    warn!(self.session.client().shared().logger(), "a claim cannot be released, \
-                        and keeps others from running its job: grant the permission, or stop this \
-                        instance"; "path" => %self.contender.path(), "why" => %error);
+                // A contender that was refused its place has nothing to release.
+                if !self.contender.has_znode() {
+                    return self.fail(error, Ok(()));
                 }
+                // The znode blocks all later contenders, and its call may have ended or moved on.
+                warn!(self.session.client().shared().logger(), "a claim cannot be released, and \
+                    keeps others from running its job: grant the permission, or stop this \
+                    instance"; "path" => %self.contender.path(), "why" => %error);
                 self.fail(error.clone(), Err(error))
             }
             Phase::Idle => {

@@ -7,7 +7,7 @@ use crate::{
     client::{Completion, Error, state::followed::Scope},
     recipes::layout::{Role, sequence},
     service::{
-        Followed, Service, Term, WhileHeld,
+        Candidate, Followed, Service, Term, WhileHeld,
         job::{Call, Kind},
         reporter,
         snapshots::Znodes,
@@ -38,7 +38,8 @@ impl Service {
     /// the leadership 5 s later. One that an operator has drained gets its notice at once.
     ///
     /// Work that the job has handed off, such as a spawned task or a request to another system, is
-    /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.
+    /// not stopped with it. Such work must check the [`Term`] or be fenced by its token. To ask in
+    /// a request handler whether this instance leads, use [`join_election`](Self::join_election).
     ///
     /// # Errors
     ///
@@ -147,6 +148,36 @@ impl Service {
                 return Ok(output);
             }
         }
+    }
+
+    /// Joins the election at `path`, and returns a handle that tells whether this instance leads.
+    ///
+    /// This is [`lead_with`](Self::lead_with) without a job, and both can compete at one path.
+    /// [`follow_leader`](Self::follow_leader) shows `value` while this instance leads. The campaign
+    /// runs in the background, so nothing has to be spawned or polled.
+    ///
+    /// The result completes once this instance leads, has queued behind another, or is found to be
+    /// drained or unable to write. It waits for a quorum without a timeout. Dropping the result
+    /// leaves the election.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`lead`](Self::lead) does. [`Candidate::elected`] reports an error that ends the
+    /// campaign later.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let candidate = service.join_election("/leader", "10.0.0.1:8080").await?; // or `.wait()?`
+    /// println!("this instance leads: {}", candidate.is_leader());
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "is_leader", alias = "LeaderLatch", alias = "elect")]
+    pub fn join_election(
+        &self,
+        path: impl AsRef<str>,
+        value: impl Into<Bytes>,
+    ) -> Completion<Candidate> {
+        with_path(path, |path| Candidate::join(self.candidacy(&path, value.into()), path))
     }
 
     /// Follows the value that the leader of the election at `path` has published, or `None` while

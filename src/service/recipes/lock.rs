@@ -16,7 +16,7 @@ use crate::{
     recipes::layout::{Role, sequence},
     request::Consistency,
     service::{
-        Service, Term, WhileHeld,
+        HeldLock, Operation, Service, Term, WhileHeld,
         job::{Call, Kind},
         parse_path,
         releases::Tracked,
@@ -36,7 +36,8 @@ impl Service {
     /// the service's earlier writes, so the next holder sees them, and then for at most the request
     /// timeout.
     ///
-    /// The lock is not reentrant, and must not share its path with an election.
+    /// The lock is not reentrant, and must not share its path with an election. For a guard in
+    /// place of a closure, use [`Lock::acquire`].
     ///
     /// # Errors
     ///
@@ -86,7 +87,8 @@ impl Service {
     }
 
     /// Returns the fair lock at `path`, which [`with_lock`](Self::with_lock) also uses, so that you
-    /// can set a timeout or data before you run a job under it.
+    /// can set a timeout or data, and then [run](Lock::run) a job under it or
+    /// [acquire](Lock::acquire) a guard.
     pub fn lock(&self, path: impl AsRef<str>) -> Lock {
         Lock(self.queue(path, Role::Lock))
     }
@@ -141,9 +143,10 @@ impl Service {
     }
 }
 
-/// A lock, one side of a read-write lock, or permits of a semaphore, under which jobs can run.
+/// A lock, one side of a read-write lock, or permits of a semaphore.
 ///
-/// Creating it sends no request. It can be kept, cloned and used for any number of jobs.
+/// [`run`](Self::run) holds it for the time of a closure, and [`acquire`](Self::acquire) returns a
+/// guard. Creating it sends no request. It can be kept, cloned and used any number of times.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -154,7 +157,7 @@ impl Service {
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-#[must_use = "it acquires nothing until a job is run under it"]
+#[must_use = "it acquires nothing until `run` or `acquire` is called"]
 pub struct Lock(pub(super) Request);
 
 impl Lock {
@@ -176,6 +179,35 @@ impl Lock {
     pub fn data(mut self, data: impl Into<Bytes>) -> Self {
         self.0.data = data.into();
         self
+    }
+
+    /// Waits for the lock, and returns a guard that holds it until it is released or dropped.
+    ///
+    /// A guard cannot stop your code when the lock is lost, as [`run`](Self::run) stops its
+    /// closure. [`HeldLock`] shows how to protect the work.
+    ///
+    /// Waits without a limit, unless a [timeout](Self::timeout) is set. Dropping the result before
+    /// it completes leaves the queue. The lock is not reentrant.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::NotAcquired`] after the timeout, and with [`Error::Conflict`] if the
+    /// path has another use. Also fails if the path is invalid, the service is closed, an ACL
+    /// denies `CREATE` or `READ`, or a quota or limit is reached. Transient errors are retried,
+    /// with a warning in the log if they last for 10 s.
+    /// [Within a job](crate::manual::jobs#locks-within-jobs) whose notice is over, fails with
+    /// [`Error::LockLost`].
+    ///
+    /// ```no_run
+    /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let lock = service.lock("/locks/customers/acme").acquire().wait()?; // or `.await?`
+    /// lock.term().put("/balances/acme", "100").wait()?;
+    /// lock.release().wait()
+    /// # }
+    /// ```
+    #[doc(alias = "guard", alias = "lock_owned")]
+    pub fn acquire(&self) -> Operation<'static, HeldLock> {
+        Operation::new(self.0.service.client(), HeldLock::acquire(self.0.clone()))
     }
 
     /// Acquires the lock, runs `work` once, and releases the lock, as [`Service::with_lock`] does.
@@ -217,7 +249,8 @@ impl Attempt {
     /// that their znodes could use up.
     pub(super) async fn await_releases(&self, path: &Path) {
         if self.timeout.is_some() {
-            self.inner().releases.wait(path).await;
+            // After an error the znode may remain, and then the lock really is not free.
+            let _ = self.inner().releases.wait(path).await;
         }
     }
 }

@@ -35,13 +35,14 @@ pub use self::{
     lock::Lock,
     partitions::{
         Assignment, Group, PartitionFailure, Partitioning, is_group_member, partition_count,
+        partition_of,
     },
     schedule::{Schedule, upcoming_times},
 };
 pub(super) use self::{definition::Size, partitions::Groups, semaphore::Monitor};
 use super::{
     Service,
-    inner::Inner,
+    inner::{Inner, Latch},
     job::JobGuard,
     meter::{Counted, Meter, Metric},
     recovery::{Recovery, Wait},
@@ -85,12 +86,21 @@ pub(super) struct Request {
     timeout: Option<Duration>,
     /// `None` for a lock or permits.
     role: Option<reporter::Role>,
+    /// Set when the call first has to wait for another holder.
+    pub(super) on_blocked: Option<Latch<()>>,
 }
 
 impl Request {
     fn new(service: &Service, recipe: Result<impl Recipe + 'static, Error>) -> Self {
         let recipe = recipe.map(|recipe| Arc::new(recipe) as Arc<dyn Recipe>);
-        Self { service: service.clone(), recipe, data: Bytes::new(), timeout: None, role: None }
+        Self {
+            service: service.clone(),
+            recipe,
+            data: Bytes::new(),
+            timeout: None,
+            role: None,
+            on_blocked: None,
+        }
     }
 
     pub(super) fn path(&self) -> Option<&Path> {
@@ -133,7 +143,9 @@ impl Request {
                 let attempt = async {
                     let attempt = Attempt::new(&self.service, self.data.clone()).await?;
                     let wait = Some(Arc::clone(&wait));
-                    recipe.acquire(&Attempt { timeout: timeout.clone(), wait, ..attempt }).await
+                    let timeout = timeout.clone();
+                    let on_blocked = self.on_blocked.clone();
+                    recipe.acquire(&Attempt { timeout, wait, on_blocked, ..attempt }).await
                 };
                 let acquired = unless(service.closing.wait(), attempt).await?;
                 wait.set_blocked(false);
@@ -235,12 +247,21 @@ pub(super) struct Attempt {
     timeout: Option<Timeout>,
     /// `None` if the recipe runs no job.
     wait: Option<Arc<Wait>>,
+    /// See [`Request::on_blocked`].
+    on_blocked: Option<Latch<()>>,
 }
 
 impl Attempt {
     async fn new(service: &Service, data: Bytes) -> Result<Self, Error> {
         let session = service.inner.session().await?;
-        Ok(Self { service: service.clone(), session, data, timeout: None, wait: None })
+        Ok(Self {
+            service: service.clone(),
+            session,
+            data,
+            timeout: None,
+            wait: None,
+            on_blocked: None,
+        })
     }
 
     fn inner(&self) -> &Arc<Inner> {
@@ -255,6 +276,11 @@ impl Attempt {
         }
         if let Some(wait) = &self.wait {
             wait.set_blocked(is_blocked);
+        }
+        if is_blocked {
+            if let Some(on_blocked) = &self.on_blocked {
+                on_blocked.set(());
+            }
         }
     }
 

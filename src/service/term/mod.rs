@@ -1,5 +1,6 @@
 //! A job's view of the lock or leadership that it runs under.
 
+mod fallible;
 mod inner_lock;
 mod observed;
 mod shutdown;
@@ -139,13 +140,19 @@ impl Term {
         matches!(self.state(), LeaseState::Held { .. })
     }
 
-    /// Returns whether the job should save its progress and return. Once true, this stays true.
+    /// Accepts the notice, if there is one, and returns whether the job should save its progress
+    /// and return. Once true, this stays true.
+    ///
+    /// This is no plain getter. A job that has seen it true counts as interrupted, because it may
+    /// have returned with half of its work done: its output is discarded, and an at-least-once run
+    /// is repeated. For a log line, print the term with `{:?}`, which shows the notice without any
+    /// effect. A [guard](super::HeldLock) or a [candidate](super::Candidate) has no output, so
+    /// looking costs it nothing.
     ///
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
     /// the job gets notice: at a [shutdown](super::Service::close), before a
     /// [partition](super::Service::partitions) moves, and when an instance is drained or cannot
-    /// write. The job of a lock also gets the notice of the job within which it runs. A job that
-    /// has seen it true counts as interrupted.
+    /// write. The job of a lock also gets the notice of the job within which it runs.
     ///
     /// A shutdown gives a job of [`lead`](super::Service::lead) notice only if that has called this
     /// method or [`stopping`](Self::stopping) before.
@@ -159,7 +166,12 @@ impl Term {
         is_stopping
     }
 
-    /// Waits until [`is_stopping`](Self::is_stopping) is true. This is cancel safe.
+    /// Waits until [`is_stopping`](Self::is_stopping) is true, and then accepts the notice as that
+    /// does. This is cancel safe.
+    ///
+    /// The guide shows how this [cancels a `CancellationToken`][recipe].
+    ///
+    /// [recipe]: crate::manual::service#stop-work-in-other-tasks
     #[doc(alias = "revoked", alias = "cancelled")]
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         self.expect_notice();
@@ -178,7 +190,7 @@ impl Term {
     /// job. Without one, and under a lock, the call fails with [`Error::JobFailed`].
     ///
     /// If the job was interrupted before, that has probably caused the error, which is then only
-    /// logged.
+    /// logged. [`fail_on_error`](Self::fail_on_error) calls this for a job that uses `?`.
     ///
     /// ```no_run
     /// # async fn example(term: quorate::service::Term) {
@@ -328,6 +340,10 @@ impl Observable for Arc<TermState> {
 impl fmt::Debug for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let znode = self.0.ownership.path();
-        f.debug_struct("Term").field("znode", znode).field("token", &self.token()).finish()
+        f.debug_struct("Term")
+            .field("znode", znode)
+            .field("token", &self.token())
+            .field("has_notice", &self.was_asked_to_stop())
+            .finish()
     }
 }

@@ -9,7 +9,9 @@ pub(super) struct Shutdown {
     pub(super) drain: Option<DrainGuard>,
     /// Whether a shutdown ends the term as soon as its job holds no lock.
     pub(super) forgoes_notice: bool,
-    /// Whether it has done so.
+    /// Whether that stays so after a look at the notice.
+    declines_notice: bool,
+    /// Whether a shutdown has ended the term in that way.
     is_cut_off: bool,
     pub(super) locks: InnerLocks,
 }
@@ -19,6 +21,10 @@ impl Shutdown {
     pub(super) fn is_cut_off(&mut self) -> bool {
         self.is_cut_off |= self.forgoes_notice && self.locks.is_empty();
         self.is_cut_off
+    }
+
+    fn gains_notice_by_looking(&self) -> bool {
+        self.forgoes_notice && !self.declines_notice
     }
 }
 
@@ -33,9 +39,15 @@ impl Term {
         self.0.shutdown.lock().forgoes_notice = true;
     }
 
+    /// Makes a shutdown end a term that [forgoes notice](Self::forgo_notice) at once, whoever looks
+    /// at its notice.
+    pub(in crate::service) fn decline_notice(&self) {
+        self.0.shutdown.lock().declines_notice = true;
+    }
+
     /// Records that the job looks at its notice.
     pub(super) fn expect_notice(&self) {
-        if !self.0.shutdown.lock().forgoes_notice {
+        if !self.0.shutdown.lock().gains_notice_by_looking() {
             return;
         }
         let Some(service) = self.0.service.upgrade() else { return };

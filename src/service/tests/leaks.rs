@@ -153,6 +153,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         let registration = service.register("/workers", "1").await.unwrap();
         registration.update("2").await.unwrap();
         unless(service.client().sleep(SHORT), registration.states().lost()).await.unwrap_err();
+        registration.remove().await.unwrap();
     });
     harness.check("with_lock", async |service| {
         let work = async |term: Term| {
@@ -160,6 +161,18 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
             term.txn(Op::Exists { path: path("/values") }.into()).await.unwrap();
         };
         service.with_lock("/locks/nested/a", work).await.unwrap();
+    });
+    harness.check("guards that are released and dropped", async |service| {
+        let lock = service.lock("/locks/guarded");
+        lock.acquire().await.unwrap().release().await.unwrap();
+        let _held = lock.acquire().await.unwrap();
+        unless(service.client().sleep(SHORT), lock.acquire()).await.unwrap_err();
+    });
+    harness.check("candidates that resign and are dropped", async |service| {
+        let first = service.join_election("/leader", "").await.unwrap();
+        let second = service.join_election("/leader", "").await.unwrap();
+        first.resign().await.unwrap();
+        second.elected().await.unwrap();
     });
     harness.check("a lead that times out", async |service| {
         let lead = service.lead("/leader", |_| pending::<()>());

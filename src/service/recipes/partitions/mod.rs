@@ -6,6 +6,7 @@
 mod assignment;
 mod failure;
 mod groups;
+mod key;
 mod member;
 mod owner;
 mod plan;
@@ -21,7 +22,9 @@ use parking_lot::Mutex;
 
 pub(in crate::service) use self::groups::Groups;
 use self::member::GroupMember;
-pub use self::{assignment::Assignment, failure::PartitionFailure, strategy::Group};
+pub use self::{
+    assignment::Assignment, failure::PartitionFailure, key::partition_of, strategy::Group,
+};
 use super::{
     check_range,
     definition::{Size, conflict},

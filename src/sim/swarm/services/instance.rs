@@ -15,7 +15,7 @@ use super::{
     Options, REGISTRY, ROOT,
     calls::registered,
     followers::{Reader, Target},
-    jobs::{Job, Plan},
+    jobs::{Form, Job, Plan},
     log::{CallId, Expect, Log, ProcessId, Request, ServiceId, ServiceRecord},
     recipes::RecipeUser,
     tasks::{Schedule, Tasks},
@@ -58,6 +58,7 @@ struct KeptTerm {
     term: Term,
     service: ServiceId,
     job: Weak<Job>,
+    form: Form,
 }
 
 impl ServiceUser {
@@ -226,12 +227,14 @@ impl Caller {
         if let Some(job) = self.running_jobs().pop() {
             let term = job.term.clone();
             let service = job.plan.service;
-            self.last_term = Some(KeptTerm { term, service, job: Rc::downgrade(&job) });
+            let form = job.plan.form;
+            self.last_term = Some(KeptTerm { term, service, job: Rc::downgrade(&job), form });
         }
-        let Some(KeptTerm { term, service, job }) = self.last_term.clone() else { return };
+        let Some(KeptTerm { term, service, job, form }) = self.last_term.clone() else { return };
         let state = term.state();
         let expect = match state {
-            _ if job.strong_count() == 0 => Expect::Refusal,
+            // The host ends the term of a candidate, which can be a turn after its job has ended.
+            _ if job.strong_count() == 0 && form != Form::Candidate => Expect::Refusal,
             LeaseState::Held { .. } => Expect::Success,
             _ => Expect::Either,
         };
@@ -296,9 +299,16 @@ impl Caller {
         if self.jobs.len() >= JOBS_MAX {
             return;
         }
-        let is_election = self.rng.chance(300_000);
-        let path = self.item_path(if is_election { "/leader" } else { "/lock" });
-        let closes_service = self.rng.chance(80_000);
+        let form = match self.rng.below(100) {
+            0..40 => Form::WithLock,
+            40..70 => Form::Guard { is_released: self.rng.chance(500_000) },
+            70..88 => Form::Lead,
+            _ => Form::Candidate,
+        };
+        let path = self.item_path(if form.is_election() { "/leader" } else { "/lock" });
+        // A guard that outlasts its service is the case in which its promise is hardest to keep.
+        let closing_ppm = if matches!(form, Form::Guard { .. }) { 160_000 } else { 80_000 };
+        let closes_service = self.rng.chance(closing_ppm);
         let blocks = self.rng.chance(if closes_service { 800_000 } else { 200_000 });
         let longest = if closes_service { 3 * JOB_GRACE } else { Duration::from_millis(600) };
         let cancel_at = self.rng.chance(400_000).then(|| self.within(Duration::from_millis(300)));
@@ -309,22 +319,17 @@ impl Caller {
             process: self.process,
             service: self.service_id,
             client: self.client.clone(),
-            path: path.clone(),
+            path,
             duration: self.rng.between(Duration::ZERO, longest),
             blocks_until: blocks.then(|| Rc::clone(&schedule.paused_until)),
             closes_service,
-            is_election,
+            form,
             has_returned: Cell::new(false),
         });
         let log = Rc::clone(&self.log);
         let service = self.service.clone();
         self.jobs.spawn(call, schedule, async move {
-            let job = |term| Job::start(&log, &plan, term);
-            let result = if is_election {
-                service.lead(path, job).await
-            } else {
-                service.with_lock(path, job).await
-            };
+            let result = plan.run(&service, &log).await;
             let mut log = log.borrow_mut();
             if result.is_ok() && !plan.has_returned.get() {
                 let message = format!("{} succeeded before its job returned", log.calls[call.0]);
@@ -375,14 +380,15 @@ impl Caller {
         let mut jobs = self.running_jobs();
         jobs.retain(|job| job.plan.service == service);
         let call = self.add_call(Request::Close { had_jobs: !jobs.is_empty() }, Expect::Success);
-        let is_draining = jobs.iter().any(|job| !job.plan.is_election);
+        let is_draining = jobs.iter().any(|job| !job.plan.form.is_election());
         jobs.retain(|job| job.term.is_held());
         let result = self.service.close();
         self.log.borrow_mut().services[service.0].is_closed = true;
         self.log.borrow_mut().services[service.0].is_draining = is_draining;
-        // These leaders never look at their notice.
-        if let Some(job) = jobs.iter().find(|job| job.term.is_held() == job.plan.is_election) {
-            let state = if job.plan.is_election { "is held" } else { "has ended" };
+        // The jobs of `lead` never look at their notice, and a candidate gets none.
+        if let Some(job) = jobs.iter().find(|job| job.term.is_held() == job.plan.form.is_election())
+        {
+            let state = if job.plan.form.is_election() { "is held" } else { "has ended" };
             let message = format!("the term of call {} {state} at close", job.plan.call.0);
             self.log.borrow_mut().fail("service shutdown", message);
         }
@@ -392,7 +398,8 @@ impl Caller {
         let checked = async move {
             let result = result.await;
             let mut log = log.borrow_mut();
-            let has_job = log.jobs.running().any(|job| job.plan.service == service);
+            let is_awaited = |plan: &Plan| plan.service == service && plan.form != Form::Candidate;
+            let has_job = log.jobs.running().any(|job| is_awaited(&job.plan));
             if has_job && client.now() < grace_end {
                 let message = format!("{} did not wait for a running job", log.calls[call.0]);
                 log.fail("service shutdown", message);

@@ -9,12 +9,15 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+
 use super::log::{CallId, Log, ProcessId, ServiceId};
 use crate::{
-    client::{Client, LeaseState},
+    client::{Client, Error, LeaseState},
     id::Zxid,
     path::Path,
-    service::Term,
+    service::{Service, Term},
+    task::unless,
 };
 
 /// The jobs of all processes.
@@ -34,7 +37,7 @@ pub(super) struct Job {
     deadline: Cell<Duration>,
 }
 
-/// The behavior of the job of one `with_lock` or `lead` call.
+/// The behavior of the job of one call.
 pub(super) struct Plan {
     pub(super) call: CallId,
     pub(super) process: ProcessId,
@@ -46,9 +49,57 @@ pub(super) struct Plan {
     pub(super) blocks_until: Option<Rc<Cell<Duration>>>,
     /// Whether the service is closed as soon as the job runs.
     pub(super) closes_service: bool,
-    pub(super) is_election: bool,
+    pub(super) form: Form,
     /// Whether the last run has returned.
     pub(super) has_returned: Cell<bool>,
+}
+
+/// The way in which a call holds its claim.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Form {
+    WithLock,
+    /// A `HeldLock`, which the call releases or drops after its job.
+    Guard {
+        is_released: bool,
+    },
+    Lead,
+    Candidate,
+}
+
+impl Form {
+    pub(super) fn is_election(self) -> bool {
+        matches!(self, Self::Lead | Self::Candidate)
+    }
+}
+
+impl Plan {
+    /// Makes the call, and runs its job.
+    pub(super) async fn run(
+        self: &Rc<Self>,
+        service: &Service,
+        log: &Rc<RefCell<Log>>,
+    ) -> Result<(), Error> {
+        let job = |term| Job::start(log, self, term);
+        match self.form {
+            Form::WithLock => service.with_lock(&self.path, job).await,
+            Form::Lead => service.lead(&self.path, job).await,
+            Form::Guard { is_released } => {
+                let held = service.lock(&self.path).acquire().await?;
+                // Nothing stops this job when its term ends.
+                job(held.term().clone()).await;
+                if is_released { held.release().await } else { Ok(()) }
+            }
+            Form::Candidate => {
+                let candidate = service.join_election(&self.path, Bytes::new()).await?;
+                loop {
+                    let term = candidate.elected().await?;
+                    if unless(term.stopping(), job(term)).await.is_ok() {
+                        return candidate.resign().await;
+                    }
+                }
+            }
+        }
+    }
 }
 
 impl Jobs {
@@ -81,7 +132,7 @@ impl Jobs {
 
 impl Job {
     /// Starts a run, and returns its future.
-    pub(super) fn start(
+    fn start(
         log: &Rc<RefCell<Log>>,
         plan: &Rc<Plan>,
         term: Term,
@@ -118,6 +169,10 @@ impl Job {
 
     /// Returns whether the job is entitled to assume that it holds its lock.
     fn may_work(&self) -> bool {
+        if self.plan.form == Form::Candidate {
+            // A candidate promises no deadline, because it steps down without waiting for its job.
+            return self.term.is_held();
+        }
         self.term.is_held() || self.plan.client.now() < self.deadline.get()
     }
 }

@@ -4,6 +4,7 @@ mod claims;
 mod every_request;
 mod failures;
 mod followers;
+mod handles;
 mod inner_locks;
 mod life_cycle;
 mod load;
@@ -33,7 +34,7 @@ use parking_lot::Mutex;
 use crate::{
     client::{Client, Error},
     id::NodeId,
-    service::{FailurePolicy, JobFailure, Service, Term},
+    service::{FailurePolicy, JobFailure, Lock, Service, Term},
     sim::{Builder, Cluster, Program, builder::MachineKind},
 };
 
@@ -237,6 +238,29 @@ impl Log<JobFailure> {
     fn policy(&self) -> FailurePolicy {
         let log = self.clone();
         FailurePolicy::restart(move |failure| log.push(failure.clone()))
+    }
+}
+
+/// Runs `job` under a guard of `lock`, as an application would.
+async fn run_with_guard<J: Future>(lock: Lock, job: impl FnOnce(Term) -> J) -> Result<(), Error> {
+    let held = lock.acquire().await?;
+    job(held.term().clone()).await;
+    held.release().await
+}
+
+/// Runs `job` in each term of a candidate, and resigns when it returns while the candidate leads.
+async fn run_as_candidate<J: Future>(
+    service: Service,
+    path: String,
+    job: impl FnOnce(Term) -> J + Clone,
+) -> Result<(), Error> {
+    let candidate = service.join_election(path, "").await?;
+    loop {
+        let term = candidate.elected().await?;
+        job.clone()(term.clone()).await;
+        if !term.is_stopping() {
+            return candidate.resign().await;
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! A call with a timeout is not refused by a lock that its own service has given up.
 
 use super::*;
-use crate::service::Lock;
 
 /// A way for a call to end without waiting for its release.
 #[derive(Clone, Copy, Debug)]

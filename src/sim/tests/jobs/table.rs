@@ -17,7 +17,7 @@ use super::*;
 use crate::{
     client::LeaseState,
     id::Zxid,
-    service::{FailureCause, Lock, Schedule},
+    service::{FailureCause, Schedule},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,6 +29,10 @@ enum Kind {
     Permit,
     Partition,
     Run,
+    /// The job is the code that holds a `HeldLock`, and then releases it.
+    Guard,
+    /// The job is the code that runs in each term of a `Candidate`.
+    Candidate,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +105,7 @@ struct Row {
 }
 
 impl Kind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Lead,
         Self::Lock,
         Self::ReadLock,
@@ -109,10 +113,22 @@ impl Kind {
         Self::Permit,
         Self::Partition,
         Self::Run,
+        Self::Guard,
+        Self::Candidate,
     ];
 
     fn repeats(self) -> bool {
-        matches!(self, Self::Lead | Self::Partition | Self::Run)
+        matches!(self, Self::Lead | Self::Partition | Self::Run | Self::Candidate)
+    }
+
+    /// Returns a kind that excludes this one.
+    fn rival(self) -> Self {
+        match self {
+            Self::ReadLock => Self::WriteLock,
+            Self::Guard => Self::Lock,
+            Self::Candidate => Self::Lead,
+            _ => self,
+        }
     }
 
     fn lock(self, service: &Service, path: &str) -> Lock {
@@ -136,6 +152,8 @@ impl Kind {
             Self::Lead => service.lead_with(path, "", job).boxed_local(),
             Self::Partition => service.partitions(path, 1, |_, term| job(term)).boxed_local(),
             Self::Run => service.schedule(path, every_second(), |_, term| job(term)).boxed_local(),
+            Self::Guard => run_with_guard(service.lock(path), job).boxed_local(),
+            Self::Candidate => run_as_candidate(service.clone(), path.into(), job).boxed_local(),
             _ => self.lock(service, path).run(job).boxed_local(),
         };
         let caught = std::future::poll_fn(move |context| {
@@ -156,6 +174,21 @@ impl Kind {
             Self::Lead => service.lead_blocking(path, job),
             Self::Partition => service.partitions_blocking(path, 1, |_, term| job(term)),
             Self::Run => service.schedule_blocking(path, every_second(), |_, term| job(term)),
+            Self::Guard => {
+                let held = service.lock(path).acquire().wait()?;
+                job(held.term().clone());
+                held.release().wait()
+            }
+            Self::Candidate => {
+                let candidate = service.join_election(path, "").wait()?;
+                loop {
+                    let term = candidate.elected().wait()?;
+                    job(term.clone());
+                    if !term.is_stopping() {
+                        return candidate.resign().wait();
+                    }
+                }
+            }
             _ => self.lock(service, path).run_blocking(job),
         }
     }
@@ -304,8 +337,12 @@ impl Row {
         }
         self.until("the job starts", |cell| cell.holder.is_working());
         for cell in &mut self.cells {
-            let kind = if cell.kind == Kind::ReadLock { Kind::WriteLock } else { cell.kind };
-            cell.rival.start(&mut self.fleet, kind, format!("/{:?}", cell.kind), false);
+            cell.rival.start(
+                &mut self.fleet,
+                cell.kind.rival(),
+                format!("/{:?}", cell.kind),
+                false,
+            );
         }
         self.run_for(SECOND);
         self.assert("the rival waits", |cell| cell.holder.is_working() && cell.rival.starts() == 0);
@@ -418,7 +455,8 @@ fn a_job_panics_or_fails() {
     }
 }
 
-/// The job of a lock runs once, so no policy restarts it.
+/// The job of a lock runs once, so no policy restarts it. The code that uses a candidate is not
+/// run by the service, which therefore sees no panic.
 #[test]
 fn a_job_panics_or_fails_under_a_policy() {
     let cases = [
@@ -427,13 +465,17 @@ fn a_job_panics_or_fails_under_a_policy() {
     ];
     for (order, outcome, cause) in cases {
         Row::each(Order::Heed, true, |row| {
+            let restarts = |kind: Kind| match kind {
+                Kind::Candidate => order == Order::Fail,
+                _ => kind.repeats(),
+            };
             row.order(order);
             row.at_once("a job starts", |cell| cell.holder.starts() + cell.rival.starts() == 2);
-            row.expect_outcomes(|kind| if kind.repeats() { Outcome::Running } else { outcome });
+            row.expect_outcomes(|kind| if restarts(kind) { Outcome::Running } else { outcome });
             row.until("it is reported once", |cell| {
                 let causes = cell.failures.entries().into_iter();
                 let causes = causes.map(|failure| (failure.cause.to_string(), failure.failures));
-                causes.eq(cell.kind.repeats().then(|| (cause.to_owned(), 1)))
+                causes.eq(restarts(cell.kind).then(|| (cause.to_owned(), 1)))
             });
         });
     }
@@ -461,14 +503,19 @@ fn a_job_hangs() {
     });
 }
 
+/// A guard has no output that the notice could make doubtful, and a candidate steps down at once.
 #[test]
 fn a_job_heeds_the_notice_of_a_shutdown() {
     Row::each(Order::Heed, false, |row| {
         row.close();
-        row.expect_outcomes(
-            |kind| if kind.repeats() { Outcome::Closed } else { Outcome::LockLost },
-        );
-        row.assert("it has had notice", |cell| cell.holder.had_notice());
+        row.expect_outcomes(|kind| match kind {
+            Kind::Guard => Outcome::Returned,
+            _ if kind.repeats() => Outcome::Closed,
+            _ => Outcome::LockLost,
+        });
+        row.assert("it has had notice", |cell| {
+            cell.holder.had_notice() == (cell.kind != Kind::Candidate)
+        });
         row.expect_handover();
     });
 }
@@ -477,11 +524,12 @@ fn a_job_heeds_the_notice_of_a_shutdown() {
 #[test]
 fn a_job_completes_during_a_shutdown() {
     Row::each(Order::Work, false, |row| {
+        let is_leader = |cell: &Cell| matches!(cell.kind, Kind::Lead | Kind::Candidate);
         row.close();
-        row.assert("it holds", |cell| cell.holder.is_working() == (cell.kind != Kind::Lead));
-        row.at_once("a leader moves", |cell| cell.kind != Kind::Lead || cell.rival.starts() == 1);
+        row.assert("it holds", |cell| cell.holder.is_working() != is_leader(cell));
+        row.at_once("a leader moves", |cell| !is_leader(cell) || cell.rival.starts() == 1);
         row.run_for(4 * SECOND);
-        row.assert("it holds", |cell| cell.holder.is_working() == (cell.kind != Kind::Lead));
+        row.assert("it holds", |cell| cell.holder.is_working() != is_leader(cell));
         row.order(Order::Return);
         row.expect_outcomes(
             |kind| if kind.repeats() { Outcome::Closed } else { Outcome::Returned },
@@ -496,7 +544,10 @@ fn a_job_outlasts_the_notice_of_a_shutdown() {
         row.order(Order::Work);
         row.close();
         row.run_for(5 * SECOND - 2 * STEP);
-        row.assert("it holds", |cell| cell.holder.is_working() && cell.rival.starts() == 0);
+        row.assert("it holds", |cell| match cell.kind {
+            Kind::Candidate => !cell.holder.is_working() && cell.rival.starts() == 1,
+            _ => cell.holder.is_working() && cell.rival.starts() == 0,
+        });
         row.run_for(4 * STEP);
         row.assert("its term has ended", |cell| !cell.holder.is_working());
         row.expect_outcomes(
@@ -543,7 +594,10 @@ fn the_instance_of_a_job_cannot_write() {
         let moves = |cell: &Cell| cell.kind.repeats() && !is_remote;
         row.run_for(5 * SECOND);
         row.until("it moves", |cell| (cell.rival.starts() > 0) == moves(cell));
-        row.assert("it has had notice", |cell| cell.holder.had_notice() == moves(cell));
+        // The term of a candidate ends right after its notice.
+        row.assert("it has had notice", |cell| {
+            cell.kind == Kind::Candidate || cell.holder.had_notice() == moves(cell)
+        });
         row.assert("the others hold", |cell| cell.holder.is_working() != moves(cell));
         row.expect_outcomes(|_| Outcome::Running);
     });

@@ -39,16 +39,16 @@ struct Kind {
 
 type Call = fn(&Service, Job) -> LocalBoxFuture<'static, Result<(), Error>>;
 
-const KINDS: [Kind; 8] = [
-    Kind::lock("lock", |service, job| service.lock(PATH).run(|term| job.run(term)).boxed_local()),
+const KINDS: [Kind; 10] = [
+    Kind::lock("lock", lock),
     Kind { rival: write_lock, ..Kind::lock("read lock", read_lock) },
     Kind { rival: read_lock, ..Kind::lock("write lock", write_lock) },
     Kind::lock("semaphore", |service, job| {
         service.semaphore(PATH, 1).run(|term| job.run(term)).boxed_local()
     }),
-    Kind::repeating("leader", |service, job| {
-        service.lead_with(PATH, "", |term| job.run(term)).boxed_local()
-    }),
+    Kind { rival: lock, ..Kind::lock("guard", guard) },
+    Kind::repeating("leader", leader),
+    Kind { rival: leader, ..Kind::repeating("candidate", candidate) },
     Kind {
         eviction: Eviction::Partition,
         ..Kind::repeating("partition", |service, job| {
@@ -107,6 +107,22 @@ impl Kind {
         }
         cases
     }
+}
+
+fn lock(service: &Service, job: Job) -> LocalBoxFuture<'static, Result<(), Error>> {
+    service.lock(PATH).run(|term| job.run(term)).boxed_local()
+}
+
+fn guard(service: &Service, job: Job) -> LocalBoxFuture<'static, Result<(), Error>> {
+    run_with_guard(service.lock(PATH), |term| job.run(term)).boxed_local()
+}
+
+fn leader(service: &Service, job: Job) -> LocalBoxFuture<'static, Result<(), Error>> {
+    service.lead_with(PATH, "", |term| job.run(term)).boxed_local()
+}
+
+fn candidate(service: &Service, job: Job) -> LocalBoxFuture<'static, Result<(), Error>> {
+    run_as_candidate(service.clone(), PATH.to_owned(), |term| job.run(term)).boxed_local()
 }
 
 fn read_lock(service: &Service, job: Job) -> LocalBoxFuture<'static, Result<(), Error>> {

@@ -1,0 +1,268 @@
+//! The handle of an election, and the task that campaigns for it (docs/design/service.md, "Guards
+//! and candidates").
+
+use std::{fmt, mem, sync::Arc};
+
+use futures_lite::future::or;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+
+use super::{
+    Operation, Term,
+    inner::Latch,
+    job::{Call, Kind, check_released},
+    recipes::Request,
+};
+use crate::{
+    client::{Client, Completion, Error},
+    path::Path,
+    task::{Notify, unless},
+};
+
+/// This instance's place in an election. See
+/// [`Service::join_election`](super::Service::join_election).
+///
+/// It campaigns in the background, and again after each loss, until it [resigns](Self::resign), its
+/// last clone is dropped, or the service shuts down. Clones are cheap, and share one place.
+///
+/// **A candidate cannot stop the code that relies on it.** It steps down at once at a shutdown or a
+/// drain, so the leadership can move during a request, even before the deadline of its lease. Work
+/// that must not overlap needs the writes of the [term](Self::term), its
+/// [fencing token](Term::token), or [`lead`](super::Service::lead), whose job gets time to finish.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// let candidate = service.join_election("/leader", "10.0.0.1:8080").await?;
+///
+/// // In a request handler:
+/// match candidate.term() {
+///     Some(term) => term.put("/config/price", "12").await?,
+///     None => println!("another instance leads"),
+/// }
+///
+/// candidate.resign().await
+/// # }
+/// ```
+///
+/// The manual lists [all events](crate::manual::jobs#what-happens-to-a-job).
+#[derive(Clone)]
+#[must_use = "dropping its last clone resigns"]
+pub struct Candidate(Arc<Owner>);
+
+/// Resigns when the last clone of a [`Candidate`] is dropped.
+struct Owner {
+    shared: Arc<Shared>,
+    client: Client,
+}
+
+/// The state that the handles share with their [`Campaign`].
+struct Shared {
+    path: Path,
+    standing: Mutex<Standing>,
+    changed: Notify,
+    /// Set once the campaign has ended and its znode is gone, or the cluster has refused that.
+    left: Latch<Result<(), Error>>,
+}
+
+#[derive(Clone)]
+enum Standing {
+    NeverElected,
+    /// The latest term, which may be over.
+    Elected(Term),
+    /// The reason why there will be no further term. This is final.
+    Ended(Error),
+}
+
+/// The task that makes the call of `lead`, with a job that publishes its term and waits for notice.
+struct Campaign {
+    shared: Arc<Shared>,
+    call: Call,
+}
+
+impl Candidate {
+    /// Starts to campaign. The result completes once it is known whether this instance leads.
+    pub(super) fn join(mut request: Request, path: Path) -> Completion<Self> {
+        let client = request.service.client().clone();
+        let is_unfit = request.service.inner.fitness.lost();
+        let is_queued = Latch::new();
+        request.on_blocked = Some(is_queued.clone());
+        let shared = Arc::new(Shared {
+            path,
+            standing: Mutex::new(Standing::NeverElected),
+            changed: Notify::default(),
+            left: Latch::new(),
+        });
+        let call = Call::new(request, Kind::Leadership);
+        client.spawn(Campaign { shared: Arc::clone(&shared), call }.run());
+        let candidate = Self(Arc::new(Owner { shared, client: client.clone() }));
+        client.run_cancellable(async move {
+            let follows = or(is_queued.wait(), is_unfit).map(Ok);
+            let leads = candidate.elected().map(|elected| elected.map(drop));
+            or(leads, follows).await?;
+            Ok(candidate)
+        })
+    }
+
+    /// Returns whether this instance leads at this moment.
+    ///
+    /// This only reads local state and the clock, and never waits, so a request handler can call it
+    /// for each request. It is true while the term is held and has no [notice](Term::stopping).
+    #[doc(alias = "hasLeadership", alias = "is_leading")]
+    pub fn is_leader(&self) -> bool {
+        self.term().is_some()
+    }
+
+    /// Returns the current term, if this instance [leads](Self::is_leader).
+    ///
+    /// The term has the fencing token and the fenced writes. It ends with this leadership, and a
+    /// later leadership has a new term.
+    pub fn term(&self) -> Option<Term> {
+        self.0.shared.leadership()?.ok()
+    }
+
+    /// Waits, without a timeout, until this instance leads, and returns the term. This is cancel
+    /// safe.
+    ///
+    /// To follow all changes, alternate between this and [`Term::stopping`]. On a thread, use
+    /// [`wait`](Operation::wait) and [`Term::states`].
+    ///
+    /// # Errors
+    ///
+    /// Fails once the campaign has ended: with [`Error::PlaceLost`] after a resignation, and
+    /// otherwise as [`lead`](super::Service::lead) does. All later calls fail in the same way.
+    ///
+    /// ```no_run
+    /// # async fn example(candidate: quorate::service::Candidate) -> Result<(), quorate::Error> {
+    /// loop {
+    ///     let term = candidate.elected().await?;
+    ///     println!("leading, with fencing token {}", term.token());
+    ///     term.stopping().await;
+    ///     println!("no longer leading");
+    /// }
+    /// # }
+    /// ```
+    #[doc(alias = "await_leadership", alias = "changed")]
+    pub fn elected(&self) -> Operation<'static, Term> {
+        let shared = Arc::clone(&self.0.shared);
+        let elected = async move { shared.changed.wait_for(|| shared.leadership()).await };
+        Operation::new(&self.0.client, elected)
+    }
+
+    /// Leaves the election for good, for all clones. A current term ends at once.
+    ///
+    /// The result completes when this instance's place has been deleted. That waits for the
+    /// service's earlier writes, so the next leader sees them, and then for at most the request
+    /// timeout. The deletion continues after that, and if the result is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::NotReleased`] if an ACL denies the deletion, and with [`Error::Closed`]
+    /// if the member stops during the wait.
+    #[doc(alias = "step_down")]
+    pub fn resign(&self) -> Completion<()> {
+        self.0.shared.end(Error::PlaceLost);
+        let left = self.0.shared.left.clone();
+        // The host may have stopped since, and would then run no task.
+        if let Some(result) = left.get() {
+            return Completion::ready(result);
+        }
+        self.0.client.run_cancellable(async move { left.wait().await })
+    }
+}
+
+impl fmt::Debug for Candidate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Candidate")
+            .field("path", &self.0.shared.path)
+            .field("is_leader", &self.is_leader())
+            .finish()
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.shared.end(Error::PlaceLost);
+    }
+}
+
+impl Shared {
+    /// Returns the term if this instance leads, or the error that has ended the campaign.
+    fn leadership(&self) -> Option<Result<Term, Error>> {
+        // Looking at a term can call wakers, which must not happen under the lock.
+        let standing = self.standing.lock().clone();
+        match standing {
+            // A term that is once seen to stop stays so, and the campaign then gives it up.
+            Standing::Elected(term) if !term.is_stopping() => Some(Ok(term)),
+            Standing::NeverElected | Standing::Elected(_) => None,
+            Standing::Ended(error) => Some(Err(error)),
+        }
+    }
+
+    /// Replaces the standing, unless the campaign has ended. Returns the previous one if it has
+    /// been replaced.
+    fn advance(&self, next: Standing) -> Option<Standing> {
+        let mut standing = self.standing.lock();
+        if matches!(*standing, Standing::Ended(_)) {
+            return None;
+        }
+        let previous = mem::replace(&mut *standing, next);
+        drop(standing);
+        self.changed.notify_all();
+        Some(previous)
+    }
+
+    /// Ends the campaign and its current term. Only the first `reason` is kept.
+    fn end(&self, reason: Error) {
+        if let Some(Standing::Elected(term)) = self.advance(Standing::Ended(reason)) {
+            term.end();
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(*self.standing.lock(), Standing::Ended(_))
+    }
+
+    async fn ended(&self) {
+        self.changed.wait_for(|| if self.has_ended() { Some(()) } else { None }).await;
+    }
+}
+
+impl Campaign {
+    async fn run(mut self) {
+        while !self.shared.has_ended() {
+            if let Err(error) = self.serve_term().await {
+                self.shared.end(error);
+            }
+        }
+        // The last place in the queue has been given up by now, whether it had won or still waited.
+        let released = self.call.request.service.inner.releases.wait(&self.shared.path).await;
+        self.shared.left.set(check_released(released));
+    }
+
+    /// Waits for the leadership, and keeps it until it gets notice, is lost or is resigned.
+    async fn serve_term(&mut self) -> Result<(), Error> {
+        let Ok(acquired) = unless(self.shared.ended(), self.call.acquire()).await else {
+            return Ok(());
+        };
+        let mut job = acquired?;
+        let term = job.term().clone();
+        // No work runs under this job, so a shutdown has nothing to wait for.
+        term.decline_notice();
+        if self.shared.advance(Standing::Elected(term.clone())).is_some() {
+            term.stopping().await;
+        }
+        job.track_release();
+        // The job has no output, so only its failure can end the call.
+        self.call.end::<()>(job, None)?;
+        Ok(())
+    }
+}
+
+impl Drop for Campaign {
+    /// A host that stops drops its tasks, and the handles must then not wait for ever.
+    fn drop(&mut self) {
+        self.shared.end(Error::stopped(false));
+        // The znode of a stopped host is deleted when its session ends.
+        self.shared.left.set(Ok(()));
+    }
+}

@@ -1,0 +1,120 @@
+//! The guard of a lock (docs/design/service.md, "Guards and candidates").
+
+use std::fmt;
+
+use super::{
+    Term,
+    job::{Call, JobGuard, Kind, check_released},
+    recipes::Request,
+};
+use crate::{
+    client::{Completion, Error, completion::Promise},
+    mutant::Mutant,
+};
+
+/// A lock that is held until this guard is released or dropped. See [`Lock::acquire`].
+///
+/// **A guard cannot stop the code that holds it.** If this instance is paused or cut off for longer
+/// than its TTL, another one gets the lock while that code still runs. Protect each step in one of
+/// these ways:
+///
+/// - Write through the [term](Self::term). The cluster refuses that once the lock is lost.
+/// - Send the [fencing token](Term::token) to other systems, and let them refuse an older one.
+/// - Stop the work when [`Term::stopping`] completes, or check [`Term::is_held`] before each step.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// # async fn charge(fencing_token: u64) -> String { String::new() }
+/// let lock = service.lock("/locks/customers/acme").acquire().await?;
+/// let term = lock.term();
+/// tokio::select! {
+///     receipt = charge(term.token().as_u64()) => term.put("/receipts/acme", receipt).await?,
+///     () = term.stopping() => return Err(quorate::Error::LockLost),
+/// }
+/// lock.release().await
+/// # }
+/// ```
+///
+/// If the work fits into a closure, prefer [`Lock::run`], which drops the work when the lock is
+/// lost. A guard never acquires its lock again. Dropping the guard, also in a panic, releases the
+/// lock without blocking, and poisons nothing.
+///
+/// # Shutdowns and drains
+///
+/// A shutdown, a drain or a failure of the service never releases the lock before the lease that
+/// its term has reported has run out. A [shutdown](super::Service::close) gives the guard notice,
+/// and ends its term 5 s later. If the guard is kept for another 5 s, the session is left to
+/// expire. A guard that lives as long as its process therefore delays every shutdown, so use a
+/// [`Candidate`](super::Candidate) for that.
+///
+/// A drain does not affect a guard, unless that was acquired
+/// [within a job](crate::manual::jobs#locks-within-jobs) that moves. The manual lists
+/// [all events](crate::manual::jobs#what-happens-to-a-job).
+///
+/// [`Lock::acquire`]: super::Lock::acquire
+/// [`Lock::run`]: super::Lock::run
+#[doc(alias = "MutexGuard", alias = "RwLockReadGuard", alias = "SemaphorePermit")]
+#[must_use = "dropping it releases the lock"]
+pub struct HeldLock {
+    /// The service counts this as a blocking job, and so keeps its session until the lease ends.
+    job: JobGuard,
+    call: Call,
+}
+
+impl HeldLock {
+    pub(super) async fn acquire(request: Request) -> Result<Self, Error> {
+        let mut call = Call::new(request, Kind::Lock);
+        let job = call.acquire().await?;
+        if Mutant::ReleasesGuard.active() {
+            let closing = call.request.service.inner.closing.clone();
+            let term = job.term().clone();
+            job.term().client().spawn(async move {
+                closing.wait().await;
+                term.ownership().leave(Promise::default());
+            });
+        }
+        Ok(Self { job, call })
+    }
+
+    /// Returns the term, which has the fencing token, the fenced writes and the state of the lock.
+    ///
+    /// A clone of the term does not keep the lock.
+    pub fn term(&self) -> &Term {
+        self.job.term()
+    }
+
+    /// Ends the term, and releases the lock.
+    ///
+    /// The release waits for the service's earlier writes, so the next holder sees them, and then
+    /// for at most the request timeout. It continues after that, and if the result is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::LockLost`] if the term has ended, or if its lease was seen to run out at
+    /// any time. Having seen a [notice](Term::stopping) is no error. Fails with
+    /// [`Error::JobFailed`] after [`Term::fail`]. In both cases, the lock is released as by a drop.
+    ///
+    /// Fails with [`Error::NotReleased`] if an ACL denies the release.
+    #[doc(alias = "unlock")]
+    pub fn release(self) -> Completion<()> {
+        let Self { job, mut call } = self;
+        let term = job.term().clone();
+        // A lease can be renewed after it has run out, so the present state is not enough.
+        let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };
+        match call.conclude(job, output) {
+            Ok(Some(((), releasing))) => {
+                let (released, promise) = term.client().decoding(check_released);
+                releasing.report_to(promise);
+                released
+            }
+            Ok(None) => unreachable!("the job of a lock does not run again"),
+            Err(error) => Completion::ready(Err(error)),
+        }
+    }
+}
+
+impl fmt::Debug for HeldLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("HeldLock").field(self.term()).finish()
+    }
+}
