@@ -279,8 +279,11 @@ impl Call {
 async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
     let Some(outer) = Term::running() else { return acquire_until_shutdown(request).await };
     let refused = outer.refuses_locks().map(|()| None);
-    if let Some(guard) = or(refused, acquire_until_shutdown(request).map(Some)).await {
-        let mut guard = guard?;
+    if let Some(acquired) = or(refused, acquire_until_shutdown(request).map(Some)).await {
+        if let Err(error) = &acquired {
+            outer.delay_refusal(error).await;
+        }
+        let mut guard = acquired?;
         guard.inner_lock = InnerLock::enter(&outer, &guard.term);
         if guard.inner_lock.is_some() {
             return Ok(guard);
@@ -308,7 +311,10 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
     service.drain.begun.get().map_or(Ok(()), Err)?;
     // Most leaders never return, and would delay every handover by the whole notice.
     guard.term.forgo_notice();
-    guard.stop_on(service.fitness.lost(), JOB_GRACE);
+    // The locks within the job may belong to another service, which is not shutting down.
+    let shutdown = service.drain.begun.clone();
+    let shutdown = async move { drop(shutdown.wait().await) };
+    guard.stop_on(or(shutdown, service.fitness.lost()), JOB_GRACE);
     Ok(guard)
 }
 

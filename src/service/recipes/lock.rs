@@ -44,8 +44,8 @@ impl Service {
     /// Fails with [`Error::LockLost`] if the lease ran out before the work completed, or if the
     /// work has seen or outlasted its [notice](Term::stopping). The work is then dropped, and its
     /// effects so far remain. [Within another job](crate::manual::jobs#locks-within-jobs) whose
-    /// notice is over, the work does not start, and the error is the same. Otherwise fails as
-    /// [`lead`](Self::lead) does.
+    /// notice is over, the work does not start, and the error is the same or that of the shutdown.
+    /// Otherwise fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)

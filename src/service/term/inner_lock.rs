@@ -1,14 +1,18 @@
 //! The notice of a job, and the jobs of the locks that it takes (docs/design/service.md, "Locks
 //! within jobs").
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_lite::future::yield_now;
 
 use super::Term;
 use crate::{
     client::{Error, state::services::JOB_GRACE},
-    service::drain::DrainGuard,
+    service::{RETRY_DELAY, drain::DrainGuard, job::run_while_held},
 };
 
 /// The jobs of the locks that one job holds.
@@ -18,8 +22,12 @@ pub(super) struct InnerLocks {
     terms: BTreeMap<u64, Term>,
     next_key: u64,
     notice: Notice,
+    /// The time at which this job has had [`JOB_GRACE`] of notice.
+    own_deadline: Duration,
     /// The time at which the latest lock to get notice has used up its own time.
     deadline: Duration,
+    /// The job within which this one runs, if this is the job of a lock.
+    outer: Option<Term>,
 }
 
 /// The progress of the outer job's notice.
@@ -28,6 +36,9 @@ enum Notice {
     #[default]
     NotGiven,
     Given,
+    /// No further lock may begin, because the notice of the outermost job is over. This job is that
+    /// of a lock, and still has time of its own.
+    Closed,
     /// No further lock may begin, and the term ends with the last one.
     Over,
 }
@@ -57,13 +68,7 @@ impl Term {
         let client = self.client();
         self.give_notice();
         client.sleep(notice).await;
-        let remaining = {
-            let locks = &mut self.0.shutdown.lock().locks;
-            locks.notice = Notice::Over;
-            if locks.is_empty() { None } else { Some(locks.deadline.saturating_sub(client.now())) }
-        };
-        if let Some(remaining) = remaining {
-            self.0.notice_over.set(());
+        if let Some(remaining) = self.stop_granting_locks(Notice::Over) {
             client.sleep(remaining).await;
         }
         self.end_with_locks();
@@ -81,7 +86,55 @@ impl Term {
         self.0.ended.wait().await;
         // An async job is dropped here. If it retried the lock in a loop, it would never yield.
         yield_now().await;
-        Error::LockLost
+        self.0.draining.get().unwrap_or(Error::LockLost)
+    }
+
+    /// Delays the `error` of a lock that a shutdown has refused to this job, until its other locks
+    /// have ended. The error could make the job drop them halfway.
+    pub(in crate::service) async fn delay_refusal(&self, error: &Error) {
+        if self.0.draining.get().as_ref() != Some(error) {
+            return;
+        }
+        for other in self.other_locks() {
+            run_while_held(self.states(), other.0.ended.wait()).await;
+        }
+        // A job that retries the lock in a loop would otherwise spin, and never be dropped.
+        run_while_held(self.states(), self.client().sleep(RETRY_DELAY)).await;
+        yield_now().await;
+    }
+
+    /// Returns the locks of this job and of the jobs around it, except those that it runs under.
+    fn other_locks(&self) -> Vec<Term> {
+        let shutdown = self.0.shutdown.lock();
+        let mut others = shutdown.locks.terms();
+        let outer = shutdown.locks.outer.clone();
+        drop(shutdown);
+        if let Some(outer) = outer {
+            others.extend(outer.other_locks());
+            others.retain(|other| !Arc::ptr_eq(&other.0, &self.0));
+        }
+        others
+    }
+
+    /// Refuses further locks to this job, and to the jobs of its locks at any depth. Returns the
+    /// time that the last of those has left, or `None` if there is none.
+    fn stop_granting_locks(&self, notice: Notice) -> Option<Duration> {
+        let mut shutdown = self.0.shutdown.lock();
+        shutdown.locks.notice = notice;
+        let inner_terms = shutdown.locks.terms();
+        let mut remaining = shutdown.locks.deadline.saturating_sub(self.client().now());
+        drop(shutdown);
+        self.0.notice_over.set(());
+        for term in &inner_terms {
+            // A lock that is just beginning on another thread may not have its notice yet.
+            term.give_notice();
+            let has_time = term.client().now() < term.0.shutdown.lock().locks.own_deadline;
+            let notice = if has_time { Notice::Closed } else { Notice::Over };
+            if let Some(nested) = term.stop_granting_locks(notice) {
+                remaining = remaining.max(nested);
+            }
+        }
+        if inner_terms.is_empty() { None } else { Some(remaining) }
     }
 
     fn give_notice(&self) {
@@ -91,7 +144,8 @@ impl Term {
                 return;
             }
             locks.notice = Notice::Given;
-            locks.deadline = self.client().now() + JOB_GRACE;
+            locks.own_deadline = self.client().now() + JOB_GRACE;
+            locks.deadline = locks.own_deadline;
             locks.terms()
         };
         self.0.stopping.set(());
@@ -131,12 +185,13 @@ impl InnerLock {
         match notice {
             Notice::NotGiven => {}
             Notice::Given => locks.deadline = outer.client().now() + JOB_GRACE,
-            Notice::Over => return None,
+            Notice::Closed | Notice::Over => return None,
         }
         let key = locks.next_key;
         locks.next_key += 1;
         locks.terms.insert(key, lock.clone());
         drop(shutdown);
+        lock.0.shutdown.lock().locks.outer = Some(outer.clone());
         if notice == Notice::Given {
             lock.give_notice();
         }

@@ -4,7 +4,7 @@
 
 use std::thread;
 
-use futures_util::future::join;
+use futures_util::future::{join, try_join3};
 use testkit::{length, wait};
 
 use super::*;
@@ -151,6 +151,139 @@ fn a_job_whose_locks_overlap_moves_when_those_of_its_notice_have_ended() {
             assert_eq!([count(steps, "charged"), count(steps, "recorded")], [6, 6]);
         },
     );
+}
+
+#[test]
+fn a_lock_within_a_lock_gets_its_own_time_and_is_refused_after_the_notice() {
+    Pair::each(
+        |service, _, steps| async move {
+            let _ = service.with_lock("/batch", |_| pay(&service, "/invoices", &steps)).await;
+        },
+        |pair, steps| {
+            pair.expect_handover(5_500 * MS);
+            assert_eq!([count(steps, "charged"), count(steps, "recorded")], [3, 3]);
+        },
+    );
+}
+
+#[test]
+fn a_lock_keeps_its_own_time_when_a_lock_within_it_ends_after_the_notice() {
+    Pair::each(
+        |service, _, steps| async move {
+            service.sleep(4_500 * MS).await.unwrap();
+            let batch = async |_| {
+                let _ = service.with_lock("/invoices", |_| service.sleep(2 * SECOND)).await;
+                service.sleep(SECOND).await.unwrap();
+                steps.push("recorded");
+                let _ = service.with_lock("/invoices", async |_| steps.push("too late")).await;
+            };
+            let _ = service.with_lock("/batch", batch).await;
+        },
+        |pair, steps| {
+            pair.expect_handover(9 * SECOND);
+            assert_eq!(steps.entries(), ["started", "recorded"]);
+        },
+    );
+}
+
+/// Like [`pay`], but returns the first error.
+async fn try_pay(service: &Service, lock: &str, steps: &Log<&'static str>) -> Result<(), Error> {
+    loop {
+        let payment = async |_| {
+            steps.push("charged");
+            service.sleep(2 * SECOND).await.unwrap();
+            steps.push("recorded");
+        };
+        service.with_lock(lock, payment).await?;
+    }
+}
+
+/// The shutdown refuses locks after 3 s, when the last one from before its start has ended. A
+/// payment is then halfway done.
+#[test]
+fn a_lock_that_a_shutdown_refuses_does_not_make_its_job_drop_another() {
+    for is_nested in [false, true] {
+        let mut fleet = Fleet::of(Cluster::builder());
+        let service = fleet.service(0);
+        let steps = Log::new();
+        let (own, logged) = (service.clone(), steps.clone());
+        let call = fleet.spawn(service.lead_with("/job", "", async move |_| {
+            let earlier = async {
+                own.sleep(SECOND).await?;
+                own.with_lock("/refunds", |_| own.sleep(2 * SECOND)).await?
+            };
+            let late = async || {
+                own.sleep(SECOND).await?;
+                own.with_lock("/late", async |_| ()).await
+            };
+            let refused = async {
+                own.sleep(2_500 * MS).await?;
+                if is_nested { own.with_lock("/batch", |_| late()).await? } else { late().await }
+            };
+            try_join3(try_pay(&own, "/invoices", &logged), earlier, refused).await
+        }));
+        fleet.run_for(1_500 * MS);
+        fleet.wait(service.close()).unwrap();
+        assert!(call.is_finished());
+        assert_eq!(count(&steps, "charged"), count(&steps, "recorded"), "nested: {is_nested}");
+    }
+}
+
+#[test]
+fn a_job_that_retries_a_lock_that_a_shutdown_refuses_is_still_dropped() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let service = fleet.service(0);
+    let own = service.clone();
+    let call = fleet.spawn(service.with_lock("/outer", async move |_| {
+        own.sleep(5_500 * MS).await.unwrap();
+        for _ in 0..1_000 {
+            assert_eq!(own.with_lock("/inner", async |_| ()).await, Err(Error::ServiceClosed));
+        }
+    }));
+    fleet.run_for(PROMPT);
+    let closed = service.close();
+    // This lock keeps the shutdown in its second stage.
+    let _late = fleet.spawn(service.with_lock("/late", |_| pending::<()>()));
+    fleet.wait(closed).unwrap();
+    assert_eq!(call.take(), Err(Error::LockLost));
+}
+
+/// The leader has never looked at its own notice, so it ends with its lock.
+#[test]
+fn a_shutdown_gives_notice_to_a_lock_of_another_service_and_then_ends_the_leader() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let [service, other] = [0, 0].map(|index| fleet.service(index));
+    let steps = Log::new();
+    let logged = steps.clone();
+    let call = fleet.spawn(service.lead_with("/job", "", async move |_| {
+        let save = async |term: Term| {
+            term.stopping().await;
+            other.sleep(SECOND).await.unwrap();
+            logged.push("saved");
+        };
+        let _ = other.with_lock("/invoices", save).await;
+        pending::<()>().await;
+    }));
+    fleet.run_for(PROMPT);
+    let closed = fleet.spawn(service.close());
+    fleet.expect(about(SECOND), || closed.is_finished());
+    assert_eq!(steps.entries(), ["saved"]);
+    assert_eq!(call.take(), Err(Error::ServiceClosed));
+}
+
+#[test]
+fn a_lock_that_is_lost_without_notice_does_not_interrupt_the_job_around_it() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let service = fleet.service(0);
+    let own = service.clone();
+    let call = service.with_lock("/outer", async move |_| {
+        let evicted = async |term: Term| {
+            own.client().delete(&term.fence().path, None).await.unwrap();
+            pending::<()>().await;
+        };
+        own.with_lock("/inner", evicted).await
+    });
+    assert_eq!(fleet.wait(call), Ok(Err(Error::LockLost)));
 }
 
 #[test]
