@@ -425,3 +425,6 @@ impl Group {
 
 /// The time from the last ACL change to the reload, so that a recursive change causes only one.
 const RELOAD_DELAY: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests;

@@ -54,8 +54,7 @@ impl Inner {
         if strikes < STRIKES_MAX {
             return;
         }
-        let needed = MARGIN + self.client.shared().write_latency.allowance(1);
-        let longer = needed.max(2 * ttl).min(Service::TTL);
+        let longer = longer_ttl(ttl, self.client.shared().write_latency.allowance(1));
         warn!(self.client.shared().logger(), "renewals keep arriving after the lease has run out, \
             so this instance falls back to a longer TTL: choose one that suits the latency of \
             the network and the disks"; "ttl" => ?ttl, "fallback" => ?longer);
@@ -107,6 +106,11 @@ impl Fallback {
     }
 }
 
+/// Returns the TTL that replaces `ttl`, if a write may take as long as `write`.
+fn longer_ttl(ttl: Duration, write: Duration) -> Duration {
+    (MARGIN + write).max(2 * ttl).min(Service::TTL)
+}
+
 /// Ends the fallback once its cause is gone. It keeps the service alive only between its waits.
 async fn probe(weak: Weak<Inner>, client: Client) {
     loop {
@@ -127,3 +131,29 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 /// (docs/design/sessions.md, "The margin for an election").
 const MARGIN: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn the_longer_ttl_is_at_least_doubled_suits_the_latency_and_is_at_most_the_default() {
+        assert_eq!(longer_ttl(2 * SECOND, SECOND), 4 * SECOND);
+        assert_eq!(longer_ttl(SECOND / 2, 2 * SECOND), 3 * SECOND);
+        assert_eq!(longer_ttl(6 * SECOND, SECOND), Service::TTL);
+    }
+
+    #[test]
+    fn strikes_start_again_after_a_gap_and_with_each_session() {
+        let [first, second] = [1, 2].map(|id| SessionId::new(id).unwrap());
+        let mut fallback = Fallback::default();
+        assert_eq!(fallback.count(first, 3, SECOND), 1);
+        assert_eq!(fallback.count(first, 3, 2 * SECOND), 1);
+        assert_eq!(fallback.count(first, 4, SECOND + GAP_MAX), 2);
+        assert_eq!(fallback.count(first, 5, 60 * SECOND), 1);
+        assert_eq!(fallback.count(second, 0, 61 * SECOND), 0);
+        assert_eq!(fallback.count(second, 1, 62 * SECOND), 1);
+    }
+}

@@ -1,0 +1,93 @@
+//! The rules for merging, with the outputs of a remote client's watches in a chosen order.
+
+use super::*;
+use crate::{
+    client::mailbox::Mailbox,
+    op::{Content, Event, Identities, Stat},
+    remote::{Link, LinkOptions},
+    task::Clock,
+};
+
+/// Two followers of one subtree, with the ids 1 and 2, whose watches have caught up.
+struct Pair {
+    follows: Follows,
+    link: Link,
+    routes: Routes,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let clock = Clock::new(|| Duration::ZERO);
+        let shared = Arc::new(Shared::remote(Arc::new(Mailbox::new(8)), clock));
+        let link = Link::new(LinkOptions::DEFAULT, Duration::ZERO, || None);
+        let mut pair = Self { follows: Follows::new(shared), link, routes: Routes::default() };
+        for id in [1, 2] {
+            let who = Identities::none();
+            let cell = FollowedCell::new(id, Path::root(), Scope::Subtree, Freshness::Local, who);
+            pair.follows.add_group(Arc::new(cell));
+            pair.follows.arm(id, &mut pair.link, &mut pair.routes);
+            pair.load(id, 1);
+            pair.follows.set_loaded(id);
+        }
+        pair
+    }
+
+    fn load(&mut self, id: u64, zxid: u64) {
+        self.follows.load_znodes(id, Zxid::new(zxid), Vec::new());
+    }
+
+    fn deliver(&mut self, id: u64, zxid: u64) {
+        let zxid = Zxid::new(zxid);
+        let event = Event {
+            zxid,
+            kind: EventKind::DataChanged,
+            path: Path::root(),
+            czxid: Zxid::ZERO,
+            before: None,
+            after: Some(Box::new(Content { data: "new".into(), stat: Stat::default() })),
+            acl: None,
+            acl_above: None,
+        };
+        let changes = Delivery { zxid, events: vec![event].into() };
+        self.follows.record(id, changes, &mut self.link, &mut self.routes);
+    }
+
+    /// Delivers a transaction to both watches, and returns whether they are then merged.
+    fn merges_at(&mut self, zxid: u64) -> bool {
+        self.deliver(1, zxid);
+        self.deliver(2, zxid);
+        self.follows.groups.len() == 1
+    }
+}
+
+#[test]
+fn a_follower_does_not_join_one_that_was_removed_after_the_same_transaction() {
+    let mut pair = Pair::new();
+    pair.deliver(1, 2);
+    pair.follows.remove(1, &mut pair.link, &mut pair.routes);
+    pair.deliver(2, 2);
+    assert_eq!(pair.follows.group_of, BTreeMap::from([(2, 2)]));
+}
+
+/// The second follower would otherwise miss the changes up to the new snapshot of the first.
+#[test]
+fn a_watch_that_has_ended_is_not_shared_until_its_successor_has_caught_up() {
+    let mut pair = Pair::new();
+    pair.deliver(1, 2);
+    pair.follows.watch_ended(1, &mut pair.link, &mut pair.routes);
+    pair.deliver(2, 2);
+    assert_eq!(pair.follows.groups.len(), 2);
+    pair.load(1, 3);
+    assert!(!pair.merges_at(4));
+    pair.follows.set_loaded(1);
+    assert!(pair.merges_at(5));
+}
+
+#[test]
+fn a_watch_is_shared_only_after_its_reload() {
+    let mut pair = Pair::new();
+    pair.follows.reload(2, &mut pair.link, &mut pair.routes);
+    assert!(!pair.merges_at(2));
+    pair.load(2, 2);
+    assert!(pair.merges_at(3));
+}
