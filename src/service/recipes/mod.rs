@@ -23,7 +23,7 @@ mod barrier;
 mod definition;
 mod timeout;
 
-use std::{convert::identity, sync::Arc, time::Duration};
+use std::{convert::identity, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -171,6 +171,8 @@ impl Request {
                 }
             }
         };
+        let acquire = pin!(acquire);
+        let acquire = wait.observe(acquire);
         let Some(timeout) = &timeout else { return acquire.await };
         unless(timeout.expired(&self.service, recipe.path()), acquire).await?
     }

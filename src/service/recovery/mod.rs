@@ -7,6 +7,7 @@
 //! [`Wait`] while it waits for a request that has no timeout.
 
 mod waits;
+mod wakeups;
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,7 +52,7 @@ struct Streak {
     ends_at: Duration,
 }
 
-/// The way in which the cause of an error can go away.
+/// The way in which the cause of an error or a wait can go away.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Cause {
     /// It usually passes by itself, such as an election or a lost session.
@@ -60,6 +61,8 @@ enum Cause {
     Shortage,
     /// It needs a change of the program, the permissions or the recipe's znodes.
     Permanent,
+    /// The application does not poll the call. No error has this cause.
+    NotPolled,
 }
 
 impl Recovery {

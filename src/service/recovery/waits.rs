@@ -3,12 +3,12 @@
 //! Contenders and claims repeat refused requests without a timeout, so their calls see no error.
 //! The periodic check of the service finds such calls, which therefore need no timer each.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use slog::warn;
 
-use super::{Cause, Job, PATIENCE};
+use super::{Cause, Job, PATIENCE, wakeups::Wakeups};
 use crate::{
     client::Client,
     path::Path,
@@ -29,6 +29,7 @@ pub(in crate::service) struct Waits {
 pub(in crate::service) struct Wait {
     service: Monitored,
     id: u64,
+    wakeups: Arc<Wakeups>,
 }
 
 #[derive(Clone)]
@@ -36,6 +37,7 @@ struct Waiting {
     job: Arc<Job>,
     /// The time since which it has waited for the cluster, or `None` while it waits for a holder.
     since: Option<Duration>,
+    wakeups: Arc<Wakeups>,
 }
 
 impl Waits {
@@ -51,16 +53,32 @@ impl Waits {
         };
         let is_drained = service.fitness.is_drained();
         let mut overdue = Vec::new();
-        for Waiting { job, since } in self.waiting.lock().values() {
+        let mut unpolled = Vec::new();
+        for Waiting { job, since, wakeups } in self.waiting.lock().values() {
+            if is_drained && !job.is_lock {
+                continue;
+            }
+            if wakeups.check(now) >= PATIENCE {
+                unpolled.push(Arc::clone(job));
+                continue;
+            }
             // Without a lease, a call would not get the claim even if its holder is gone.
             let Some(since) = since.or(suspended_since) else { continue };
-            if now.saturating_sub(since) >= PATIENCE && (job.is_lock || !is_drained) {
+            if now.saturating_sub(since) >= PATIENCE {
                 overdue.push((Arc::clone(job), since));
             }
         }
         // A logger may block, which must not keep calls from beginning or ending.
         for (job, since) in overdue {
             self.explain(service, &job, since);
+        }
+        for job in unpolled {
+            self.warn(
+                &service.client,
+                &job.path,
+                Cause::NotPolled,
+                &"its call is not being polled",
+            );
         }
     }
 
@@ -78,6 +96,7 @@ impl Waits {
             Cause::Transient => "check the cluster's quorum, its disks and the network",
             Cause::Shortage => "free some room, or raise the limit",
             Cause::Permanent => "check its permissions",
+            Cause::NotPolled => "await or drop the call, and do not block its executor",
         };
         warn!(client.shared().logger(), "a job cannot run on this instance, which keeps trying: \
             {remedy}"; "path" => %path, "why" => %why);
@@ -105,8 +124,18 @@ impl Wait {
     pub(super) fn begin(service: &Arc<Inner>, job: Arc<Job>) -> Self {
         let id = service.client.next_id();
         let since = Some(service.client.now());
-        service.waits.waiting.lock().insert(id, Waiting { job, since });
-        Self { service: service.monitored(), id }
+        let wakeups = Arc::<Wakeups>::default();
+        let waiting = Waiting { job, since, wakeups: Arc::clone(&wakeups) };
+        service.waits.waiting.lock().insert(id, waiting);
+        Self { service: service.monitored(), id, wakeups }
+    }
+
+    /// Awaits `future`. The service warns if that is woken, and then not polled for [`PATIENCE`].
+    pub(in crate::service) async fn observe<F: Future>(
+        &self,
+        mut future: Pin<&mut F>,
+    ) -> F::Output {
+        poll_fn(|cx| self.wakeups.poll(future.as_mut(), cx)).await
     }
 
     /// Records whether the call waits for other holders, which may take any time.

@@ -147,8 +147,12 @@ impl GroupMember {
         let fence = membership.term().fence();
         let plan = Followed::value(self.service.client(), self.paths.plan.clone());
         let mut ended = pin!(self.maintain(membership.term(), plan.clone()));
+        // The plan gives partitions even to a member whose call is no longer polled.
+        let wait = Recovery::new(&self.service, Role::Membership, &self.paths.root).wait();
+        wait.set_blocked(true);
         loop {
-            let next_plan = or(plan.changed().map_ok(Some), ended.as_mut().map_ok(|()| None));
+            let changed = pin!(plan.changed().map_ok(Some));
+            let next_plan = or(wait.observe(changed), ended.as_mut().map_ok(|()| None));
             let next_plan = unless(tasks.first_exit(), next_plan).await?.map_err(Exit::Failed)?;
             let Some(data) = next_plan else { return Ok(()) };
             let share = share_of(&data.unwrap_or_default(), fence.path.name());
@@ -186,13 +190,14 @@ impl GroupMember {
         unless(must_leave, duties).await.unwrap_or(Ok(()))
     }
 
-    /// Warns while this instance may not read the plan or the members. Their changes are then
-    /// hidden from its followers, so it would miss its partitions without any error.
+    /// Warns while this instance may not read the plan, the members or the number of partitions.
+    /// Their changes are then hidden from its followers, so it would miss its partitions without
+    /// any error.
     async fn check_access(&self, recovery: &Recovery) -> Result<Infallible, Error> {
         let client = self.service.client();
         loop {
             self.service.sleep(ACCESS_CHECK_INTERVAL).await?;
-            for path in [&self.paths.plan, &self.paths.members] {
+            for path in [&self.paths.plan, &self.paths.members, &self.paths.owners] {
                 match client.exists(path, Consistency::Local).await {
                     Err(error) if !client.is_stopped() => recovery.report(&error),
                     // The followers report a deletion, and the next sleep a stopped member.

@@ -183,7 +183,12 @@ impl Task {
                     self.publish(|state| state.failure = Some(error));
                     return Ok(());
                 }
-                Ok(false) | Err(_) => self.client.sleep(RETRY_DELAY).await,
+                Err(error) => {
+                    // No waiter sees this error, so its warning could not name the cause.
+                    self.client.shared().retried.record(error, self.client.now());
+                    self.client.sleep(RETRY_DELAY).await;
+                }
+                Ok(false) => self.client.sleep(RETRY_DELAY).await,
             }
             if self.client.is_stopped() {
                 return Ok(());

@@ -1,12 +1,14 @@
 //! Jobs that are kept from running, and either resume or say why.
 
-use std::future::ready;
+use std::{future::ready, sync::atomic::Ordering};
 
 use super::*;
 use crate::{
+    config::Limits,
     net::log_capture::LogCapture,
-    op::{Acl, Grant, Principal, Quota, Rights},
-    service::{FailureCause, Schedule},
+    op::{Acl, Filter, Grant, List, Principal, Quota, Rights},
+    path::Path,
+    service::{FailureCause, Partitioning, Schedule},
 };
 
 fn capture_log(fleet: &Fleet) -> LogCapture {
@@ -214,8 +216,101 @@ fn a_call_warns_once_a_minute_while_it_waits_for_the_cluster_and_never_for_a_hol
     assert_eq!(warnings("path=/free"), 1);
     fleet.run_for(58 * SECOND);
     assert_eq!([warnings("path=/free"), warnings("path=/held")], [1, 1]);
+    assert_eq!(count_lines(&log, &["path=/held", "not being renewed"]), 1, "{}", log.text());
     fleet.run_for(3 * SECOND);
     assert_eq!(warnings("path=/free"), 2);
+}
+
+#[test]
+fn a_member_that_may_no_longer_read_the_number_of_partitions_warns() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    let _call = fleet.spawn(fleet.service(0).partitions("/group", 1, |_, _| pending::<()>()));
+    fleet.run_for(SECOND);
+    let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+    fleet.wait(fleet.client(2).set_acl(&"/group/owners".parse().unwrap(), acl, None)).unwrap();
+    fleet.run_for(10 * SECOND);
+    assert_eq!(count_lines(&log, &["path=/group", "permission denied"]), 1, "{}", log.text());
+}
+
+#[test]
+fn a_waiter_that_has_lost_its_place_and_cannot_join_again_warns() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    let _holder = fleet.spawn(fleet.service(0).with_lock("/lock", |_| pending::<()>()));
+    fleet.run_for(PROMPT);
+    let _waiter = fleet.spawn(fleet.service(1).with_lock("/lock", |_| ready(())));
+    fleet.run_for(PROMPT);
+    fleet.client(1).shared().test_hooks.is_disk_full.store(true, Ordering::Relaxed);
+    let lock = Path::new("/lock").unwrap();
+    let view = fleet.cluster.view(fleet.nodes[2]).unwrap();
+    let places = view.list(&List::of(lock.clone())).unwrap().children;
+    let last = places.iter().find(|place| place.name.ends_with('1')).unwrap();
+    fleet.wait(fleet.client(2).delete(&lock.join(&last.name).unwrap(), None)).unwrap();
+    fleet.expect(9 * SECOND..=11 * SECOND, || count_lines(&log, &["path=/lock", "disk"]) == 1);
+}
+
+#[test]
+fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = capture_log(&fleet);
+    let join = |fleet: &mut Fleet, index| {
+        let service = fleet.service(index);
+        let oldest = Partitioning::new(1).strategy(|_| vec![0]);
+        let every_second = Schedule::every(SECOND);
+        let calls = [
+            fleet.spawn(service.lead("/leader", |_| pending())),
+            fleet.spawn(service.with_lock("/lock", |_| pending())),
+            fleet.spawn(service.semaphore("/permits", 1).run(|_| pending())),
+            fleet.spawn(service.schedule("/report", every_second, |_, _| pending())),
+            fleet.spawn(service.partitions("/group", oldest, |_, _| pending())),
+        ];
+        fleet.run_for(SECOND);
+        calls
+    };
+    let holders = join(&mut fleet, 0);
+    let _forgotten = join(&mut fleet, 1);
+    fleet.tasks.clear();
+    let _polled = join(&mut fleet, 2);
+    drop(holders);
+    fleet.run_for(9 * SECOND);
+    assert_eq!(count_lines(&log, &["cannot run"]), 0, "{}", log.text());
+    fleet.run_for(4 * SECOND);
+    for path in ["path=/leader", "path=/lock", "path=/permits", "path=/report", "path=/group"] {
+        assert_eq!(count_lines(&log, &[path, "not being polled"]), 1, "{}", log.text());
+    }
+}
+
+#[test]
+fn at_the_limit_on_watches_a_follower_fails_and_jobs_name_that_cause_and_resume() {
+    for is_remote in [false, true] {
+        let limits = Limits { watches_max: 8, ..Limits::default() };
+        let builder = Cluster::builder().config(move |config| config.limits(limits.clone()));
+        let mut fleet = Fleet::of(builder.outside(is_remote));
+        let log = capture_log(&fleet);
+        let holder =
+            fleet.spawn(fleet.service(1).semaphore("/permits", 1).run(|_| pending::<()>()));
+        fleet.run_for(PROMPT);
+        let mut watchers = Vec::new();
+        for node in fleet.nodes.clone() {
+            let member = fleet.cluster.client(node).unwrap();
+            while let Ok(watcher) = fleet.wait(member.watch(Filter::Node(Path::root()), None)) {
+                watchers.push(watcher);
+            }
+        }
+        let service = fleet.service(0);
+        let waiter = fleet.spawn(service.semaphore("/permits", 1).run(|_| ready(())));
+        fleet.run_for(11 * SECOND);
+        assert_eq!(count_lines(&log, &["path=/permits", "watches"]), 1, "{}", log.text());
+
+        let refused = fleet.wait(service.follow("/value")).unwrap_err();
+        assert!(refused.to_string().contains("watches"), "{refused}");
+        let leader = fleet.spawn(service.lead("/leader", |_| ready(())));
+        fleet.run_for(SECOND);
+        drop((watchers, holder));
+        fleet.expect(Duration::ZERO..=SECOND, || waiter.is_finished() && leader.is_finished());
+        assert_eq!([waiter.take(), leader.take()], [Ok(()), Ok(())]);
+    }
 }
 
 #[test]
@@ -291,8 +386,11 @@ fn an_instance_returns_to_its_short_ttl_without_an_interruption_once_writes_are_
     // A probe finds the link as slow as before.
     fleet.run_for(60 * SECOND);
     assert_eq!(term.ttl(), 2 * SECOND);
+    let log = capture_log(&fleet);
     fleet.cluster.network.links.clear_latencies();
     fleet.expect(Duration::ZERO..=60 * SECOND, || term.ttl() == SECOND / 2);
-    fleet.run_for(3 * SECOND);
+    // The long variant also covers the time of another probe.
+    fleet.run_for(testkit::length::pick(3, 63) * SECOND);
     assert!(term.is_held());
+    assert_eq!(count_lines(&log, &["writes are fast again"]), 1);
 }

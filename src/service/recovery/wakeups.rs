@@ -1,0 +1,67 @@
+//! The detection of a call that has been woken, and is not polled.
+//!
+//! The host keeps the session and the place of such a call alive, so the call becomes the holder in
+//! its turn, and blocks all others without ever starting its job.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
+
+/// A waker that records each wakeup, and passes it on to the task of the call.
+#[derive(Default)]
+pub(super) struct Wakeups {
+    task: AtomicWaker,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum State {
+    #[default]
+    Polled,
+    Woken,
+    /// With the time of the first check that has found the call woken.
+    Noticed(Duration),
+}
+
+impl Wakeups {
+    /// Polls `future` with this as its waker.
+    pub(super) fn poll<F: Future>(
+        self: &Arc<Self>,
+        future: Pin<&mut F>,
+        cx: &mut Context<'_>,
+    ) -> Poll<F::Output> {
+        self.task.register(cx.waker());
+        *self.state.lock() = State::Polled;
+        future.poll(&mut Context::from_waker(&Waker::from(Arc::clone(self))))
+    }
+
+    /// Returns the time for which the periodic checks have found the call woken and not polled.
+    pub(super) fn check(&self, now: Duration) -> Duration {
+        let mut state = self.state.lock();
+        match *state {
+            State::Polled => Duration::ZERO,
+            State::Woken => {
+                *state = State::Noticed(now);
+                Duration::ZERO
+            }
+            State::Noticed(since) => now.saturating_sub(since),
+        }
+    }
+}
+
+impl Wake for Wakeups {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.state.lock();
+        if *state == State::Polled {
+            *state = State::Woken;
+        }
+        drop(state);
+        self.task.wake();
+    }
+}
