@@ -273,14 +273,10 @@ fn transfer(client: &Client, to: NodeId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Chooses a reachable voter to replace the leader, preferring one that is known to be in sync.
+/// Chooses a voter to replace the leader. One with a full disk would hand over again.
 fn successor(status: &Status) -> Result<NodeId, Failure> {
-    let is_reachable = |id: &NodeId| status.peers.get(id).is_none_or(|peer| peer.connected);
-    let voters = status.members.iter().filter(|(_, member)| member.voter).map(|(&id, _)| id);
-    voters
-        .filter(|id| status.leader != Some(*id) && is_reachable(id))
-        .filter(|id| !status.full_disks.contains(id))
-        .max_by_key(|id| (status.synced.contains(id), *id == status.id))
+    status
+        .next_leader(&status.full_disks)
         .ok_or_else(|| Failure::failed("no other voter is available to become the leader"))
 }
 

@@ -501,14 +501,8 @@ impl Node {
         if self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some()) {
             return true;
         }
-        let progress = |id: &NodeId| Some((self.consensus.progress(*id)?, *id));
-        let mut voters = self.others();
-        voters.retain(|id| self.membership.members.get(id).is_some_and(|member| member.voter));
-        let replicating = voters.iter().filter_map(progress);
-        let replicating = replicating.filter(|(progress, _)| {
-            progress.replication == crate::consensus::Replication::Replicate
-        });
-        let heir = replicating.max_by_key(|(progress, _)| progress.active).map(|(_, id)| id);
+        let status = self.status();
+        let heir = status.next_leader(&Default::default()).filter(|id| status.synced.contains(id));
         if let Some(leadership) = &mut self.leadership {
             leadership.heir = heir;
         }

@@ -225,8 +225,16 @@ async fn reconfigure(
     let _busy = Busy(busy);
     let until = asked.until;
     let takes_new_ids = status.id_modulus == Some(numbered::MODULUS);
-    let silent = BTreeSet::new();
-    Change { client, config, until, takes_new_ids, changed: false, silent }.make(plan).await
+    let change = Change {
+        client,
+        config,
+        until,
+        takes_new_ids,
+        changed: false,
+        silent: BTreeSet::new(),
+        tried_leaders: BTreeSet::new(),
+    };
+    change.make(plan).await
 }
 
 /// A guard that clears the busy flag, even if the `reconfig` is cancelled.
@@ -249,6 +257,8 @@ struct Change {
     changed: bool,
     /// The unresponsive voters without which the last step would have left no quorum.
     silent: BTreeSet<NodeId>,
+    /// The voters to which a leaving leader has been asked to hand over.
+    tried_leaders: BTreeSet<NodeId>,
 }
 
 /// A change of one member.
@@ -382,15 +392,31 @@ impl Change {
         Ok(Some(*members[at].0))
     }
 
-    /// Transfers leadership from a leaving leader to a voter that stays.
-    async fn replace_leader(&self, leader: NodeId, plan: &Plan) -> Result<(), Option<ErrorCode>> {
-        let Status { members, .. } = self.client.status().await.map_err(refusal)?;
-        let stays = |(id, member): &(&NodeId, &MemberEntry)| {
-            member.voter && **id != leader && !plan.remove.contains(id)
+    /// Transfers leadership from a leaving leader to a voter that stays, and waits for the result.
+    async fn replace_leader(
+        &mut self,
+        leader: NodeId,
+        plan: &Plan,
+    ) -> Result<(), Option<ErrorCode>> {
+        let status = self.client.status().await.map_err(refusal)?;
+        if status.leader != Some(leader) {
+            return Ok(());
+        }
+        let excluded = plan.remove.iter().chain(&self.tried_leaders).copied().collect();
+        let Some(next) = status.next_leader(&excluded) else {
+            self.tried_leaders.clear();
+            return Ok(());
         };
-        if let Some((&next, _)) = members.iter().find(stays) {
-            // A failed transfer is detected by the next attempt to remove the leader.
-            let _ = self.client.transfer_leader(next).await;
+        // A transport need not report that a voter is down, so the next attempt takes another one.
+        self.tried_leaders.insert(next);
+        // A failed transfer is detected by the next attempt to remove the leader.
+        let _ = self.client.transfer_leader(next).await;
+        // Each request would make the leader reject writes for another election timeout.
+        let until = self.client.now().saturating_add(TRANSFER_MAX).min(self.until);
+        while self.client.now() < until
+            && self.client.status().await.map_err(refusal)?.leader == Some(leader)
+        {
+            pause(&self.client).await;
         }
         Ok(())
     }
@@ -437,3 +463,5 @@ fn refusal(error: Error) -> Option<ErrorCode> {
 
 /// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The time after which a transfer of the leadership counts as failed: four election timeouts.
+const TRANSFER_MAX: Duration = Duration::from_secs(2);

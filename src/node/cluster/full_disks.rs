@@ -92,13 +92,9 @@ impl Node {
         if self.role() != Role::Leader {
             return;
         }
-        let full = self.full_disks();
-        let votes =
-            |id: &NodeId| self.membership.members.get(id).is_some_and(|member| member.voter);
-        let has_room = self.synced().into_iter().filter(|id| votes(id) && !full.contains(id));
-        let matched =
-            |id: &NodeId| self.consensus.progress(*id).map_or(0, |progress| progress.matched);
-        if let Some(to) = has_room.max_by_key(matched) {
+        let status = self.status();
+        let next = status.next_leader(&status.full_disks);
+        if let Some(to) = next.filter(|id| status.synced.contains(id)) {
             slog::info!(self.config.logger, "transferring leadership to a member with free space";
                 "peer" => to.as_u64());
             // A failed transfer is retried after an election timeout.

@@ -9,6 +9,7 @@ pub(super) mod full_disks;
 pub(super) mod heard;
 pub(super) mod identity;
 pub(super) mod membership;
+mod next_leader;
 pub(super) mod numbered;
 pub(super) mod order;
 pub(super) mod peers;

@@ -118,6 +118,26 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
 }
 
 #[test]
+fn the_leader_is_removed_whichever_other_voter_is_down() {
+    for down in [2, 4] {
+        let switchboard = MemoryNetwork::new();
+        let (first, _listener, mut socket) = alone(&switchboard, DEADLINE);
+        let mut others = Vec::new();
+        for n in 2..=4 {
+            let joins = Config::joining(ClusterId::named("zk"), id(n)).build().expect("valid");
+            others.push((n, member(&switchboard, joins)));
+            reconfig(&mut socket, &format!("server.{n}=host{n}:1:2;3"), "").expect("it catches up");
+        }
+        others.retain(|(n, _)| *n != down);
+        wait::until("the leader misses it", || {
+            !first.client().status().wait().expect("it runs").synced.contains(&id(down))
+        });
+        let text = reconfig(&mut socket, "", "1").expect("two of three voters remain");
+        assert!(!text.contains("server.1="), "{text}");
+    }
+}
+
+#[test]
 fn a_reconfig_that_cannot_be_changes_nothing() {
     let (driver, at, mut socket) = alone(&MemoryNetwork::new(), Duration::from_secs(2));
     let observer = "server.9=b:1:2:observer;3";
