@@ -133,6 +133,8 @@ struct Plan {
     /// Server numbers, because a server may take a new member id meanwhile.
     promote: Vec<NodeId>,
     remove: Vec<NodeId>,
+    /// The members for which the request lists other addresses than the published ones.
+    moved: Vec<NodeId>,
     /// The addresses that the request lists, by server number.
     addresses: BTreeMap<NodeId, ServerAddress>,
 }
@@ -153,9 +155,9 @@ impl Plan {
             stays.extend(now.keys().copied().filter(|id| !leaves(*id)));
             // A joining server must have a client address.
             let has_client = |server: &Server| server.address.client.is_some();
-            parse_servers(&asked.joining).filter(|servers| servers.iter().all(has_client))?
+            parse_joining(&asked.joining).filter(|servers| servers.iter().all(has_client))?
         } else {
-            parse_servers(&asked.members)?
+            parse_members(&asked.members)?
         };
         let mut plan = Self::default();
         let mut has_voter = stays.iter().any(|id| now[id].voter);
@@ -171,6 +173,9 @@ impl Plan {
             }
             if votes && now.get(&id).is_none_or(|member| !member.voter) {
                 plan.promote.push(server);
+            }
+            if written.get(&id).is_some_and(|published| published.differs_from(&address)) {
+                plan.moved.push(id);
             }
             has_voter |= votes;
             if plan.addresses.insert(server, address).is_some() {
@@ -197,8 +202,52 @@ fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty())
 }
 
-fn parse_servers(text: &str) -> Option<Vec<Server>> {
-    items(text).map(Server::parse).collect()
+/// Parses the servers to add. As in ZooKeeper, the prefix `server.` is optional.
+fn parse_joining(text: &str) -> Option<Vec<Server>> {
+    let parse = |item: &str| Server::parse_unprefixed(item.strip_prefix("server.").unwrap_or(item));
+    items(text).map(parse).collect()
+}
+
+/// Parses a complete list of servers. `zkCli.sh` appends a version to the contents of a file, but
+/// only the request's own field is a condition.
+fn parse_members(text: &str) -> Option<Vec<Server>> {
+    items(text).filter(|item| !item.starts_with(servers::VERSION)).map(Server::parse).collect()
+}
+
+/// Returns whether a member is known or likely to run.
+fn is_running(status: &Status, id: NodeId) -> bool {
+    match status.peers.get(&id) {
+        Some(peer) => peer.connected,
+        None => status.members.get(&id).is_some_and(|member| member.store.is_some()),
+    }
+}
+
+/// Returns the plan for a request, and the status on which it is based.
+async fn make_plan(
+    client: &Client,
+    config: &Path,
+    asked: &Reconfig,
+) -> Result<(Plan, Status), Option<ErrorCode>> {
+    let patience = client.now().saturating_add(CONNECTION_NEWS_MAX).min(asked.until);
+    loop {
+        let (data, _) = client.get(config, Consistency::Linearizable).await.map_err(refusal)?;
+        let status = client.status().await.map_err(refusal)?;
+        let text = String::from_utf8_lossy(&data);
+        if asked.config_id != -1 && asked.config_id != servers::version(&text) {
+            return Err(Some(ErrorCode::BadVersion));
+        }
+        let plan = Plan::of(asked, &status, &servers::addresses(&text));
+        let plan = plan.ok_or(Some(ErrorCode::BadArguments))?;
+        // A running server keeps its sockets, and would publish its old addresses again.
+        if !plan.moved.iter().any(|id| is_running(&status, *id)) {
+            return Ok((plan, status));
+        }
+        // The server may have stopped a moment ago.
+        if client.now() >= patience {
+            return Err(Some(ErrorCode::BadArguments));
+        }
+        pause(client).await;
+    }
 }
 
 async fn reconfigure(
@@ -207,14 +256,7 @@ async fn reconfigure(
     busy: Arc<AtomicBool>,
 ) -> Result<(Bytes, Stat), Option<ErrorCode>> {
     let config = Path::new(CONFIG).map_err(|_| None)?;
-    let (data, _) = client.get(&config, Consistency::Linearizable).await.map_err(refusal)?;
-    let status = client.status().await.map_err(refusal)?;
-    let text = String::from_utf8_lossy(&data);
-    if asked.config_id != -1 && asked.config_id != servers::version(&text) {
-        return Err(Some(ErrorCode::BadVersion));
-    }
-    let plan = Plan::of(&asked, &status, &servers::addresses(&text));
-    let plan = plan.ok_or(Some(ErrorCode::BadArguments))?;
+    let (plan, status) = make_plan(&client, &config, &asked).await?;
     let seen = client.with_identities(asked.who).view().await.map_err(refusal)?;
     if !seen.allows(&config, Rights::WRITE) {
         return Err(Some(ErrorCode::NoAuth));
@@ -465,3 +507,5 @@ fn refusal(error: Error) -> Option<ErrorCode> {
 const PAUSE: Duration = Duration::from_millis(50);
 /// The time after which a transfer of the leadership counts as failed: four election timeouts.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
+/// The time within which a member's status shows that a connection has closed.
+const CONNECTION_NEWS_MAX: Duration = Duration::from_secs(2);

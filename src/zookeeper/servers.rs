@@ -18,7 +18,12 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn parse(line: &str) -> Option<Self> {
-        let (id, address_text) = line.strip_prefix("server.")?.split_once('=')?;
+        Self::parse_unprefixed(line.strip_prefix("server.")?)
+    }
+
+    /// Parses a line that starts with the number.
+    pub(super) fn parse_unprefixed(line: &str) -> Option<Self> {
+        let (id, address_text) = line.split_once('=')?;
         let id = NodeId::new(id.trim().parse().ok()?)?;
         let (servers, client) = match address_text.trim().split_once(';') {
             Some((servers, client)) => (servers, Some(client_of(client)?)),
@@ -56,10 +61,26 @@ impl ServerAddress {
         self.peer.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
     }
 
+    /// Returns whether a server would have to listen elsewhere to have the addresses of `other`.
+    /// The election port is not used, and a client address need not be published.
+    pub(super) fn differs_from(&self, other: &Self) -> bool {
+        let clients = self.client.as_ref().zip(other.client.as_ref());
+        are_different(&self.peer, &other.peer)
+            || clients.is_some_and(|(own, other)| are_different(own, other))
+    }
+
     /// Returns whether both have the same addresses, ignoring the election port.
     fn is_at(&self, other: &Self) -> bool {
         (&self.peer, &self.client) == (&other.peer, &other.client)
     }
+}
+
+/// Returns whether two addresses have different ports, or name different hosts.
+fn are_different(one: &str, other: &str) -> bool {
+    if is_on_every_host(one) || is_on_every_host(other) {
+        return one.rsplit(':').next() != other.rsplit(':').next();
+    }
+    !one.eq_ignore_ascii_case(other)
 }
 
 fn is_on_every_host(address: &str) -> bool {
@@ -152,7 +173,7 @@ fn port(text: &str) -> Option<u16> {
     text.parse().ok()
 }
 
-const VERSION: &str = "version=";
+pub(super) const VERSION: &str = "version=";
 
 #[cfg(test)]
 mod tests {

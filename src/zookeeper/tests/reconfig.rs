@@ -172,6 +172,31 @@ fn a_reconfig_that_cannot_be_changes_nothing() {
 }
 
 #[test]
+fn the_forms_that_the_shell_of_zookeeper_sends_are_accepted() {
+    let (driver, _listener, mut socket) = alone(&MemoryNetwork::new(), DEADLINE);
+    let text = reconfig(&mut socket, "2=b:1:2:observer;3", "").expect("the prefix is optional");
+    assert!(text.contains("server.2=b:1:2:observer"), "{text}");
+    let file = "server.1=a:1:0:participant;a:3\nserver.3=c:1:2:observer;0.0.0.0:3\nversion=0";
+    let request = ReconfigRequest { joining: "", leaving: "", members: file, config_id: -1 };
+    answer(&mut socket, &Request::Reconfig(request)).expect("the version is ignored");
+    assert_eq!(members(&driver), [(1, true), (3, false)]);
+}
+
+#[test]
+fn only_a_server_that_does_not_run_gets_another_address() {
+    let (_driver, _listener, mut socket) = alone(&MemoryNetwork::new(), Duration::from_secs(1));
+    let before = read(&mut socket);
+    for line in ["server.1=a:1:0;a:4", "server.1=a:2:0;a:3", "server.1=z:1:0;a:3"] {
+        assert_eq!(reconfig(&mut socket, line, ""), Err(-8), "{line}");
+    }
+    assert_eq!(read(&mut socket), before);
+    reconfig(&mut socket, "server.1=a:1:7;3", "").expect("it listens there");
+    for line in ["server.2=typo:1:2:observer;b:3", "server.2=b:5:2:observer;b:6"] {
+        assert!(reconfig(&mut socket, line, "").expect("it has never run").contains(line));
+    }
+}
+
+#[test]
 fn servers_on_different_hosts_may_have_the_same_client_port() {
     let (_driver, _listener, mut socket) = alone(&MemoryNetwork::new(), DEADLINE);
     let mut n = 1;
