@@ -327,6 +327,9 @@ impl Client {
 
     /// Promotes a learner that has caught up to voter. To wait for that, use
     /// [`promote_when_ready`](Self::promote_when_ready).
+    ///
+    /// The voters of a cluster of `Member`s are its founders, so a `Member` refuses promotions and
+    /// demotions with [`SubmitError::FoundersVote`](crate::node::SubmitError::FoundersVote).
     #[doc(alias = "member_promote")]
     pub fn promote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Promote(id))
@@ -409,6 +412,12 @@ impl Client {
     #[cfg(feature = "tcp")]
     pub(crate) fn suspend_bootstrap(&self, is_suspended: bool) {
         drop(self.on_node(move |node| node.suspend_bootstrap(is_suspended)));
+    }
+
+    /// Lets the current node accept the next request to promote or demote `member`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn announce_role_change(&self, member: NodeId) {
+        drop(self.on_node(move |node| node.announce_role_change(member)));
     }
 
     /// Sets the warnings in the status of the current node.

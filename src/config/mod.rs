@@ -78,6 +78,8 @@ pub struct Config {
     pub(crate) never_found: bool,
     /// The decision of the node's owner, if that runs the bootstrap check itself.
     pub(crate) owner_permits: Option<bool>,
+    /// Whether the node's owner would undo the promotions and demotions that others request.
+    pub(crate) owner_chooses_voters: bool,
     /// Whether the policy for numbered servers changes the membership.
     pub(crate) heals: bool,
     /// Whether the transport names each member by its id modulo `id_modulus`.
@@ -312,6 +314,7 @@ impl ConfigBuilder {
                 found_at_once: false,
                 never_found: false,
                 owner_permits: None,
+                owner_chooses_voters: false,
                 heals: false,
                 addresses_by_number: false,
                 upgrade_delay: Duration::from_secs(3600),
@@ -489,6 +492,13 @@ impl ConfigBuilder {
     pub(crate) fn checked_by_owner(mut self, permits: bool) -> Self {
         self.config.owner_permits = Some(permits);
         self.found_at_once(true)
+    }
+
+    /// Makes the node refuse the promotions and demotions that its owner has not announced.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn voters_chosen_by_owner(mut self) -> Self {
+        self.config.owner_chooses_voters = true;
+        self
     }
 
     /// Declares that the policy for numbered servers changes the membership.

@@ -168,6 +168,13 @@ pub enum SubmitError {
         /// The alternative for remote clients.
         instead: &'static str,
     },
+    /// The cluster consists of [`Member`](crate::manual::deploying)s, whose leader would undo a
+    /// promotion or a demotion. List the instances that should vote in `founders` instead.
+    #[error(
+        "the founders of this cluster are its voters, so a promotion or a demotion would be \
+         undone: list the instances that should vote in `founders`, and restart each instance"
+    )]
+    FoundersVote,
     /// A member rejected a remote client's request as invalid. Correct the request as the error
     /// describes.
     #[error("the member rejected the request: {why}")]
@@ -228,6 +235,7 @@ impl SubmitError {
             | Self::Limits(_)
             | Self::NeedsRelease { .. }
             | Self::NotHere { .. }
+            | Self::FoundersVote
             | Self::Refused { .. }
             | Self::Misuse(_) => Disposition::Permanent,
         }

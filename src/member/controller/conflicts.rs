@@ -60,6 +60,7 @@ impl Controller {
         report.voters_differ = self.voters_warning(status);
         report.warnings.extend(report.voters_differ.clone());
         report.warnings.extend(self.founder_warnings());
+        report.warnings.extend(self.sole_voter_warning(status));
         // A balancer is probed rarely, and may lead to one instance several times in a row.
         let shared = self.check.shared_names(now, DNS_CACHE_MAX);
         report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
@@ -106,6 +107,20 @@ impl Controller {
                 list(founders)
             )
         })
+    }
+
+    /// Describes a cluster of several instances that is configured to have only one voter.
+    fn sole_voter_warning(&self, status: &Status) -> Option<String> {
+        let voters: Vec<_> = status.members.iter().filter(|(_, member)| member.voter).collect();
+        // With more founders, `voters_warning` reports the missing ones.
+        if voters.len() != 1 || status.members.len() == 1 || self.founders().len() > 1 {
+            return None;
+        }
+        Some(format!(
+            "all instances depend on the only voter, {}, and stop serving without it: list three \
+             instances in `founders`",
+            self.directory.name(&[*voters[0].0])
+        ))
     }
 
     /// Describes the members that have other founders.

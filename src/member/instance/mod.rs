@@ -223,6 +223,9 @@ impl Instance {
     fn request_change(&mut self, change: Change) {
         let address = self.controller.lock().name(change.member());
         info!(self.logger, "changing the membership"; "change" => ?change, "address" => address);
+        if let Change::Promote(id) | Change::Demote(id) = change {
+            self.client.announce_role_change(id);
+        }
         self.calls.change = Some(match change {
             Change::Add(id) => self.client.add_learner(id),
             Change::Promote(id) => self.client.promote(id),

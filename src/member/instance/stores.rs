@@ -280,6 +280,7 @@ impl Instance {
         let founders = self.controller.lock().settings().founders.len();
         // Founders are configured by address, so the controller compares them with the voters.
         let config = config.configured_voters(founders).configured_members([]);
+        let config = config.voters_chosen_by_owner();
         let host = (self.make_host)((self.configure)(config).build()?, log, restored)?;
         // The new node has not been told of these.
         self.published.conflict = None;

@@ -116,6 +116,27 @@ fn an_instance_joins_and_leaves_and_a_voter_stays_until_it_has_an_heir() {
 }
 
 #[test]
+fn a_promotion_that_would_be_undone_is_refused_and_a_sole_voter_is_a_warning() {
+    let at: [String; 2] = addresses();
+    let world = World::new(&at[..1]);
+    let first = world.start("1", &at[0]);
+    ready(&[&first]);
+    assert_eq!(first.health().warnings, [""; 0]);
+    let second = world.start("2", &at[1]);
+    ready(&[&second]);
+    let learner = second.client().status().wait().expect("it runs").id;
+    let refused = Err(crate::node::SubmitError::FoundersVote.into());
+    for member in [&first, &second] {
+        assert_eq!(member.client().promote_when_ready(learner, DEADLINE).wait(), refused);
+        assert_eq!(member.client().demote(learner).wait(), refused);
+        until("it warns", || {
+            member.health().warnings.into_iter().find(|it| it.contains("the only voter"))
+        });
+    }
+    assert_eq!(members(&first), (1, 2));
+}
+
+#[test]
 fn members_find_each_other_at_new_addresses_by_one_that_stayed() {
     let at: [String; 5] = addresses();
     let world = World::new(&at[..3]);

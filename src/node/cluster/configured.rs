@@ -47,6 +47,8 @@ pub(in crate::node) struct ConfiguredPeers {
     reported: Option<Conflict>,
     /// Warnings of the owner of the node, which the status passes on.
     pub(in crate::node) warnings: Vec<String>,
+    /// The member whose promotion or demotion the owner of the node is about to request.
+    announced_role_change: Option<NodeId>,
     /// The voters that were last compared with the configuration.
     compared: BTreeSet<NodeId>,
 }
@@ -68,6 +70,21 @@ impl Node {
     #[cfg(feature = "tcp")]
     pub(crate) fn set_warnings(&mut self, warnings: Vec<String>) {
         self.configured.warnings = warnings;
+    }
+
+    /// Permits the next request to promote or demote `member`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn announce_role_change(&mut self, member: NodeId) {
+        self.configured.announced_role_change = Some(member);
+    }
+
+    /// Fails if the owner of the node chooses the voters, and has not asked for this change.
+    pub(in crate::node) fn check_role_change(&mut self, member: NodeId) -> Result<(), SubmitError> {
+        let announced = self.configured.announced_role_change.take_if(|id| *id == member);
+        if self.config.owner_chooses_voters && announced.is_none() {
+            return Err(SubmitError::FoundersVote);
+        }
+        Ok(())
     }
 
     /// Once per election timeout, probes the configured members that are not in the cluster.

@@ -93,6 +93,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
         SubmitError::Compacted { .. }
         | SubmitError::Conflict { .. }
         | SubmitError::NotHere { .. }
+        | SubmitError::FoundersVote
         | SubmitError::Refused { .. }
         | SubmitError::Reserved { .. }
         | SubmitError::Unreachable { .. }

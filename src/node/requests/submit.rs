@@ -114,9 +114,13 @@ impl Node {
             Request::AddLearner(id) => {
                 self.take_change(ticket, MembershipChange::AddLearner(id), false);
             }
-            Request::Promote(id) => self.take_change(ticket, MembershipChange::Promote(id), false),
+            Request::Promote(id) => {
+                self.check_role_change(id)?;
+                self.take_change(ticket, MembershipChange::Promote(id), false);
+            }
             Request::Demote(id) => {
                 self.check_release(DEMOTION)?;
+                self.check_role_change(id)?;
                 self.take_change(ticket, MembershipChange::Demote(id), false);
             }
             Request::Remove(id) => self.take_change(ticket, MembershipChange::Remove(id), false),

@@ -147,6 +147,7 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
         | SubmitError::Reserved { .. }
         | SubmitError::Limits(_)
         | SubmitError::NotHere { .. }
+        | SubmitError::FoundersVote
         | SubmitError::Unreachable { .. }
         | SubmitError::Misuse(_) => {
             FailureRecord { text: text(&error.to_string()), ..record(refused::OTHER, 0, 0, 0) }

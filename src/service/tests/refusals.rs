@@ -54,6 +54,7 @@ fn refusals() -> Vec<SubmitError> {
         invalid.into(),
         SubmitError::NeedsRelease { needed: Release::V0_2, held_back_by: [id(3)].into() },
         SubmitError::NotHere { what: "view", instead: "read" },
+        SubmitError::FoundersVote,
         SubmitError::Refused { why: "unknown".into() },
         SubmitError::Unreachable { tried: "peer".into() },
         Misuse::ForeignToken.into(),
@@ -90,6 +91,7 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         | SubmitError::Limits(_)
         | SubmitError::NeedsRelease { .. }
         | SubmitError::NotHere { .. }
+        | SubmitError::FoundersVote
         | SubmitError::Refused { .. }
         | SubmitError::Misuse(_) => (FAIL, FAIL),
     }
