@@ -71,6 +71,8 @@ mutants! {
     SearchesRarely, "searches-rarely", "bootstrap", "a leader probes too rarely for a new founder";
     FoundsThoughForbidden, "founds-though-forbidden", "bootstrap", "`never_found` has no effect";
     CopyStarts, "copy-starts", "bootstrap", "a copy of a store starts beside its original";
+    CopyReplacesMember, "copy-replaces-member", "bootstrap", "any later boot replaces a member";
+    CopyRedirects, "copy-redirects", "bootstrap", "members dial a copy in place of its original";
     TrustsPredecessor, "trusts-predecessor", "bootstrap", "an old minority stops a restored member";
     ReadyBeforeVote, "ready-before-vote", "bootstrap", "a replacement is ready before it votes";
     LateCopyBelieved, "late-copy-believed", "bootstrap", "old frames show that an old id is alive";

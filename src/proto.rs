@@ -1064,6 +1064,9 @@ pub struct Hello {
     /// Between founders: the receiver has reported exactly the stores in `pins` to the sender.
     #[prost(bool, tag = "10")]
     pub agrees: bool,
+    /// Since release 0.6. The boot nonce in the frame to which this responds, if there is one.
+    #[prost(fixed64, optional, tag = "13")]
+    pub answers: ::core::option::Option<u64>,
 }
 /// The state of a store at boot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1113,6 +1116,9 @@ pub struct Refused {
     pub vote: u64,
     #[prost(uint64, tag = "5")]
     pub index: u64,
+    /// Since release 0.6. The boot nonce in the rejected frame, if there is one.
+    #[prost(fixed64, optional, tag = "6")]
+    pub answers: ::core::option::Option<u64>,
 }
 /// The local state that a member persists in addition to its log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1492,6 +1498,10 @@ pub struct IntroductionRecord {
     /// The voter that has permission to stop, or 0.
     #[prost(uint64, tag = "22")]
     pub stopping: u64,
+    /// Since release 0.6. In a response: the address at which another process runs as the member that
+    /// has sent the request. Empty if there is none.
+    #[prost(string, tag = "23")]
+    pub original: ::prost::alloc::string::String,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -66,7 +66,7 @@ pub(super) fn bodies() -> [Body; 20] {
     let why = ChangeRefusal { reason: 10, node: 1, number: 5, silent };
     [
         Body::Hello(hello(Vec::new())),
-        Body::Refused { reason: Refusal::NotAMember, known: None, promise },
+        Body::Refused { reason: Refusal::NotAMember, known: None, promise, answers: Some(5) },
         Body::Raft(message),
         Body::Forward(Forward { commands: bytes.clone(), term: 2, number: 1 }),
         Body::ReadIndex { context: [3; 16], is_deferrable: false },
@@ -110,6 +110,7 @@ pub(super) fn hello(pins: Vec<Pin>) -> Hello {
         disk_full: true,
         member_since_ms: 7,
         agrees: true,
+        answers: Some(5),
     }
 }
 

@@ -58,6 +58,8 @@ pub(super) struct Introduction {
     pub(super) challenge: Option<u64>,
     /// In a response, the challenge of the request once a quorum has been confirmed.
     pub(super) confirmed: Option<u64>,
+    /// In a response, the address at which another process runs as the sender of the request.
+    pub(super) original: Option<String>,
 }
 
 /// The position of a log entry, ordered as Raft compares logs.
@@ -125,6 +127,7 @@ impl Introduction {
             stopping: self.stopping.map_or(0, NodeId::as_u64),
             challenge: self.challenge.unwrap_or(0),
             confirmed: self.confirmed.unwrap_or(0),
+            original: self.original.clone().unwrap_or_default(),
         };
         record.encode_to_vec()
     }
@@ -169,6 +172,7 @@ impl Introduction {
             peers,
             challenge: Some(record.challenge).filter(|challenge| *challenge != 0),
             confirmed: Some(record.confirmed).filter(|challenge| *challenge != 0),
+            original: Some(record.original).filter(|address| !address.is_empty()),
         })
     }
 }
@@ -237,6 +241,7 @@ mod tests {
             peers: vec![peer; 3],
             challenge: Some(5),
             confirmed: Some(6),
+            original: Some("d:1".into()),
         };
         let bytes = introduction.encode();
         assert_eq!(Introduction::decode(&bytes), Some(introduction));

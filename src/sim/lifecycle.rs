@@ -196,7 +196,11 @@ impl Cluster {
             _ if self.machines[at].disk.is_dark() => {}
             Ok(probes) => probes.iter().for_each(|(name, probe)| self.send_probe(at, name, probe)),
             // Its process goes on, and reports the reason.
-            Err(MemberError::Copy { .. }) if self.histories.may_be_several => {}
+            Err(MemberError::Copy { .. }) if self.histories.may_be_several => {
+                if let Some(process) = self.machines[at].process_mut() {
+                    process.close_host();
+                }
+            }
             Err(MemberError::Ended(ended)) => self.ended(at, &ended)?,
             Err(error) => self.fail(at, "ending", error.into())?,
         }

@@ -1,6 +1,7 @@
 //! Incoming connections after their handshake: frames from members, and discovery requests.
 //!
-//! Invariants: the number of connections is bounded, and each member has at most one, its newest.
+//! Invariants: the number of connections is bounded, and each member id has at most two. A newer
+//! one never closes one that is alive, because it may come from a copy or from another cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -35,7 +36,8 @@ pub(super) struct Inbound {
     handshakes: Handshakes,
     /// By socket number, which is also the order of age.
     connections: BTreeMap<usize, Connection>,
-    members: BTreeMap<NodeId, usize>,
+    /// The connections of each member id, oldest first.
+    members: BTreeMap<NodeId, Vec<usize>>,
     /// The remote clients that have just completed their handshake.
     clients: Vec<AcceptedClient>,
     /// The members that have just completed theirs.
@@ -67,6 +69,8 @@ struct PeerConnection {
     last_reported: Duration,
     /// The time at which the peer was last sent a sign of life.
     last_signed: Duration,
+    /// Whether a newer connection has the same member id.
+    is_superseded: bool,
     /// The frames to return on this connection. `None` if the peer accepts none.
     answers: Option<Answers>,
     /// The bytes that remain to be written.
@@ -95,7 +99,7 @@ impl Answers {
 #[derive(Debug)]
 pub(super) struct Contact {
     pub(super) peer: NodeId,
-    /// Whether it replaces an open connection from another IP address.
+    /// Whether it has replaced a silent connection from another IP address.
     pub(super) has_moved: bool,
 }
 
@@ -167,7 +171,8 @@ impl Inbound {
     /// This carries refusals, and the acknowledgements with which a member catches up with a leader
     /// whose address it has yet to learn. It is too slow for a member to lead over it.
     pub(super) fn answer(&mut self, to: NodeId, frame: Bytes) {
-        let connection = self.members.get(&to).and_then(|number| self.connections.get_mut(number));
+        let oldest = self.members.get(&to).and_then(|numbers| numbers.first());
+        let connection = oldest.and_then(|number| self.connections.get_mut(number));
         if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
             let answers =
                 peer_connection.answers.as_mut().filter(|_| frame.len() <= ANSWER_BYTES_MAX);
@@ -236,10 +241,8 @@ impl Inbound {
             let until = now.saturating_add(options.handshake_timeout);
             Phase::Discovery(Box::new(InboundProbe::new(address.ip(), welcome, until)))
         } else {
-            let older = self.members.insert(from, number);
-            let older = older.and_then(|number| self.connections.remove(&number));
-            let has_moved = older.is_some_and(|older| older.address.ip() != address.ip());
-            self.contacts.push(Contact { peer: from, has_moved });
+            self.add_member_connection(from, number);
+            self.contacts.push(Contact { peer: from, has_moved: false });
             info!(options.logger, "a peer has connected"; "peer" => from.as_u64(),
                 "address" => %address);
             Phase::PeerConnection(Box::new(PeerConnection {
@@ -248,6 +251,7 @@ impl Inbound {
                 last_received: now,
                 last_reported: now,
                 last_signed: now,
+                is_superseded: false,
                 answers: hello.hears.then(Answers::default),
                 out: welcome,
             }))
@@ -255,9 +259,23 @@ impl Inbound {
         self.connections.insert(number, Connection { stream, address, phase });
     }
 
+    /// Registers a new connection of a member id. It replaces all others but the oldest.
+    fn add_member_connection(&mut self, from: NodeId, number: usize) {
+        let numbers = self.members.entry(from).or_default();
+        for replaced in numbers.split_off(numbers.len().min(1)) {
+            self.connections.remove(&replaced);
+        }
+        let oldest = numbers.first().and_then(|oldest| self.connections.get_mut(oldest));
+        if let Some(Connection { phase: Phase::PeerConnection(oldest), .. }) = oldest {
+            oldest.is_superseded = true;
+        }
+        numbers.push(number);
+    }
+
     /// Closes the oldest discovery connection if the limit is reached.
     fn make_room_for_request(&mut self) {
-        if self.connections.len() - self.members.len() < REQUESTS_MAX {
+        let of_members: usize = self.members.values().map(Vec::len).sum();
+        if self.connections.len() - of_members < REQUESTS_MAX {
             return;
         }
         let oldest = self
@@ -281,8 +299,24 @@ impl Inbound {
         else {
             return;
         };
-        self.members.remove(&peer_connection.from);
-        local.inbox.disconnected(peer_connection.from);
+        let from = peer_connection.from;
+        let numbers = self.members.entry(from).or_default();
+        numbers.retain(|other| *other != number);
+        match numbers.first().and_then(|other| self.connections.get_mut(other)) {
+            Some(Connection {
+                address: other, phase: Phase::PeerConnection(remaining), ..
+            }) => {
+                remaining.is_superseded = false;
+                let is_replaced = peer_connection.is_superseded && matches!(end, End::Silent);
+                if is_replaced && other.ip() != address.ip() {
+                    self.contacts.push(Contact { peer: from, has_moved: true });
+                }
+            }
+            _ => {
+                self.members.remove(&from);
+                local.inbox.disconnected(from);
+            }
+        }
         info!(local.options.logger, "the connection of a peer has ended";
             "peer" => peer_connection.from.as_u64(), "address" => %address, "why" => %end);
     }
@@ -300,8 +334,12 @@ impl Connection {
             Phase::PeerConnection(peer_connection) => {
                 peer_connection.read(&mut self.stream, local, now, status)?;
                 peer_connection.write(&mut self.stream)?;
-                let silent_at =
-                    peer_connection.last_received.saturating_add(local.options.silence_max);
+                let mut silence_max = local.options.silence_max;
+                if peer_connection.is_superseded {
+                    // The peer has usually restarted or reconnected without closing it.
+                    silence_max = silence_max.min(local.options.probe_interval.saturating_mul(2));
+                }
+                let silent_at = peer_connection.last_received.saturating_add(silence_max);
                 if now >= silent_at { Err(End::Silent) } else { Ok(silent_at) }
             }
             Phase::Discovery(probing) => {

@@ -20,6 +20,8 @@ pub(crate) enum Body {
         known: Option<Pin>,
         /// The state that the rejected boot has lost.
         promise: Promise,
+        /// The boot nonce in the rejected frame. Releases before 0.6 do not send it.
+        answers: Option<u64>,
     },
     Raft(RaftMessage),
     /// Commands forwarded to the leader for its next entry.
@@ -208,7 +210,7 @@ impl Body {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Hello(hello) => put(out, &hello.to_record()),
-            Self::Refused { reason, known, promise } => put(
+            Self::Refused { reason, known, promise, answers } => put(
                 out,
                 &proto::Refused {
                     reason: reason.code(),
@@ -216,6 +218,7 @@ impl Body {
                     term: promise.term,
                     vote: promise.vote,
                     index: promise.index,
+                    answers: *answers,
                 },
             ),
             Self::Raft(message) => message.encode(out),
@@ -317,9 +320,9 @@ impl Body {
             2 => {
                 let record: proto::Refused = parse(bytes, "refused")?;
                 let reason = Refusal::from_code(record.reason)?;
-                let proto::Refused { known, term, vote, index, .. } = record;
+                let proto::Refused { known, term, vote, index, answers, .. } = record;
                 let known = known.map(Pin::from_record).transpose()?;
-                Self::Refused { reason, known, promise: Promise { term, vote, index } }
+                Self::Refused { reason, known, promise: Promise { term, vote, index }, answers }
             }
             3 => Self::Raft(RaftMessage::from_record(parse(bytes, "raft")?)?),
             4 => {

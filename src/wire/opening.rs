@@ -33,6 +33,8 @@ pub(crate) struct Hello {
     /// Between founders, whether the receiver has reported exactly the stores in `pins` to the
     /// sender.
     pub(crate) agrees: bool,
+    /// The boot nonce in the frame to which this responds. Releases before 0.6 do not send it.
+    pub(crate) answers: Option<u64>,
 }
 
 /// The state of a store at the start of a boot.
@@ -103,6 +105,7 @@ impl Hello {
             disk_full: self.disk_full,
             member_since_ms: self.member_since_ms,
             agrees: self.agrees,
+            answers: self.answers,
         }
     }
 
@@ -127,6 +130,7 @@ impl Hello {
             disk_full: record.disk_full,
             member_since_ms: record.member_since_ms,
             agrees: record.agrees,
+            answers: record.answers,
         })
     }
 }

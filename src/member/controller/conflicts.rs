@@ -61,6 +61,7 @@ impl Controller {
         report.warnings.extend(report.voters_differ.clone());
         report.warnings.extend(self.founder_warnings());
         report.warnings.extend(self.sole_voter_warning(status));
+        report.warnings.extend(self.copy_warnings(now));
         // A balancer is probed rarely, and may lead to one instance several times in a row.
         let shared = self.check.shared_names(now, DNS_CACHE_MAX);
         report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));

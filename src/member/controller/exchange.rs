@@ -43,6 +43,10 @@ impl Controller {
             if let Some(port) = port.filter(|_| !source.is_unspecified()) {
                 request.location.address = SocketAddr::new(source, port).to_string();
             }
+            if self.may_be_copy(&request, None) {
+                response.original = self.check_suspect(&request, source, now);
+                return response.encode();
+            }
             // The quorum of a restored cluster that is not in service proves nothing.
             let is_serving = self.is_serving();
             if let Some(node) = self.node.as_mut().filter(|_| is_serving) {
@@ -76,8 +80,13 @@ impl Controller {
                 if let Lifecycle::Damaged(repair) = &mut self.lifecycle {
                     repair.receive(&response, self.directory.lineage());
                 }
+                if let Some(original) = response.original.clone() {
+                    self.copies.note_original(original, now);
+                }
                 let nonce = response.nonce;
-                self.learn(response, now);
+                if !self.may_be_copy(&response, Some(address)) {
+                    self.learn(response, now);
+                }
                 Responder::Peer(nonce)
             }
             Err(unanswered) => {
@@ -154,6 +163,7 @@ impl Controller {
                 _ => None,
             },
             confirmed: None,
+            original: None,
         }
     }
 

@@ -221,7 +221,7 @@ impl Controller {
         result.map_or(Duration::ZERO, |result| result.at.saturating_sub(result.since))
     }
 
-    fn contact(&self, id: NodeId) -> Option<&Introduction> {
+    pub(super) fn contact(&self, id: NodeId) -> Option<&Introduction> {
         let mut contacts = self.peers.contacts().map(|contact| &contact.introduction);
         contacts.find(|peer| peer.id == Some(id) && peer.may_share(self.lineage()))
     }

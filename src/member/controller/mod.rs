@@ -2,6 +2,7 @@
 //! them unchanged. See docs/design/instances.md.
 
 mod conflicts;
+mod copies;
 mod exchange;
 mod leader;
 mod links;
@@ -14,9 +15,9 @@ use std::{
     time::Duration,
 };
 
-use self::leader::LeaderState;
 pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
+use self::{copies::Copies, leader::LeaderState};
 use super::{
     copy_check::{CopyCheck, Verdict},
     directory::{Directory, Location},
@@ -93,6 +94,7 @@ pub(crate) struct Controller {
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
     check: BootstrapCheck,
+    copies: Copies,
     /// Whether the data directory shows that the instance has met its cluster.
     remembers_cluster: bool,
     /// The time at which the next probe is due.
@@ -155,6 +157,7 @@ impl Controller {
             links: Links::default(),
             previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
+            copies: Copies::default(),
             remembers_cluster: false,
             next_probe_at: Duration::MAX,
             is_leaving: false,
@@ -435,6 +438,9 @@ impl Controller {
         };
         node.isolated_since = node.isolated_since.or(Some(now)).filter(|_| is_isolated);
         node.refused_rescue.take_if(|_| status.leader.is_some());
+        if status.leader.is_some() {
+            self.copies.note_leader();
+        }
         if status.belongs && status.lineage != Lineage::NONE {
             self.directory.set_lineage(status.lineage);
         }
@@ -553,7 +559,10 @@ impl Controller {
                 Ok(_) => self.node_waiting(),
                 Err(ambiguity) => self.node_waiting().map(|_| ambiguity.to_string()),
             },
-            Lifecycle::Active => self.node_waiting(),
+            Lifecycle::Active => {
+                actions.extend(self.running_original(now).cloned().map(Action::RejectCopy));
+                self.node_waiting()
+            }
             Lifecycle::Rescuing(rescue) => {
                 actions.extend(rescue.needs_longest_ttl().then_some(Action::MeasureLeases));
                 // A request that is going to be refused must not make a healthy member unready.

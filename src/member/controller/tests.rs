@@ -312,3 +312,49 @@ fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     hear(&mut newcomer, "a:1", &Introduction { lineage: Some(OWN), ..starting }, at(60));
     assert!(joins(&mut newcomer));
 }
+
+/// Returns the response to a request from `caller`.
+fn call(controller: &mut Controller, caller: &Introduction, now: Duration) -> Introduction {
+    let response = controller.respond(IpAddr::from([10, 0, 0, 7]), &caller.encode(), now);
+    Introduction::decode(&response).expect("it is an introduction")
+}
+
+#[test]
+fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
+    let mut controller = controller();
+    let moved = Introduction { nonce: 7, location: Location::at("elsewhere:1"), ..member(2, OWN) };
+    let address = |controller: &Controller| controller.directory.get(id(2)).unwrap().name().clone();
+    for second in 0..3 {
+        hear(&mut controller, "b:1", &member(2, OWN), at(second));
+        let original = call(&mut controller, &moved, at(second)).original;
+        assert_eq!(original.as_deref(), (second > 0).then_some("b:1"));
+        assert_eq!(address(&controller), "b:1");
+    }
+    let connected = Links { connected: [id(2)].into(), ..Links::default() };
+    controller.turn(Some(status()), connected, at(3));
+    assert!(controller.report.warnings.iter().any(|it| it.contains("10.0.0.7 runs on a copy")));
+
+    let result = Err(crate::tcp::ProbeError::silent("the lookup has failed"));
+    let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
+    controller.probe_finished("b:1", outcome, at(4));
+    call(&mut controller, &moved, at(4));
+    assert_eq!(address(&controller), "b:1", "the connection still works");
+    controller.turn(None, Links::default(), at(5));
+    assert_eq!(call(&mut controller, &moved, at(5)).original, None);
+    assert_eq!(address(&controller), "elsewhere:1");
+}
+
+#[test]
+fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
+    for has_had_leader in [false, true] {
+        let mut controller = controller();
+        let leader = has_had_leader.then_some(id(2));
+        controller.turn(Some(Status { leader, ..status() }), Links::default(), at(0));
+        let response = Introduction { original: Some("a:1".into()), ..member(2, OWN) };
+        hear(&mut controller, "b:1", &response, at(2));
+        let waiting = Some(Waiting::Voters([3, 4, 5].map(id).into()));
+        let actions =
+            controller.turn(Some(Status { waiting, ..status() }), Links::default(), at(2));
+        assert_eq!(actions.contains(&Action::RejectCopy("a:1".into())), !has_had_leader);
+    }
+}

@@ -15,7 +15,7 @@ use crate::{
     id::NodeId,
     node::{Ended, MembershipError, Node, Output, RequestError, StepError, Ticket, Unknown},
     release::Release,
-    wire::{Body, ChangeAsk, ChangeRefusal, Promise, Refusal},
+    wire::{Body, ChangeAsk, ChangeRefusal},
 };
 
 /// A membership change that was requested on this member and has not been applied yet.
@@ -237,8 +237,7 @@ impl Node {
             // The applied membership is current, unless another change is in progress.
             MembershipChange::AddLearner(id) if self.membership.removed.contains(&id) => {
                 // Notify the member: it may have been removed before it knew of any peer.
-                let promise = Promise::default();
-                self.send(id, Body::Refused { reason: Refusal::Removed, known: None, promise });
+                self.send_removal(id, None);
                 return refused(MembershipError::IdReused(id));
             }
             // The requesting member has checked the rules, but this leader may not have applied

@@ -10,7 +10,7 @@ use crate::{
     id::{Lineage, NodeId},
     node::{Node, SubmitError, cluster::numbered::Answers, reporting::waiting::Waiting},
     request::listed,
-    wire::{Body, PeerProbe, Promise, Refusal},
+    wire::{Body, PeerProbe},
 };
 
 /// A configured peer that has the same cluster name as this member, but an unrelated history.
@@ -114,11 +114,7 @@ impl Node {
                     && self.membership.removed.contains(&peer)
                 {
                     // An empty joiner sends nothing, and must learn that it needs a new id.
-                    let promise = Promise::default();
-                    self.send(
-                        peer,
-                        Body::Refused { reason: Refusal::Removed, known: None, promise },
-                    );
+                    self.send_removal(peer, None);
                 }
             }
         }

@@ -453,9 +453,13 @@ impl Identity {
         store: StoreId,
         hello: Option<&Hello>,
     ) -> bool {
-        self.pinned_store(from) == Some(store)
-            || self.introduced.get(&from) == Some(&store)
+        self.knows_of(from, store)
             || hello.is_some_and(|hello| hello.receiver == Some(self.own.store))
+    }
+
+    /// Returns whether this member has pinned that store of `id`, or a member has reported it.
+    pub(crate) fn knows_of(&self, id: NodeId, store: StoreId) -> bool {
+        self.pinned_store(id) == Some(store) || self.introduced.get(&id) == Some(&store)
     }
 
     /// Checks that a new boot descends from all known boots, and has kept their promises.
@@ -497,7 +501,10 @@ impl Identity {
     /// Processes the pins in a peer's `Hello`: newer boots of other members, and its confirmation
     /// of the bootstrap.
     pub(crate) fn hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
-        self.greeted.insert(from);
+        // A peer that asks in response to a frame of this boot has not accepted the boot yet.
+        if !(hello.reply && hello.answers.is_some()) {
+            self.greeted.insert(from);
+        }
         for pin in hello.pins.iter().filter(|pin| pin.node != self.id) {
             let told = pin.incarnation;
             let known = self.known(pin.node).filter(|known| known.store == told.store);
@@ -538,9 +545,10 @@ impl Identity {
             (Refusal::Wiped, Some(known)) if known.store != store => {
                 Some(Ended::Wiped { id, known: known.store, own: store })
             }
-            // A delayed frame from an earlier boot causes the same rejection, so verify it.
+            // A delayed frame from an earlier boot causes the same rejection, so verify it. If the
+            // peer has pinned this very boot, it has rejected a copy of the store.
             (Refusal::RolledBack, Some(known))
-                if known.store == store && !self.opening.recovering =>
+                if known.store == store && known.boot != own && !self.opening.recovering =>
             {
                 let before = &self.opening.before;
                 if !before.descends(own, known.boot) {
@@ -625,6 +633,7 @@ impl Identity {
             disk_full: false,
             member_since_ms: 0,
             agrees: false,
+            answers: None,
         }
     }
 

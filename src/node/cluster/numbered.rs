@@ -13,7 +13,6 @@ use crate::{
     config::Config,
     id::NodeId,
     node::{Ended, Node},
-    wire::{Body, Promise, Refusal},
 };
 #[cfg(feature = "driver")]
 use crate::{mutant::Mutant, node::Restored, wire::Pin};
@@ -157,8 +156,7 @@ impl Node {
 
     fn reject_if_removed(&mut self, id: NodeId) {
         if self.membership.removed.contains(&id) {
-            let reason = Refusal::Removed;
-            self.send(id, Body::Refused { reason, known: None, promise: Promise::default() });
+            self.send_removal(id, None);
         }
     }
 

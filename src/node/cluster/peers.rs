@@ -9,11 +9,13 @@ use crate::{
     command::{Batch, Command, CommandError},
     consensus::Rejected,
     id::{Incarnation, NodeId},
+    mutant::Mutant,
     node::reporting::elections::Cause,
     node::{
         Ended, Misuse, Node, replication::leader::Leadership, requests::rounds::RoundRequest,
         snapshot::transfer::SnapshotId,
     },
+    release::Release,
     wire::{
         Body, COMMAND_BYTES_MAX, FRAME_BYTES_MAX, Forward, Frame, FrameError, Hello, Pin, Promise,
         RaftMessage, Refusal, SnapshotMeta,
@@ -148,7 +150,11 @@ impl Node {
             self.handle_probe(from, probe);
             return Ok(());
         }
-        if let Body::Refused { reason, known, promise } = frame.body {
+        if let Body::Refused { reason, known, promise, answers } = frame.body {
+            // The rejected frame came from another process with this id, such as a copy.
+            if answers.is_some_and(|nonce| nonce != self.identity.own.boot.nonce) {
+                return Ok(());
+            }
             if reason == Refusal::NotAMember {
                 self.identity.set_unlisted_by(from);
             }
@@ -161,18 +167,8 @@ impl Node {
             return Ok(());
         }
         self.check_foreign_cluster(&frame)?;
-        let hello = match &frame.body {
-            Body::Hello(hello) => Some(hello),
-            _ if self.identity.requires_hello(from, frame.incarnation) => {
-                // The `Hello` of this boot was lost or delayed, so request it.
-                if self.refusals.asked.insert(from) {
-                    self.greet(from, true);
-                }
-                let why = "it has restarted and has not sent its hello message yet";
-                return Err(StepError::Refused { from, why });
-            }
-            _ => None,
-        };
+        self.check_new_boot(&frame)?;
+        let hello = frame.body.hello();
         let newer = self.identity.pins.get(&from).is_some_and(|pin| *pin != frame.incarnation);
         // With slow disks, a barrier on every member would cost the leader its term.
         let is_steady = self.consensus.leader().is_some_and(|leader| leader != from)
@@ -197,7 +193,7 @@ impl Node {
             self.integrity.digests.forget(from);
         }
         match frame.body {
-            Body::Hello(hello) => self.handle_hello(from, &hello),
+            Body::Hello(hello) => self.handle_hello(from, frame.incarnation, &hello),
             // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.identity.takes_part() => Ok(()),
             body if self.is_quarantined() => self.take_in_quarantine(from, body),
@@ -207,14 +203,44 @@ impl Node {
         }
     }
 
-    fn handle_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), StepError> {
+    /// Rejects the frames of a new boot until it has answered a `Hello` of this member.
+    ///
+    /// A copy of a store also looks like a new boot. But the `Hello` goes where the transport
+    /// reaches that member, so a copy cannot answer while its original is connected.
+    fn check_new_boot(&mut self, frame: &Frame) -> Result<(), StepError> {
+        let from = frame.from;
+        if !self.identity.requires_hello(from, frame.incarnation) {
+            return Ok(());
+        }
+        if let Some(hello) = frame.body.hello() {
+            let is_answer = if hello.release >= NAMES_ANSWERED_BOOT {
+                hello.answers == Some(self.identity.own.boot.nonce)
+            } else {
+                !hello.reply
+            };
+            if is_answer || !self.has_state() || Mutant::CopyReplacesMember.active() {
+                return Ok(());
+            }
+        }
+        if self.refusals.asked.insert(from) {
+            self.send_hello(from, true, Some(frame.incarnation.boot.nonce));
+        }
+        let why = "it has restarted and has not answered a hello message yet";
+        Err(StepError::Refused { from, why })
+    }
+
+    fn handle_hello(
+        &mut self,
+        from: NodeId,
+        sender: Incarnation,
+        hello: &Hello,
+    ) -> Result<(), StepError> {
         if let Some(ended) = self.identity.told(hello) {
             self.end_rolled_back(ended);
             return Ok(());
         }
         if let Err(reason) = self.identity.hello(from, hello) {
-            let own = self.identity.own;
-            return Err(self.refuse(from, own, reason));
+            return Err(self.refuse(from, sender, reason));
         }
         if self.identity.takes_part() {
             self.configured.forget(from);
@@ -222,7 +248,7 @@ impl Node {
         self.releases.tell(from, hello.release);
         self.full_disks.tell(from, hello.disk_full, self.clock.tick);
         if hello.reply {
-            self.greet(from, false);
+            self.send_hello(from, false, Some(sender.boot.nonce));
             // A leader that knows this boot has rejected nothing. It asks because it hears nothing,
             // perhaps behind a large command, and copies would prolong that.
             let own = Pin { node: self.config.id, incarnation: self.identity.own };
@@ -235,13 +261,19 @@ impl Node {
 
     /// Sends a `Hello` with this member's identity and the store that its log records for `to`.
     pub(in crate::node) fn greet(&mut self, to: NodeId, reply: bool) {
+        self.send_hello(to, reply, None);
+    }
+
+    /// `answers` is the boot nonce in the frame that has caused this `Hello`.
+    fn send_hello(&mut self, to: NodeId, reply: bool, answers: Option<u64>) {
         let receiver = self.membership.store(to);
         let release = self.config.release;
         let disk_full = self.disk.usage.is_full;
         let member_since_ms = receiver.map_or(0, |_| self.missed_since_ms(to));
         let agrees = self.identity.agrees(to);
         let greeting = self.identity.greeting(reply);
-        let hello = Hello { receiver, release, disk_full, member_since_ms, agrees, ..greeting };
+        let hello =
+            Hello { receiver, release, disk_full, member_since_ms, agrees, answers, ..greeting };
         self.send(to, Body::Hello(hello));
     }
 
@@ -277,7 +309,7 @@ impl Node {
 
     /// Requests the pins of all peers after a frame from an unknown sender, which may have joined
     /// while this member was away.
-    fn request_pins(&mut self) {
+    pub(super) fn request_pins(&mut self) {
         for member in self.others() {
             if self.refusals.asked.insert(member) {
                 self.greet(member, true);
@@ -414,7 +446,8 @@ impl Node {
                 Pin { node: from, incarnation: Incarnation { store, boot } }
             });
             let promise = if newer { self.identity.promise(from) } else { Promise::default() };
-            self.send(from, Body::Refused { reason, known, promise });
+            let answers = Some(sender.boot.nonce);
+            self.send(from, Body::Refused { reason, known, promise, answers });
         }
         let why = match reason {
             Refusal::Wiped => "its store differs from the one recorded for its id",
@@ -426,6 +459,12 @@ impl Node {
             }
         };
         StepError::Refused { from, why }
+    }
+
+    /// Tells a process that its id has been removed. `answers` is the boot nonce in its frame.
+    pub(super) fn send_removal(&mut self, to: NodeId, answers: Option<u64>) {
+        let promise = Promise::default();
+        self.send(to, Body::Refused { reason: Refusal::Removed, known: None, promise, answers });
     }
 
     /// Returns `true` if this member is the leader of `term` and the frame is not a duplicate.
@@ -509,3 +548,6 @@ impl Node {
         Ok(())
     }
 }
+
+/// The first release whose `Hello` names the boot to which it responds.
+const NAMES_ANSWERED_BOOT: Release = Release::V0_6;

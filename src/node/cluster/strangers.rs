@@ -164,6 +164,17 @@ impl Node {
     fn check_outsider(&mut self, frame: &Frame) -> Result<(), StepError> {
         let from = frame.from;
         let store = frame.incarnation.store;
+        // A copy of this cluster has its lineage, and may have added members of its own. A real
+        // member gets into this log through the leader, so its own word is not needed meanwhile.
+        if self.is_in_step()
+            && !self.identity.knows_of(from, store)
+            && self.identity.accepts_unlisted(from, store, frame.body.hello())
+        {
+            if self.consensus.leader().is_none() {
+                self.request_pins();
+            }
+            return Err(StepError::Refused { from, why: "no member has reported it yet" });
+        }
         let Some(probe) = self.history(from, store) else {
             // Under older rules, the leader may be of a release that does not answer probes.
             let can_ask = self.has_state() && self.namespace.release() >= Release::V0_3;
@@ -182,6 +193,16 @@ impl Node {
             self.choose(probe.lineage);
         }
         Ok(())
+    }
+
+    /// Returns whether this member has data, and hears its leader or has only just lost it.
+    fn is_in_step(&self) -> bool {
+        let election_ticks = u64::from(self.config.election_ticks);
+        self.has_state()
+            && match self.consensus.leader() {
+                Some(leader) => self.hears(leader),
+                None => self.clock.tick - self.following.led_tick < 2 * election_ticks,
+            }
     }
 
     /// On an empty member, notes a sign of the leader of `lineage`, unless it joins another one.

@@ -155,7 +155,7 @@ fn mutate(draw: &mut Random, body: &mut Body) {
         Body::ReadIndexReply { index, term, .. } => {
             (*index, *term) = (draw.number(*index), draw.number(*term));
         }
-        Body::Refused { reason, known, promise } => {
+        Body::Refused { reason, known, promise, .. } => {
             promise.index = draw.number(promise.index);
             *reason = [Refusal::Wiped, Refusal::RolledBack, Refusal::Removed, Refusal::NotAMember]
                 [draw.next(4) as usize];

@@ -21,6 +21,7 @@ mod leases;
 mod limits;
 mod members;
 mod mistakes;
+mod neighbors;
 mod readiness;
 mod reads;
 mod reaping;

@@ -284,9 +284,16 @@ impl Machine {
 impl Process {
     /// Passes the end of the node to the controller, which decides what follows.
     pub(in crate::sim) fn hand_over_end(&mut self, ended: Ended, now: Duration) {
-        self.host.take().into_iter().for_each(HostLoop::close);
+        self.close_host();
         self.instance.as_mut().expect("only an instance outlives its node").ended = Some(ended);
         self.turn_by(now);
+    }
+
+    /// Stops the node, if there is one.
+    pub(in crate::sim) fn close_host(&mut self) {
+        if let Some(host) = self.host.take() {
+            host.close();
+        }
     }
 
     /// Tells the controller and the node which of the dialed members are connected.

@@ -127,6 +127,24 @@ fn a_peer_that_makes_contact_is_dialed_without_waiting_for_the_backoff() {
 }
 
 #[test]
+fn a_second_process_with_the_id_of_a_peer_does_not_close_its_connection() {
+    let options = || TcpOptions { probe_interval: testkit::wait::NEVER, ..patient() };
+    let (a, mut original) = (member(1, options()), member(2, options()));
+    original.dial(&a);
+    original.send(1, "first");
+    assert_eq!(a.next(), "first");
+    for _ in 0..3 {
+        let mut copy = member(2, options());
+        copy.dial(&a);
+        copy.send(1, "from the copy");
+        assert_eq!(a.next(), "from the copy");
+        original.send(1, "from the original");
+        assert_eq!(a.next(), "from the original");
+    }
+    assert_eq!(original.peer(1).connections, 1);
+}
+
+#[test]
 fn only_contact_from_another_ip_address_closes_an_open_connection() {
     let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
@@ -136,6 +154,7 @@ fn only_contact_from_another_ip_address_closes_an_open_connection() {
     assert_eq!(a.peer(2).failures, 0);
     // Other systems have only one loopback address.
     if cfg!(target_os = "linux") {
+        until("the silent one is closed", || a.inbound().silent == 1);
         let _moved = connect_from([127, 0, 0, 2]);
         until("the peer is dialed again", || a.peer(2).connections == 2);
     }

@@ -194,7 +194,7 @@ fn an_occasional_byte_does_not_keep_a_half_open_connection() {
 }
 
 #[test]
-fn members_are_bounded_and_the_newest_connection_of_one_counts() {
+fn members_are_bounded_and_a_new_connection_of_one_replaces_a_silent_one() {
     let options = TcpOptions { connections_max: 2, ..patient() };
     let b = member(2, options);
     let mut older = joined(&b, 7);

@@ -1,0 +1,137 @@
+//! The defense of a running cluster against copies of its members (docs/design/instances.md,
+//! "Copies").
+//!
+//! A restarted member and a copy of its directory introduce themselves alike. The difference is
+//! that the original of a copy still answers at its known address.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use super::Controller;
+use crate::{
+    config::MEMBERS_MAX, id::NodeId, member::introduction::Introduction, mutant::Mutant,
+    node::bootstrap_check::RECENT,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// The callers that are ignored because of their member id, by the nonce of the process.
+    suspects: BTreeMap<u64, Suspect>,
+    /// The address at which a member has last reported the original of this instance, and when.
+    original: Option<(String, Duration)>,
+    /// Whether this process has ever followed a leader, or been one.
+    has_had_leader: bool,
+}
+
+#[derive(Debug)]
+struct Suspect {
+    id: NodeId,
+    source: IpAddr,
+    first_call: Duration,
+    last_call: Duration,
+    /// Whether another process has answered with that id well after the first call.
+    is_copy: bool,
+}
+
+impl Copies {
+    pub(super) fn note_leader(&mut self) {
+        self.has_had_leader = true;
+    }
+
+    pub(super) fn note_original(&mut self, address: String, now: Duration) {
+        self.original = Some((address, now));
+    }
+}
+
+impl Controller {
+    /// Returns whether `peer` uses the id of a member that may still run in another process.
+    /// `asked` is the address at which it has responded.
+    pub(super) fn may_be_copy(&self, peer: &Introduction, asked: Option<&str>) -> bool {
+        let is_of_cluster = self.lifecycle.is_member() && peer.may_share(self.lineage());
+        let Some(id) = peer.id.filter(|id| Some(*id) != self.id()) else { return false };
+        let Some(known) = self.directory.get(id) else { return false };
+        let address = self.dialed.get(&id).unwrap_or(&known.address);
+        if !is_of_cluster || asked == Some(address) || Mutant::CopyRedirects.active() {
+            return false;
+        }
+        let holder = self.contact(id);
+        if holder.is_some_and(|holder| holder.nonce == peer.nonce) {
+            return false;
+        }
+        // A failed lookup ends no connection, and a lost connection is dialed again, so neither
+        // alone shows that the member has stopped.
+        self.peers.result(address).is_none()
+            || self.peers.leads_to(address, id)
+            || holder.is_some() && self.links.connected.contains(&id)
+    }
+
+    /// Has the known address of a suspected copy's id probed. Returns that address once it is
+    /// certain that the original runs there.
+    pub(super) fn check_suspect(
+        &mut self,
+        peer: &Introduction,
+        source: IpAddr,
+        now: Duration,
+    ) -> Option<String> {
+        let id = peer.id?;
+        let known = self.directory.get(id)?;
+        let address = self.dialed.get(&id).unwrap_or(&known.address).clone();
+        self.peers.refresh_address(&address);
+        self.report.is_idle = false;
+
+        let suspects = &mut self.copies.suspects;
+        suspects.retain(|_, suspect| now < suspect.last_call + SUSPECT_RETENTION);
+        if suspects.len() >= MEMBERS_MAX && !suspects.contains_key(&peer.nonce) {
+            return None;
+        }
+        let new = Suspect { id, source, first_call: now, last_call: now, is_copy: false };
+        let suspect = suspects.entry(peer.nonce).or_insert(new);
+        suspect.last_call = now;
+        let answered_at = self.peers.result(&address).map_or(Duration::ZERO, |result| result.at);
+        suspect.is_copy =
+            self.peers.leads_to(&address, id) && answered_at >= suspect.first_call + LAST_WORDS_MAX;
+        if suspect.is_copy { Some(address) } else { None }
+    }
+
+    /// Returns the address of this instance's original, if the instance must stop as a copy.
+    ///
+    /// A cluster of copies could say the same to an original, so one that has been part of a working
+    /// cluster only warns.
+    pub(super) fn running_original(&self, now: Duration) -> Option<&String> {
+        let (address, reported_at) = self.copies.original.as_ref()?;
+        let is_isolated = self.node.as_ref()?.isolated_since.is_some();
+        let must_stop = is_isolated && !self.copies.has_had_leader && now < *reported_at + RECENT;
+        if must_stop { Some(address) } else { None }
+    }
+
+    pub(super) fn copy_warnings(&self, now: Duration) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for suspect in self.copies.suspects.values() {
+            let is_accepted = self.peers.contacts().any(|contact| {
+                self.copies.suspects.contains_key(&contact.introduction.nonce)
+                    && contact.introduction.id == Some(suspect.id)
+            });
+            if suspect.is_copy && !is_accepted && now < suspect.last_call + SUSPECT_RETENTION {
+                warnings.push(format!(
+                    "possible split brain: the instance at {} runs on a copy of the directory of \
+                     {}, and is ignored; stop it, and restart it with an empty directory",
+                    suspect.source,
+                    self.name(suspect.id)
+                ));
+            }
+        }
+        if let Some((address, reported_at)) = &self.copies.original {
+            if now < *reported_at + SUSPECT_RETENTION {
+                warnings.push(format!(
+                    "possible split brain: another instance runs on a copy or the original of this \
+                     directory, and a member reaches it at {address}; stop one of the two"
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+/// The time for which a response of a process that has stopped can still arrive.
+const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+/// Longer than the slowest probe interval.
+const SUSPECT_RETENTION: Duration = Duration::from_secs(15);

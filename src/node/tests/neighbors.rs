@@ -1,0 +1,56 @@
+//! Tests that a running cluster yields nothing to a copy of it, or to another cluster of its name
+//! (docs/design/identity.md, "Neighbors").
+
+use super::*;
+
+/// Runs both clusters. The frames of `caller` also reach those members of `called` that have their
+/// receiver's id, while the frames of `called` stay within it.
+fn run_beside(caller: &mut Cluster, called: &mut Cluster, ticks: usize) {
+    caller.record = true;
+    for _ in 0..ticks {
+        caller.run(1);
+        for bytes in std::mem::take(&mut caller.sent) {
+            let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
+            called.network.push_back((frame.from, frame.to, bytes));
+        }
+        called.run(1);
+    }
+}
+
+fn assert_undisturbed(cluster: &mut Cluster, leader: NodeId, term: u64) {
+    for node in cluster.nodes.values() {
+        let status = node.status();
+        assert_eq!((status.ended, status.leader, status.term), (None, Some(leader), term));
+    }
+    for member in cluster.founders.clone() {
+        cluster.write(member, create(&format!("/through-{member}"))).expect("written");
+    }
+    cluster.assert_agreement();
+}
+
+#[test]
+fn a_cluster_of_copies_replaces_no_running_member() {
+    for is_written_since in [false, true] {
+        let mut production = Cluster::elected(3);
+        production.run(5);
+        let leader = production.elect();
+        let term = production.nodes[&leader].status().term;
+        let mut copy = Cluster::new(0);
+        copy.founders.clone_from(&production.founders);
+        copy.disks = production.disks.clone();
+        if is_written_since {
+            production.write(leader, create("/acknowledged")).expect("written");
+        }
+        copy.record = true;
+        (1..=3).for_each(|member| copy.start(id(member)));
+        run_beside(&mut copy, &mut production, 60);
+
+        // A member that only the copy has added names the right stores too.
+        copy.join(4);
+        let copied_leader = copy.elect();
+        copy.change(copied_leader, Request::AddLearner(id(4))).expect("added");
+        run_beside(&mut copy, &mut production, 60);
+        assert!(production.nodes.values().all(|it| it.identity.pinned_store(id(4)).is_none()));
+        assert_undisturbed(&mut production, leader, term);
+    }
+}
