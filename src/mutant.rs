@@ -73,6 +73,9 @@ mutants! {
     CopyStarts, "copy-starts", "bootstrap", "a copy of a store starts beside its original";
     CopyReplacesMember, "copy-replaces-member", "bootstrap", "any later boot replaces a member";
     CopyRedirects, "copy-redirects", "bootstrap", "members dial a copy in place of its original";
+    JoinsAnyCaller, "joins-any-caller", "bootstrap", "an empty process joins whoever calls it";
+    ServerJoinsAnyCaller, "server-joins-any-caller", "bootstrap", "a server heals into a neighbor";
+    RemovesNeighbor, "removes-neighbor", "bootstrap", "a removal is sent to another cluster";
     TrustsPredecessor, "trusts-predecessor", "bootstrap", "an old minority stops a restored member";
     ReadyBeforeVote, "ready-before-vote", "bootstrap", "a replacement is ready before it votes";
     LateCopyBelieved, "late-copy-believed", "bootstrap", "old frames show that an old id is alive";

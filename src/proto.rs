@@ -1502,6 +1502,10 @@ pub struct IntroductionRecord {
     /// has sent the request. Empty if there is none.
     #[prost(string, tag = "23")]
     pub original: ::prost::alloc::string::String,
+    /// Since release 0.6. In a request: the address to which it was sent, if that is a founder address
+    /// that no running member holds. Otherwise empty.
+    #[prost(string, optional, tag = "24")]
+    pub vacancy: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -60,6 +60,9 @@ pub(super) struct Introduction {
     pub(super) confirmed: Option<u64>,
     /// In a response, the address at which another process runs as the sender of the request.
     pub(super) original: Option<String>,
+    /// In a request, the address to which it was sent, if that is a founder address that no running
+    /// member holds. Otherwise it is empty. Releases before 0.6 do not send it.
+    pub(super) vacancy: Option<String>,
 }
 
 /// The position of a log entry, ordered as Raft compares logs.
@@ -128,6 +131,7 @@ impl Introduction {
             challenge: self.challenge.unwrap_or(0),
             confirmed: self.confirmed.unwrap_or(0),
             original: self.original.clone().unwrap_or_default(),
+            vacancy: self.vacancy.clone(),
         };
         record.encode_to_vec()
     }
@@ -173,6 +177,7 @@ impl Introduction {
             challenge: Some(record.challenge).filter(|challenge| *challenge != 0),
             confirmed: Some(record.confirmed).filter(|challenge| *challenge != 0),
             original: Some(record.original).filter(|address| !address.is_empty()),
+            vacancy: record.vacancy,
         })
     }
 }
@@ -242,6 +247,7 @@ mod tests {
             challenge: Some(5),
             confirmed: Some(6),
             original: Some("d:1".into()),
+            vacancy: Some(String::new()),
         };
         let bytes = introduction.encode();
         assert_eq!(Introduction::decode(&bytes), Some(introduction));

@@ -68,6 +68,8 @@ pub(crate) use cluster::bootstrap_check;
 pub use cluster::configured::Conflict;
 #[cfg(feature = "driver")]
 pub(crate) use cluster::founding::Findings;
+#[cfg(feature = "tcp")]
+pub(crate) use cluster::founding::PresenceSource;
 pub use cluster::identity::LocalRecordError;
 #[cfg(feature = "driver")]
 pub(crate) use cluster::numbered::is_replacement;

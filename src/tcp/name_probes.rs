@@ -19,14 +19,19 @@ use super::{
     discovery::{DiscoveryHandler, ProbeOutcome},
     network::Network,
 };
-use crate::{config::MEMBERS_MAX, driver::NameProbes, id::NodeId, node::Findings};
+use crate::{
+    config::MEMBERS_MAX,
+    driver::NameProbes,
+    id::NodeId,
+    node::{Findings, PresenceSource},
+};
 
 #[derive(Debug, Default)]
 struct State {
     presence: Bytes,
     /// The members that are probed, with their addresses.
     members: BTreeMap<NodeId, Member>,
-    presences: Vec<(Option<NodeId>, Bytes)>,
+    presences: Vec<(PresenceSource, Bytes)>,
 }
 
 #[derive(Debug)]
@@ -72,9 +77,9 @@ fn handler(state: &Arc<Mutex<State>>, receiver: NodeId) -> DiscoveryHandler {
     let prober = Arc::clone(state);
     DiscoveryHandler {
         receiver,
-        answer: Box::new(move |_, request| {
+        answer: Box::new(move |source, request| {
             let mut state = responder.lock();
-            state.push(None, request);
+            state.push(PresenceSource::Caller(source), request);
             state.presence.to_vec()
         }),
         on_response: Box::new(move |address, outcome| prober.lock().finish(address, &outcome)),
@@ -117,13 +122,15 @@ impl State {
             asked.push(*id);
         }
         if let Ok(answer) = &outcome.result {
-            asked.into_iter().for_each(|id| self.push(Some(id), &answer.bytes));
+            for id in asked {
+                self.push(PresenceSource::Asked(id), &answer.bytes);
+            }
         }
     }
 
-    fn push(&mut self, asked: Option<NodeId>, presence: &[u8]) {
+    fn push(&mut self, source: PresenceSource, presence: &[u8]) {
         if self.presences.len() < 4 * MEMBERS_MAX && presence.len() <= PRESENCE_BYTES_MAX {
-            self.presences.push((asked, Bytes::copy_from_slice(presence)));
+            self.presences.push((source, Bytes::copy_from_slice(presence)));
         }
     }
 }

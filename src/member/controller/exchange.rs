@@ -54,6 +54,7 @@ impl Controller {
                     request.challenge.filter(|challenge| node.challenges.receive(*challenge, now));
             }
             discovery::report(&mut self.check, &self.settings, None, &request, now);
+            self.note_request(source, &request);
             self.learn(request, now);
         }
         response.encode()
@@ -83,6 +84,7 @@ impl Controller {
                 if let Some(original) = response.original.clone() {
                     self.copies.note_original(original, now);
                 }
+                self.note_response(address, &response);
                 let nonce = response.nonce;
                 if !self.may_be_copy(&response, Some(address)) {
                     self.learn(response, now);
@@ -164,6 +166,7 @@ impl Controller {
             },
             confirmed: None,
             original: None,
+            vacancy: None,
         }
     }
 
@@ -202,9 +205,16 @@ impl Controller {
     }
 
     fn learn(&mut self, introduction: Introduction, now: Duration) {
+        self.report.is_idle = false;
+        // Its addresses would lead this instance, and then the other founders, to that cluster.
+        if self.is_stranger(&introduction) {
+            return;
+        }
+        // An instance without data may belong to another environment, and so may its addresses.
+        let is_member = introduction.stage == Stage::Member;
         // Another cluster with the same founders has the same member ids, at other addresses.
         if introduction.may_share(self.lineage()) && !self.is_verifying() {
-            if !introduction.founders.is_empty() && introduction.id.is_some() {
+            if !introduction.founders.is_empty() && is_member {
                 self.learned_founders.clone_from(&introduction.founders);
             }
             let lineage = self.lineage();
@@ -213,15 +223,16 @@ impl Controller {
                 .filter(|peer| peer.may_share(lineage) && !peer.location.address.is_empty());
             let first_hand: BTreeSet<_> =
                 in_contact.filter_map(|peer| peer.id).chain(self.id()).collect();
-            for peer in introduction.peers.iter().filter(|peer| !first_hand.contains(&peer.id)) {
-                self.directory.merge(peer.id, peer.location.clone());
+            for peer in &introduction.peers {
+                if is_member && !first_hand.contains(&peer.id) {
+                    self.directory.merge(peer.id, peer.location.clone());
+                }
             }
             if let Some(id) = introduction.id.filter(|id| Some(*id) != self.id()) {
                 self.directory.set(id, introduction.location.clone());
             }
         }
         self.peers.record_contact(introduction, now);
-        self.report.is_idle = false;
     }
 }
 

@@ -67,10 +67,11 @@ impl Controller {
         let due = self.peers.start_probes(&intervals, now);
         self.next_probe_at = self.peers.next_due(&intervals);
         if !due.is_empty() {
-            let request = self.introduction().encode();
-            let probes =
-                due.into_iter().map(|address| TransportAction::Probe(address, request.clone()));
-            actions.extend(probes.map(Action::Transport));
+            let mut request = self.introduction();
+            for address in due {
+                request.vacancy = Some(self.vacancy(&address));
+                actions.push(Action::Transport(TransportAction::Probe(address, request.encode())));
+            }
         }
         intervals.values().any(|interval| *interval <= SEARCH)
     }

@@ -1,6 +1,7 @@
 //! The membership controller: all decisions of an instance, without I/O, so that the simulator runs
 //! them unchanged. See docs/design/instances.md.
 
+mod callers;
 mod conflicts;
 mod copies;
 mod exchange;
@@ -17,7 +18,7 @@ use std::{
 
 pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
-use self::{copies::Copies, leader::LeaderState};
+use self::{callers::Callers, copies::Copies, leader::LeaderState};
 use super::{
     copy_check::{CopyCheck, Verdict},
     directory::{Directory, Location},
@@ -94,6 +95,7 @@ pub(crate) struct Controller {
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
     check: BootstrapCheck,
+    callers: Callers,
     copies: Copies,
     /// Whether the data directory shows that the instance has met its cluster.
     remembers_cluster: bool,
@@ -157,6 +159,7 @@ impl Controller {
             links: Links::default(),
             previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
+            callers: Callers::default(),
             copies: Copies::default(),
             remembers_cluster: false,
             next_probe_at: Duration::MAX,
@@ -544,7 +547,7 @@ impl Controller {
             }
             Lifecycle::Discovering(_) => {
                 actions.push(match self.discovery(now).decide() {
-                    Decision::Wait(reason) => return Some(reason),
+                    Decision::Wait(reason) => return self.waits_for_stranger().or(Some(reason)),
                     Decision::Bootstrap(id, permit) => Action::Bootstrap(id, permit),
                     Decision::Join(cluster) => Action::Join(cluster),
                 });
@@ -552,7 +555,8 @@ impl Controller {
             }
             Lifecycle::Bootstrapping => match self.check.decide(now) {
                 // The cluster that it has met is usually the one that it is bootstrapping.
-                Ok(_) | Err(Wait::SilentFounders(_) | Wait::HasMet(_)) => self.node_waiting(),
+                Err(Wait::HasMet(_)) => self.waits_for_stranger().or_else(|| self.node_waiting()),
+                Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(),
                 Err(wait) => Some(self.discovery(now).explain(&wait)),
             },
             Lifecycle::Joining(_) => match find_cluster(&self.settings, &self.peers, now) {

@@ -358,3 +358,34 @@ fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
         assert_eq!(actions.contains(&Action::RejectCopy("a:1".into())), !has_had_leader);
     }
 }
+
+#[test]
+fn an_empty_founder_joins_a_caller_only_if_that_calls_it_as_the_founder_that_it_is() {
+    let founders = settings().founders;
+    for (vacancy, founders, joins) in [
+        (Some(""), founders.clone(), false),
+        (Some("b:1"), founders.clone(), false),
+        (Some("a:1"), founders.clone(), true),
+        (None, ["x:1".to_owned()].into(), false),
+        (None, founders, true),
+    ] {
+        let mut founder = Controller::new(settings());
+        founder.store_absent(false, at(0));
+        hear_empty_founders(&mut founder, at(0));
+        let vacancy = vacancy.map(str::to_owned);
+        let location = Location::at("x:1");
+        call(
+            &mut founder,
+            &Introduction { vacancy, founders, location, ..member(9, OTHER) },
+            at(1),
+        );
+        let actions = founder.turn(None, Links::default(), at(1));
+        assert_eq!(actions.iter().any(|action| matches!(action, Action::Join(_))), joins);
+        assert!(actions.contains(&Action::RememberCluster));
+        if !joins {
+            assert!(!bootstraps(&mut founder, at(60)));
+            assert!(founder.waiting().unwrap().contains("x:1 (from 10.0.0.7) has contacted"));
+            assert_eq!(founder.directory.get(id(9)), None);
+        }
+    }
+}

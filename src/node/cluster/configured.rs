@@ -113,8 +113,12 @@ impl Node {
                 } else if self.config.id_modulus.is_some()
                     && self.membership.removed.contains(&peer)
                 {
-                    // An empty joiner sends nothing, and must learn that it needs a new id.
-                    self.send_removal(peer, None);
+                    // An empty joiner sends nothing, and must learn that it needs a new id. Its
+                    // response shows that no other cluster has the address, and is rejected.
+                    self.send_probe(peer, false);
+                    if self.namespace.release() < super::callers::ANSWERS_PROBES {
+                        self.send_removal(peer, None);
+                    }
                 }
             }
         }
@@ -204,7 +208,9 @@ impl Node {
             return None;
         }
         let is_restored = |probe: &PeerProbe| {
-            probe.is_restored && probe.lineage != Lineage::NONE && !self.is_obsolete(*probe)
+            let is_candidate =
+                probe.lineage != Lineage::NONE && self.leads_to_cluster(probe.lineage);
+            probe.is_restored && is_candidate && !self.is_obsolete(*probe)
         };
         let (&id, _) = self.configured.probes.iter().find(|(_, probe)| is_restored(probe))?;
         Some(Waiting::RestoredPeer(id))
@@ -254,7 +260,7 @@ impl Node {
             .map_or(one == other, |modulus| one.as_u64() % modulus == other.as_u64() % modulus)
     }
 
-    fn is_unrelated(&self, lineage: Lineage) -> bool {
+    pub(super) fn is_unrelated(&self, lineage: Lineage) -> bool {
         let own = self.namespace.lineage();
         let is_known = own != Lineage::NONE && lineage != Lineage::NONE;
         is_known && lineage != own && !self.namespace.ancestry().predecessors.contains(&lineage)

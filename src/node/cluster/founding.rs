@@ -40,12 +40,23 @@ pub(in crate::node) struct Bootstrap {
 #[cfg(feature = "driver")]
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// The [presence](Node::presence) of other processes. An answer has the member that was asked.
-    pub(crate) presences: Vec<(Option<NodeId>, Bytes)>,
+    /// The [presence](Node::presence) of other processes.
+    pub(crate) presences: Vec<(PresenceSource, Bytes)>,
     /// The members with an address that has had no result yet, or at which authentication fails.
     pub(crate) pending: BTreeSet<NodeId>,
     /// The sender and the intended receiver of each connection that was meant for another member.
     pub(crate) misdirected: BTreeSet<(NodeId, NodeId)>,
+}
+
+/// The way in which a transport has obtained a presence.
+#[cfg(feature = "driver")]
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "tcp"), allow(dead_code, reason = "only TCP probes names"))]
+pub(crate) enum PresenceSource {
+    /// It is the answer at an address of this member.
+    Asked(NodeId),
+    /// It is the request of a process at this address.
+    Caller(std::net::IpAddr),
 }
 
 impl Bootstrap {
@@ -355,13 +366,26 @@ impl Node {
         }
         self.drain.is_due = true;
         self.bootstrap.pending = findings.pending;
-        for (asked, bytes) in findings.presences {
+        for (source, bytes) in findings.presences {
             let Ok(frame) = Frame::decode(&bytes, bytes.len()) else { continue };
             let Body::PeerProbe(probe) = frame.body else { continue };
             // This process may have answered itself before it met a cluster.
             let is_own = frame.incarnation.store == self.identity.own.store;
             let probe = PeerProbe { only_joins: probe.only_joins && !is_own, ..probe };
-            self.check_probe(asked, frame.from, frame.incarnation.store, probe);
+            let store = frame.incarnation.store;
+            let asked = match source {
+                PresenceSource::Asked(member) => {
+                    self.note_reached(store, probe.lineage);
+                    Some(member)
+                }
+                PresenceSource::Caller(address) => {
+                    if probe.lineage != Lineage::NONE {
+                        self.note_stranger(frame.from, store, Some(address));
+                    }
+                    None
+                }
+            };
+            self.check_probe(asked, frame.from, store, probe);
         }
         for (from, to) in findings.misdirected {
             if self.is_same_server(to, self.config.id) {

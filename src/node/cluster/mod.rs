@@ -1,6 +1,7 @@
 //! The membership, the identity of peers, and the handling of their frames.
 
 pub(crate) mod bootstrap_check;
+mod callers;
 pub(super) mod changes;
 pub(super) mod configured;
 pub(super) mod founding;

@@ -11,11 +11,12 @@ use std::{
 
 use crate::{
     config::Config,
-    id::NodeId,
+    id::{Incarnation, Lineage, NodeId},
+    mutant::Mutant,
     node::{Ended, Node},
 };
 #[cfg(feature = "driver")]
-use crate::{mutant::Mutant, node::Restored, wire::Pin};
+use crate::{node::Restored, wire::Pin};
 
 /// The rule by which the transport names members. By default, it uses their ids.
 #[derive(Clone, Copy, Debug, Default)]
@@ -128,9 +129,9 @@ impl Node {
     }
 
     /// Answers a frame that was meant for another id of this server.
-    pub(super) fn answer_for_other_id(&mut self, from: NodeId) {
+    pub(super) fn answer_for_other_id(&mut self, from: NodeId, sender: Incarnation) {
         self.send_probe(from, !self.needs_history_of(from));
-        self.reject_if_removed(from);
+        self.reject_if_removed(from, sender, Lineage::NONE);
     }
 
     /// Records the id that a probe came from. Returns whether this member expects its server.
@@ -138,7 +139,6 @@ impl Node {
         if !self.is_numbered() {
             return false;
         }
-        self.reject_if_removed(from);
         let address = self.address_of(from);
         let mut expected = self.membership.members.keys().chain(&self.config.configured_members);
         let is_expected = expected.any(|id| self.address_of(*id) == address);
@@ -154,9 +154,16 @@ impl Node {
         is_expected
     }
 
-    fn reject_if_removed(&mut self, id: NodeId) {
-        if self.membership.removed.contains(&id) {
-            self.send_removal(id, None);
+    /// Tells a server of `lineage` that its id has been removed, if that concerns it.
+    pub(super) fn reject_if_removed(&mut self, id: NodeId, sender: Incarnation, lineage: Lineage) {
+        if self.config.id_modulus.is_none() || !self.membership.removed.contains(&id) {
+            return;
+        }
+        // The address of a server that has left may belong to another cluster by now. At that of a
+        // server that is still a member, another history is a second cluster.
+        let is_member = self.membership.members.keys().any(|other| self.is_same_server(*other, id));
+        if is_member || !self.is_unrelated(lineage) || Mutant::RemovesNeighbor.active() {
+            self.send_removal(id, Some(sender.boot.nonce));
         }
     }
 

@@ -132,7 +132,7 @@ impl Node {
             return Err(StepError::Address { from, to, peer, here });
         }
         if to != here {
-            self.answer_for_other_id(from);
+            self.answer_for_other_id(from, frame.incarnation);
             self.note_other_id(from);
             return Ok(());
         }
@@ -145,11 +145,14 @@ impl Node {
         let store = frame.incarnation.store;
         if let Body::PeerProbe(probe) = frame.body {
             // The sender need not be a member, so its store is neither checked nor pinned.
+            self.note_route(from, store, probe);
             self.note_history(from, store, probe);
             self.check_probe(None, from, store, probe);
             self.handle_probe(from, probe);
+            self.reject_if_removed(from, frame.incarnation, probe.lineage);
             return Ok(());
         }
+        self.check_caller(&frame)?;
         if let Body::Refused { reason, known, promise, answers } = frame.body {
             // The rejected frame came from another process with this id, such as a copy.
             if answers.is_some_and(|nonce| nonce != self.identity.own.boot.nonce) {

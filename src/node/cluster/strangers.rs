@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::callers::{ANSWERS_PROBES, Callers};
 use crate::{
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
     node::{Ended, Node, StepError},
-    release::Release,
     wire::{Body, Frame, Hello, PeerProbe, Refusal},
 };
 
@@ -22,6 +22,7 @@ pub(in crate::node) struct Strangers {
     /// The cluster that this member joins while it is empty, and the tick of the last sign of its
     /// leader.
     chosen: Option<(Lineage, u64)>,
+    pub(super) callers: Callers,
 }
 
 impl Node {
@@ -58,8 +59,13 @@ impl Node {
 
     /// Returns whether this member is empty, and asks the cluster of `peer` to add it.
     pub(super) fn applies_to(&self, peer: NodeId) -> bool {
-        let probe = self.strangers.probes.get(&peer);
-        self.is_joining() && !probe.is_some_and(|(_, probe)| self.follows_other_than(probe.lineage))
+        self.is_joining()
+            && match self.strangers.probes.get(&peer) {
+                Some(&(store, probe)) => {
+                    self.leads_to(peer, store) && !self.follows_other_than(probe.lineage)
+                }
+                None => true,
+            }
     }
 
     /// Returns whether this member is empty, and cannot tell which cluster `peer` belongs to.
@@ -69,23 +75,34 @@ impl Node {
 
     /// Returns whether this member stops if `from` rejects it.
     ///
-    /// A restore may keep the cluster's name and ids. A rejection does not name its cluster, so a
-    /// restored member first asks a sender that it does not know. Rejections are repeated.
+    /// A restored cluster and a neighbor may have this cluster's name and ids. A rejection does not
+    /// name its cluster, so a member first asks a sender that it does not know. Rejections are
+    /// repeated.
     pub(super) fn believes(&mut self, from: NodeId, store: StoreId) -> bool {
         if self.identity.pinned_store(from).is_some_and(|pinned| pinned != store) {
             return false;
         }
-        let is_member = self.membership.store(from) == Some(store);
-        let is_restored = self.namespace.ancestry().is_restored();
-        if is_member || !is_restored || Mutant::TrustsPredecessor.active() {
+        if self.membership.store(from) == Some(store) || Mutant::TrustsPredecessor.active() {
             return true;
         }
-        if self.refusals.asked.insert(from) {
+        // Such a member may have started a second cluster, and has no peer that would know better.
+        let may_yield = !self.has_state() || self.is_alone();
+        let can_ask = self.namespace.release() >= ANSWERS_PROBES;
+        if !self.namespace.ancestry().is_restored() && (may_yield || !can_ask) {
+            return true;
+        }
+        // A leader stops sending to a member that it has removed. The sender may be of a copy.
+        if !may_yield && self.is_in_step() && !self.identity.knows_of(from, store) {
+            return false;
+        }
+        if may_yield {
+            self.probe_configured_servers(from);
+        } else if self.refusals.asked.insert(from) {
             self.send_probe(from, false);
         }
         let Some(probe) = self.history(from, store) else { return false };
-        let may_yield = !self.identity.takes_part() || self.is_alone();
-        self.shares_lineage(probe) || may_yield && !self.is_obsolete(probe)
+        self.shares_lineage(probe)
+            || may_yield && !self.is_obsolete(probe) && self.leads_to(from, store)
     }
 
     /// Returns whether `from` is known to be a survivor of a cluster that this one replaces.
@@ -177,7 +194,7 @@ impl Node {
         }
         let Some(probe) = self.history(from, store) else {
             // Under older rules, the leader may be of a release that does not answer probes.
-            let can_ask = self.has_state() && self.namespace.release() >= Release::V0_3;
+            let can_ask = self.has_state() && self.namespace.release() >= ANSWERS_PROBES;
             if !can_ask || !self.identity.accepts_unlisted(from, store, frame.body.hello()) {
                 return Ok(());
             }
@@ -207,7 +224,8 @@ impl Node {
 
     /// On an empty member, notes a sign of the leader of `lineage`, unless it joins another one.
     fn choose(&mut self, lineage: Lineage) {
-        if self.is_joining() && lineage != Lineage::NONE && !self.follows_other_than(lineage) {
+        let is_candidate = lineage != Lineage::NONE && self.leads_to_cluster(lineage);
+        if self.is_joining() && is_candidate && !self.follows_other_than(lineage) {
             self.strangers.chosen = Some((lineage, self.clock.tick));
         }
     }
@@ -232,7 +250,7 @@ impl Node {
         probe.lineage != Lineage::NONE && probe.lineage == self.namespace.lineage()
     }
 
-    fn history(&self, from: NodeId, store: StoreId) -> Option<PeerProbe> {
+    pub(super) fn history(&self, from: NodeId, store: StoreId) -> Option<PeerProbe> {
         let (sender, probe) = self.strangers.probes.get(&from)?;
         (*sender == store).then_some(*probe)
     }

@@ -518,6 +518,9 @@ impl Node {
     }
 
     pub(in crate::node) fn waiting(&self) -> Option<Waiting> {
+        if let Some(waiting) = self.waits_for_stranger() {
+            return Some(waiting);
+        }
         match self.identity.waiting() {
             _ if self.disk_hangs() && self.disk.is_out_of_space() => Some(Waiting::DiskFull),
             _ if self.disk_hangs() => Some(Waiting::Disk),

@@ -54,3 +54,29 @@ fn a_cluster_of_copies_replaces_no_running_member() {
         assert_undisturbed(&mut production, leader, term);
     }
 }
+
+#[test]
+fn a_removal_from_another_cluster_stops_no_member() {
+    let mut cluster = Cluster::elected(3);
+    cluster.run(5);
+    let leader = cluster.elect();
+    let term = cluster.nodes[&leader].status().term;
+    let follower = follower(&cluster);
+    let boot = Boot { counter: 1, nonce: 1 };
+    let incarnation = crate::id::Incarnation { store: StoreId::from_bytes([99; 16]), boot };
+    let body = crate::wire::Body::Refused {
+        reason: crate::wire::Refusal::Removed,
+        known: None,
+        promise: Default::default(),
+        answers: None,
+    };
+    let removal =
+        Frame { cluster: ClusterId::named("test"), from: id(4), to: follower, incarnation, body };
+    // The member has no leader at first, and later hears one.
+    cluster.restart(follower);
+    for _ in 0..40 {
+        cluster.node(follower).step(id(4), removal.encode()).expect("it is a valid frame");
+        cluster.run(1);
+    }
+    assert_undisturbed(&mut cluster, leader, term);
+}

@@ -1,0 +1,107 @@
+//! The clusters that an instance without data may join (docs/design/instances.md, "Callers").
+//!
+//! A cluster keeps calling the addresses of its former members, which other environments reuse. A
+//! call therefore shows that a cluster exists, but not that this instance belongs to it.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use super::Controller;
+use crate::{
+    config::MEMBERS_MAX,
+    id::Lineage,
+    member::introduction::{Introduction, Stage},
+    mutant::Mutant,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Callers {
+    /// The clusters to which the configuration has led. `None` stands for the members that name no
+    /// lineage.
+    configured: BTreeSet<Option<Lineage>>,
+    /// The address of the first member of any other cluster that has called.
+    stranger: Option<String>,
+}
+
+impl Controller {
+    /// Notes the response of `peer` at `address`.
+    pub(super) fn note_response(&mut self, address: &str, peer: &Introduction) {
+        if self.settings.addresses().any(|configured| configured == address) {
+            self.allow_cluster_of(peer);
+        }
+    }
+
+    /// Notes a request that has come from `source`.
+    pub(super) fn note_request(&mut self, source: IpAddr, peer: &Introduction) {
+        // The name of a founder may have moved here, while all the others are empty or down.
+        let is_called_as = |founder: &String| {
+            let is_meant = match &peer.vacancy {
+                Some(vacancy) => vacancy == founder,
+                None => peer.founders.contains(founder),
+            };
+            is_meant && self.peers.includes_itself(founder)
+        };
+        // A member of 0.2 names no lineage, but lists the later members of its cluster.
+        let is_listed = self.peers.contacts().any(|contact| {
+            let known = &contact.introduction;
+            known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
+        });
+        if is_listed || self.settings.founders.iter().any(is_called_as) {
+            self.allow_cluster_of(peer);
+        }
+        if self.is_stranger(peer) && self.callers.stranger.is_none() {
+            // Its name may lead to another instance in this environment.
+            self.callers.stranger = Some(match peer.location.name() {
+                name if name.is_empty() => source.to_string(),
+                name => format!("{name} (from {source})"),
+            });
+        }
+    }
+
+    /// Returns whether this instance has no data, and `peer` is of a cluster that it may not join.
+    pub(super) fn is_stranger(&self, peer: &Introduction) -> bool {
+        if peer.stage != Stage::Member || self.lifecycle.is_member() || self.is_verifying() {
+            return false;
+        }
+        // An instance that has set its store aside returns to its cluster, or to its rescue.
+        let is_former = self
+            .directory
+            .lineage()
+            .is_some_and(|own| peer.lineage == Some(own) || peer.succeeded.contains(&own));
+        let is_chosen = peer.lineage.is_some() && peer.lineage == self.lineage();
+        let is_allowed = is_former || is_chosen || self.callers.configured.contains(&peer.lineage);
+        !is_allowed && !Mutant::JoinsAnyCaller.active()
+    }
+
+    /// Returns the reason to wait, if the only cluster that this instance has met is a stranger.
+    pub(super) fn waits_for_stranger(&self) -> Option<String> {
+        let caller = self.callers.stranger.as_ref()?;
+        if !self.callers.configured.is_empty() || self.directory.lineage().is_some() {
+            return None;
+        }
+        Some(format!(
+            "a member of an existing cluster at {caller} has contacted this instance, but no \
+             address in `founders` or `seeds` leads to that cluster, so it is not joined, and no \
+             new one is bootstrapped: to join it, list that member in `seeds`. If it belongs to \
+             another environment, give each environment its own cluster name and secret, and \
+             restart this instance with an empty directory"
+        ))
+    }
+
+    /// Returns the [`vacancy`](Introduction::vacancy) of a request to `address`.
+    ///
+    /// While the holder of a founder address runs, a probe that reaches another process has
+    /// followed a stale DNS answer.
+    pub(super) fn vacancy(&self, address: &String) -> String {
+        let is_held = self.directory.iter().any(|(id, location)| {
+            let is_running = Some(id) == self.id() || self.links.connected.contains(&id);
+            is_running && location.name() == address
+        });
+        if self.founders().contains(address) && !is_held { address.clone() } else { String::new() }
+    }
+
+    fn allow_cluster_of(&mut self, peer: &Introduction) {
+        if peer.stage == Stage::Member && self.callers.configured.len() < MEMBERS_MAX {
+            self.callers.configured.insert(peer.lineage);
+        }
+    }
+}
