@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     driver::{HostSequence, SystemClock},
-    tcp::{TcpHandle, TcpRefusal},
+    tcp::TcpHandle,
 };
 
 #[derive(Debug)]
@@ -107,10 +107,7 @@ impl Runtime {
                 .filter(|link| link.connected)
                 .map(|link| link.peer)
                 .collect(),
-            was_mistaken_for_member: status
-                .inbound
-                .refused
-                .contains_key(&TcpRefusal::OtherReceiver),
+            misdirected_from: self.transport.take_misdirected(),
         };
         let output = self.instance.turn(self.hosts.take_ended(), links, self.clock.now().mono)?;
         if let Some(host) = output.host {

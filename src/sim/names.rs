@@ -272,8 +272,11 @@ impl Cluster {
                 return false;
             }
             let is_member = self.machines[to].accepted_id() == Some(id);
-            if let Some(instance) = self.machines[to].instance_mut() {
-                instance.links.was_mistaken_for_member |= !is_member;
+            let source = self.machines[from].settings().ip;
+            if !is_member {
+                if let Some(instance) = self.machines[to].instance_mut() {
+                    instance.links.misdirected_from = Some(source.into());
+                }
             }
             is_member
         })?;

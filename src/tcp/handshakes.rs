@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, Read as _, Write as _},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -50,8 +50,9 @@ pub(super) struct Handshakes {
     next_number: usize,
     authenticated: Vec<Authenticated>,
     refused: Refused,
-    /// The sender and the intended receiver of the connections that were meant for other members.
-    pub(super) misdirected: BTreeSet<(NodeId, NodeId)>,
+    /// The sender and the intended receiver of the connections that were meant for other members,
+    /// with the address that they came from.
+    pub(super) misdirected: BTreeMap<(NodeId, NodeId), IpAddr>,
     log_limiter: LogRateLimiter,
     /// Only the counters of accepted and refused connections are used.
     status: InboundStatus,
@@ -105,7 +106,7 @@ impl Handshakes {
             next_number: FIRST_NUMBER,
             authenticated: Vec::new(),
             refused: Refused::default(),
-            misdirected: BTreeSet::new(),
+            misdirected: BTreeMap::new(),
             log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
@@ -193,7 +194,7 @@ impl Handshakes {
         *self.status.refused.entry(refusal).or_default() += 1;
         let is_misdirected = refusal == TcpRefusal::OtherReceiver;
         if is_misdirected && self.misdirected.len() < MEMBERS_MAX {
-            self.misdirected.extend(hello.map(|hello| (hello.from, hello.to)));
+            self.misdirected.extend(hello.map(|hello| ((hello.from, hello.to), address.ip())));
         }
         let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
         if !claimed.is_empty() || protocol_refusals.contains(&refusal) {

@@ -4,9 +4,9 @@
 //! one never closes one that is alive, because it may come from a copy or from another cluster.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     io::{self, Write},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -204,8 +204,8 @@ impl Inbound {
     }
 
     /// Takes the sender and the intended receiver of each connection that was meant for another
-    /// member.
-    pub(super) fn take_misdirected(&mut self) -> BTreeSet<(NodeId, NodeId)> {
+    /// member, with the address that it came from.
+    pub(super) fn take_misdirected(&mut self) -> BTreeMap<(NodeId, NodeId), IpAddr> {
         std::mem::take(&mut self.handshakes.misdirected)
     }
 

@@ -370,6 +370,12 @@ impl TcpHandle {
         self.network.lock().probe(address, probe_request.into());
     }
 
+    /// Returns the source of a connection that was meant for another member, if one has arrived
+    /// since the last call.
+    pub(crate) fn take_misdirected(&self) -> Option<std::net::IpAddr> {
+        self.network.lock().take_misdirected().into_values().next()
+    }
+
     /// Changes the member's id to one that no peer has seen before.
     pub(crate) fn set_id(&self, id: NodeId) {
         self.network.lock().set_id(id);

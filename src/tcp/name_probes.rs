@@ -67,7 +67,7 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
         Findings {
             pending: pending.map(|(id, _)| *id).collect(),
             presences: mem::take(&mut state.presences),
-            misdirected: network.take_misdirected(),
+            misdirected: network.take_misdirected().into_keys().collect(),
         }
     })
 }

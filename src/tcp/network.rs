@@ -4,9 +4,9 @@
 //! bytes that a socket did not accept. Frames are thus sent and delivered without a thread switch.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -196,8 +196,8 @@ impl Network {
     }
 
     /// Takes the sender and the intended receiver of each connection that was meant for another
-    /// member.
-    pub(super) fn take_misdirected(&mut self) -> BTreeSet<(NodeId, NodeId)> {
+    /// member, with the address that it came from.
+    pub(super) fn take_misdirected(&mut self) -> BTreeMap<(NodeId, NodeId), IpAddr> {
         self.inbound.as_mut().map(Inbound::take_misdirected).unwrap_or_default()
     }
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     time::Duration,
 };
 
@@ -21,8 +22,8 @@ use crate::{
 pub(crate) struct Links {
     /// The members to which this instance has a working outgoing connection.
     pub(crate) connected: BTreeSet<NodeId>,
-    /// Whether a connection has arrived that was meant for another member.
-    pub(crate) was_mistaken_for_member: bool,
+    /// The source of a connection since the last turn that was meant for another member.
+    pub(crate) misdirected_from: Option<IpAddr>,
 }
 
 /// A request to the transport.

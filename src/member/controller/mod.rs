@@ -517,9 +517,12 @@ impl Controller {
         // With several founders, such connections are a normal part of the bootstrap. So are they
         // once a sole founder has started its node.
         let is_alone = self.settings.founders.len() == 1 && self.node.is_none();
-        if is_alone && self.links.was_mistaken_for_member {
-            let report = bootstrap_check::Report::Unknown;
-            self.check.contacted(&discovery::name("this address"), report, now);
+        if is_alone {
+            // The caller has proved nothing, so it objects only while it keeps calling.
+            if let Some(source) = self.links.misdirected_from {
+                let name = discovery::name(&format!("this address from {source}"));
+                self.check.contacted(&name, bootstrap_check::Report::Unknown, now);
+            }
         }
         if self.check.has_met_cluster() && !std::mem::replace(&mut self.remembers_cluster, true) {
             actions.push(Action::RememberCluster);

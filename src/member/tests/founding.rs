@@ -191,6 +191,18 @@ fn founders_wait_for_a_seed_that_rejects_their_secret() {
 }
 
 #[test]
+fn a_caller_without_the_secret_delays_a_sole_founder_only_while_it_calls() {
+    let at: [String; 2] = addresses();
+    let stray = host(founder(2, &[2]).found_at_once(true), &at[1], &[(7, &at[0])]);
+    let world = listening(&at[..1]);
+    let secret = ClusterSecret::new("the secret of the new cluster").unwrap();
+    let new = world.builder("data", &at[0]).secret(secret).start().unwrap();
+    wait_for_cause(&new, "connecting to this address from 127.");
+    drop(stray);
+    ready(&[&new]);
+}
+
+#[test]
 fn a_host_waits_for_a_configured_member_that_rejects_its_secret() {
     let at: [String; 2] = addresses();
     let secret = Some(ClusterSecret::new("the secret of the old cluster").unwrap());

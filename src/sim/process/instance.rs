@@ -233,6 +233,7 @@ impl Machine {
         self.disk.begin_turn();
         let shown = self.clock.show(now).mono;
         let output = own.instance.turn(own.ended.take(), own.links.clone(), shown)?;
+        own.links.misdirected_from = None;
         own.due = Some(now + CONTROLLER_INTERVAL);
         own.busy_until = now + self.disk.busy();
         if let Some(host) = output.host {
