@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{Client, Completion, Error, Written},
-    id::NodeId,
+    id::{NodeId, Zxid},
+    namespace::may_have_been_restored,
     node::{Consistency, MemberEntry, RequestError, Status, SubmitError},
     op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn},
     path::Path,
@@ -31,6 +32,10 @@ pub(super) struct SystemZnodes {
     /// Whether the configuration may have changed since it was read.
     unread: bool,
     reads: Option<Completion<(Bytes, Stat)>>,
+    /// A configuration that has been read, until a later status shows who has written it.
+    undated: Option<(Bytes, Zxid, Box<Completion<Status>>)>,
+    /// The last change of the configuration that was dated, and whether it is from a backup.
+    dated: Option<(Zxid, bool)>,
     next_check: Duration,
     setup: Setup,
 }
@@ -89,6 +94,8 @@ impl SystemZnodes {
             config: String::new(),
             unread: true,
             reads: None,
+            undated: None,
+            dated: None,
             next_check: Duration::ZERO,
             setup: Setup::AwaitsLeader,
         };
@@ -193,6 +200,18 @@ impl SystemZnodes {
     /// Refreshes the configuration with a local read. This must work without a leader, because
     /// members need the addresses to elect one.
     fn read_on(&mut self) {
+        if let Some((data, written, mut asked)) = self.undated.take() {
+            match asked.try_take() {
+                None => self.undated = Some((data, written, asked)),
+                Some(Ok(status)) => {
+                    let is_inherited = is_inherited(written, &status);
+                    self.dated = Some((written, is_inherited));
+                    self.take_config(&data, is_inherited);
+                }
+                Some(Err(_)) => {}
+            }
+            return;
+        }
         let asked = self.reads.as_mut().map(Completion::try_take);
         match (asked, Path::new(CONFIG)) {
             (None, Ok(path)) if self.unread => {
@@ -201,16 +220,26 @@ impl SystemZnodes {
             }
             (Some(Some(said)), _) => {
                 self.reads = None;
-                if let Ok((data, _)) = said {
-                    self.config = String::from_utf8_lossy(&data).into_owned();
-                    let mut servers = self.servers.lock();
-                    servers.found = servers::addresses(&self.config);
-                    if !self.config.is_empty() || servers.known.is_empty() {
-                        self.setup = Setup::Over;
+                let Ok((data, stat)) = said else { return };
+                match self.dated {
+                    Some((written, is_inherited)) if written == stat.mzxid => {
+                        self.take_config(&data, is_inherited);
                     }
+                    _ => self.undated = Some((data, stat.mzxid, Box::new(self.client.status()))),
                 }
             }
             _ => {}
+        }
+    }
+
+    fn take_config(&mut self, data: &[u8], is_inherited: bool) {
+        // The servers of a backup may still run, and must not be dialed or named to clients.
+        let data = if is_inherited { &[] } else { data };
+        self.config = String::from_utf8_lossy(data).into_owned();
+        let mut servers = self.servers.lock();
+        servers.found = servers::addresses(&self.config);
+        if !self.config.is_empty() || servers.known.is_empty() {
+            self.setup = Setup::Over;
         }
     }
 
@@ -246,9 +275,13 @@ impl SystemZnodes {
     /// Updates an outdated configuration, on condition that it has not changed since it was read.
     fn compare(&mut self, status: Status, data: &[u8], stat: &Stat) -> Step {
         let cluster = (status.id, status.zxid, &status.members);
-        let now = String::from_utf8_lossy(data);
         let inputs = self.inputs(&status);
-        let rewritten = servers::rewritten(&now, cluster, &inputs.known, inputs.replaces_wildcards);
+        let rewritten = if !data.is_empty() && is_inherited(stat.mzxid, &status) {
+            Some(servers::text(&status.members, |id| inputs.known.get(&id).cloned(), status.zxid))
+        } else {
+            let now = String::from_utf8_lossy(data);
+            servers::rewritten(&now, cluster, &inputs.known, inputs.replaces_wildcards)
+        };
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {
                 Step::Writes(self.client.set(&path, text, Some(stat.version)))
@@ -263,6 +296,11 @@ impl SystemZnodes {
             }
         }
     }
+}
+
+/// Returns whether the cluster was restored after a znode was `written`.
+fn is_inherited(written: Zxid, status: &Status) -> bool {
+    !status.predecessors.is_empty() && may_have_been_restored(written, status.zxid)
 }
 
 /// Returns the operations that create the system znodes, in reverse order.

@@ -197,6 +197,23 @@ fn only_a_server_that_does_not_run_gets_another_address() {
 }
 
 #[test]
+fn a_restored_cluster_does_not_use_the_addresses_in_its_backup() {
+    let (old, _listener, mut socket) = alone(&MemoryNetwork::new(), DEADLINE);
+    reconfig(&mut socket, "server.2=production:1:2:observer;3", "").expect("it is added");
+    let backup = old.client().image().wait().expect("it runs").chunks().collect::<Vec<_>>();
+    let config = Config::restoring(ClusterId::named("zk"), id(1), [id(1)], backup);
+    let new = member(&MemoryNetwork::new(), config.found_at_once(true).build().expect("valid"));
+    settle(&new);
+    new.client().add_learner(id(2)).wait().expect("it is added");
+    let mut options = options(DEADLINE);
+    options.servers.insert(id(1), ServerAddress::new("drill:1"));
+    let listener = listener(&new, options);
+    let found =
+        wait::until_some("addresses", || Some(listener.servers()).filter(|it| !it.is_empty()));
+    assert_eq!(found, [(id(1), ServerAddress::new("drill:1"))].into());
+}
+
+#[test]
 fn servers_on_different_hosts_may_have_the_same_client_port() {
     let (_driver, _listener, mut socket) = alone(&MemoryNetwork::new(), DEADLINE);
     let mut n = 1;
