@@ -29,8 +29,9 @@ use crate::{
 pub(crate) struct Restore {
     /// File written by `quorate backup`, or `-` for standard input
     backup: PathBuf,
-    /// Name of the cluster, as configured on its members. Choose a new one only if data directories
-    /// of the old cluster may return. With `serve`, it must be `zookeeper`
+    /// Name of the cluster, as configured on its members. Choose a new one for another
+    /// environment, or if data directories of the old cluster may return. With `serve`, it is
+    /// --cluster-name or quorate.clusterName
     #[arg(long, default_value = CLUSTER)]
     name: String,
     /// Data directory of the first member; must be empty or not exist. With a zoo.cfg, it is the
@@ -96,10 +97,10 @@ impl Restore {
             return Ok(given);
         }
         if self.name != CLUSTER {
-            return Err(Failure::usage(format!(
-                "--name {}: the cluster of `quorate serve` must be named `{CLUSTER}`",
+            print::note(format_args!(
+                "the zoo.cfg of each server must have `quorate.clusterName={}`",
                 self.name
-            )));
+            ));
         }
         if let Some(id) = self.id.filter(|&id| id != myid) {
             print::note(format_args!("warning: --id is {id}, but {} has {myid}", file.display()));

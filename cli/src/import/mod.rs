@@ -36,6 +36,10 @@ pub(crate) struct Import {
     /// Id of the server that will use that directory [zoo.cfg: the file myid]
     #[arg(long, env = "QUORATE_ID", value_name = "N", value_parser = Named(server::id))]
     id: Option<NodeId>,
+    /// Name of the new ensemble, as for `serve` [default: zookeeper]
+    #[arg(long, value_name = "NAME", conflicts_with = "to")]
+    #[arg(value_parser = server::Named(server::cluster_name))]
+    cluster_name: Option<String>,
     /// Maximum size of a znode's data in that directory [default: 1048575]
     #[arg(long, env = "QUORATE_JUTE_MAXBUFFER", value_name = "BYTES")]
     #[arg(value_parser = Named(server::packet_bytes))]
@@ -44,12 +48,13 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
-        let Self { mut importer, data, id, jute_maxbuffer } = self;
+        let Self { mut importer, data, id, cluster_name, jute_maxbuffer } = self;
         importer.policy.check().map_err(Failure::usage)?;
         if importer.to.is_some() {
             return importer.run().map_err(Failure::failed);
         }
-        let mut options = server::Options { id, data, jute_maxbuffer, ..Default::default() };
+        let mut options =
+            server::Options { id, data, cluster_name, jute_maxbuffer, ..Default::default() };
         if let Some(file) = &cluster.config {
             options = ZooCfg::read(file, &[], options)?.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
@@ -73,7 +78,8 @@ impl Import {
             }
             _ => importer.source(),
         };
-        offline::import(&importer, source, data, id, options.limits()).map_err(Failure::failed)?;
+        offline::import(&importer, source, data, options.cluster(), id, options.limits())
+            .map_err(Failure::failed)?;
         console::log(format_args!(
             "imported into {}: start `quorate serve` on all servers, and do not import on the \
              others, which join this one",

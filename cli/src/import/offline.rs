@@ -19,10 +19,7 @@ use super::{
 };
 use crate::{
     console, platform, progress,
-    serve::server::{
-        CLUSTER,
-        store::{self, Store},
-    },
+    serve::server::store::{self, Store},
 };
 
 /// Creates the store of member `id` in `data`, from the tree that `source` opens.
@@ -30,12 +27,13 @@ pub(super) fn import(
     options: &Options,
     source: impl FnOnce() -> Result<Source, Failure>,
     data: &Path,
+    cluster: ClusterId,
     id: NodeId,
     limits: Limits,
 ) -> Result<(), Failure> {
     if store::exists(data) {
         // This fails while a server runs. One that has waited for the import leaves an empty store.
-        let store = Store::open(data, id).map_err(|error| error.to_string())?;
+        let store = Store::open(data, cluster, id).map_err(|error| error.to_string())?;
         if store.restored.has_state() {
             let data = data.display();
             return Err(format!(
@@ -55,7 +53,7 @@ pub(super) fn import(
     let built = (|| {
         let _lock = store::lock(data).map_err(named)?;
         remove(&staging).map_err(named)?;
-        let built = build(options, source, &staging, id, limits).map_err(unwritten);
+        let built = build(options, source, &staging, cluster, id, limits).map_err(unwritten);
         let moved = built.and_then(|()| Ok(install(&staging.join(RESTORED), data).map_err(named)?));
         // The result stands, whether or not the remains can be removed.
         if let Err(error) = remove(&staging) {
@@ -75,6 +73,7 @@ fn build(
     options: &Options,
     source: Source,
     staging: &Path,
+    cluster: ClusterId,
     id: NodeId,
     limits: Limits,
 ) -> Result<(), Failure> {
@@ -84,7 +83,7 @@ fn build(
         Source::Files(tree) => tree,
         Source::Server(_) => fetch(&source, options, &tally)?,
     };
-    let config = Config::founding(ClusterId::named(CLUSTER), id, [id]).limits(limits).build()?;
+    let config = Config::founding(cluster, id, [id]).limits(limits).build()?;
     let mut builder = StoreBuilder::new(config);
     State::new(&mut builder, &options.policy, &tally).add_tree(&tree, &options.below)?;
     if !tally.has_failures() {

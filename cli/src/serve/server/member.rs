@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate::{
-    ClusterId, Config, NodeId,
+    Config, NodeId,
     driver::{Driver, Host, Inbox, MemoryNetwork},
     node::Ended,
     tcp::{TcpError, TcpTransport},
@@ -16,7 +16,7 @@ use quorate::{
 use slog::Logger;
 
 use super::{
-    CLUSTER, Failure, Options, Recorded,
+    Failure, Options, Recorded,
     existing::{self, ZooKeeperData},
     ids::{self, Deployment, StartCause, StoreState},
     listen::{listen, look_up},
@@ -135,7 +135,7 @@ fn open_store(
         refuse_to_hide_data()?;
     }
     zookeeper.iter().for_each(|existing| existing.warn_if_newer_than(data));
-    let store = Store::open(data, id)?;
+    let store = Store::open(data, options.cluster(), id)?;
     let has_state = store.restored.has_state();
     if !has_state {
         refuse_to_hide_data()?;
@@ -160,7 +160,7 @@ fn open_store(
         ids::Start::Join => Ok((store, Role::Joiner, unimported)),
         ids::Start::DiscardAndFound => {
             store.discard(data)?;
-            Ok((Store::open(data, id)?, Role::Founder, unimported))
+            Ok((Store::open(data, options.cluster(), id)?, Role::Founder, unimported))
         }
         ids::Start::DiscardAndJoin => {
             let old = store.id;
@@ -169,7 +169,7 @@ fn open_store(
                 "the cluster has known member {old} with other data: rejoining as member {new}"
             ));
             store.discard(data)?;
-            Ok((Store::open(data, new)?, Role::Joiner, None))
+            Ok((Store::open(data, options.cluster(), new)?, Role::Joiner, None))
         }
         ids::Start::SetAsideAndJoin => {
             let old = store.id;
@@ -180,7 +180,7 @@ fn open_store(
                  again, as member {new}",
                 aside.display()
             ));
-            Ok((Store::open(data, new)?, Role::Joiner, None))
+            Ok((Store::open(data, options.cluster(), new)?, Role::Joiner, None))
         }
         ids::Start::KeepRejectedData => {
             Err(waits::stopped(rejection.expect("it was rejected"), options).into())
@@ -200,7 +200,7 @@ fn configure(
     role: Role,
     logger: &Logger,
 ) -> Result<Config, Failure> {
-    let cluster = ClusterId::named(CLUSTER);
+    let cluster = options.cluster();
     let id = store.id;
     let voters: Vec<NodeId> = options.voters().into_keys().collect();
     let config = match role {

@@ -55,7 +55,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) monitor: &'a Monitor,
 }
 
-/// The name of every cluster of servers.
+/// The default name of a cluster of servers.
 pub(crate) const CLUSTER: &str = "zookeeper";
 
 /// Serves until `stop` is set, or until the member fails or is removed. Call [`process::prepare`]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::{Arg, Args, Command, builder::TypedValueParser, error::ErrorKind, parser::ValueSource};
-use quorate::{DigestId, NodeId, tcp::parse_peers, zookeeper::Word};
+use quorate::{ClusterId, DigestId, NodeId, tcp::parse_peers, zookeeper::Word};
 
 use super::{ids, values};
 
@@ -32,6 +32,10 @@ pub(crate) struct Options {
     #[arg(value_parser = Named(values::yes), num_args = 0..=1, default_missing_value = "yes")]
     pub(crate) bootstrap_empty: Option<bool>,
 
+    /// Name of the ensemble; give each environment its own [default: zookeeper]
+    #[arg(long, env = "QUORATE_CLUSTER_NAME", value_name = "NAME", help_heading = ENSEMBLE)]
+    #[arg(value_parser = Named(cluster_name))]
+    pub(crate) cluster_name: Option<String>,
     /// Address to listen on for other servers, and for the other `quorate` commands
     #[arg(long, env = "QUORATE_PEER", value_name = "HOST:PORT", value_parser = Named(address))]
     #[arg(help_heading = ENSEMBLE)]
@@ -209,6 +213,14 @@ impl Options {
         self.id.ok_or_else(|| "--id is missing: give each server its own number".to_owned())
     }
 
+    pub(crate) fn cluster_name(&self) -> &str {
+        self.cluster_name.as_deref().unwrap_or(super::CLUSTER)
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        ClusterId::named(self.cluster_name())
+    }
+
     pub(crate) fn data(&self) -> Result<&Path, String> {
         self.data.as_deref().ok_or_else(|| "--data is missing: name a data directory".to_owned())
     }
@@ -281,6 +293,14 @@ pub(crate) fn id(name: &str, text: &str) -> Result<NodeId, String> {
     NodeId::new(values::number(name, text)?).ok_or_else(|| {
         format!("invalid id {text}: a valid {name} is 1 or more, below 2^62, and unique")
     })
+}
+
+/// Parses a name that can also be part of the DNS name in a certificate.
+pub(crate) fn cluster_name(name: &str, text: &str) -> Result<String, String> {
+    if text.is_empty() || !text.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c)) {
+        return Err(format!("{name} must consist of letters, digits, `-` and `.`, not `{text}`"));
+    }
+    Ok(text.to_owned())
 }
 
 pub(crate) fn address(name: &str, text: &str) -> Result<ListenAddress, String> {

@@ -14,7 +14,7 @@ use quorate::{
     wal::{Fs as _, FsFile, OsFs, Wal, WalError, WalOptions, is_store_file},
 };
 
-use super::{CLUSTER, Failure, ids};
+use super::{Failure, ids};
 
 /// An open store, which locks its directory.
 pub(crate) struct Store {
@@ -27,7 +27,7 @@ pub(crate) struct Store {
 impl Store {
     /// Opens the store of the server with the id `id`, under the member id that it has last taken.
     /// Creates a store for `id` if there is none.
-    pub(crate) fn open(dir: &Path, id: NodeId) -> Result<Self, Failure> {
+    pub(crate) fn open(dir: &Path, cluster: ClusterId, id: NodeId) -> Result<Self, Failure> {
         if dir.join(INCOMPLETE).exists() {
             let removed = lock(dir).and_then(|_lock| change_files(dir, || remove_files(dir)));
             removed.map_err(|error| format!("{}: {error}", dir.display()))?;
@@ -35,13 +35,19 @@ impl Store {
         let open = |id| {
             let mut options = WalOptions::default();
             options.stream_entries = true;
-            let cluster = ClusterId::named(CLUSTER);
             let (wal, restored) = Wal::open_with(Arc::new(OsFs), dir, cluster, id, options)?;
             Ok(Self { id, log: Log::Wal(Box::new(wal)), restored })
         };
         Ok(match open(id) {
             Err(WalError::OtherNode { found, .. }) if ids::is_same_server(found, id) => {
                 open(found)?
+            }
+            Err(error @ WalError::OtherCluster { .. }) => {
+                return Err(format!(
+                    "{error}. The name comes from --cluster-name or quorate.clusterName. To rename \
+                     an ensemble, restore a backup with `quorate restore --name`"
+                )
+                .into());
             }
             opened => opened?,
         })

@@ -8,7 +8,7 @@ use quorate::{
 };
 use slog::Logger;
 
-use super::{CLUSTER, Failure, Options, TlsSettings, listen::look_up};
+use super::{Failure, Options, TlsSettings, listen::look_up};
 use crate::console;
 
 impl Options {
@@ -55,13 +55,14 @@ impl Options {
         let Some(settings) = &self.zoo_cfg.quorum_tls else {
             let shared = self.shared_certificates()?;
             return Ok(shared
-                .map(|certificates| MemberCertificates::new(certificates, CLUSTER))
+                .map(|certificates| MemberCertificates::new(certificates, self.cluster_name()))
                 .transpose()?);
         };
         let certificates = self.load("sslQuorum", "ssl.quorum.", settings, true)?;
         // The CA of --authorities may also issue certificates for the same hosts to clients.
-        let needs_member_name = self.certificate.is_some() && certificates.has_member_name(CLUSTER);
-        let members = MemberCertificates::new(certificates, CLUSTER)?;
+        let needs_member_name =
+            self.certificate.is_some() && certificates.has_member_name(self.cluster_name());
+        let members = MemberCertificates::new(certificates, self.cluster_name())?;
         Ok(Some(match &self.zoo_cfg.verified_hosts {
             _ if needs_member_name => members,
             Some(hosts) if self.zoo_cfg.has_wildcard_host => {
@@ -93,11 +94,12 @@ impl Options {
             files.key_store.as_ref().is_some_and(|path| path.extension() == Some("pem".as_ref()));
         if is_pem && (files.trust_store.is_some() || self.authorities.is_some()) {
             let certificates = load("ssl.keyStore.location")?;
-            let is_for_members = certificates.has_member_name(CLUSTER);
+            let is_for_members = certificates.has_member_name(self.cluster_name());
             if is_for_members {
                 console::log(format_args!(
                     "the member port uses TLS, because the certificate in ssl.keyStore.location \
-                     has the name member.{CLUSTER}; `--member-tls no` turns that off"
+                     has the name member.{}; `--member-tls no` turns that off",
+                    self.cluster_name()
                 ));
             }
             return Ok(is_for_members.then_some(certificates));

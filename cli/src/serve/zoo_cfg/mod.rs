@@ -64,6 +64,15 @@ impl ZooCfg {
         }
         cfg.read_directories(&mut keys)?;
         let hosts = cfg.read_ensemble(&mut keys)?;
+        // ZooKeeper takes an unknown key for a system property, so it can still read the file.
+        let name = keys.parse("quorate.clusterName", server::cluster_name)?;
+        fill(&mut cfg.options.cluster_name, name);
+        let secret_file = keys.text("quorate.secretFile");
+        // A template that leaves the value out must not start a server without authentication.
+        if secret_file.as_deref() == Some("") {
+            return Err("quorate.secretFile must not be empty".to_owned());
+        }
+        fill(&mut cfg.options.secret_file, secret_file.map(PathBuf::from));
         cfg.read_limits(&mut keys)?;
         cfg.read_words(&mut keys);
         cfg.read_metrics(&mut keys)?;

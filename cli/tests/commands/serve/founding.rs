@@ -71,3 +71,19 @@ fn a_peer_address_without_peers_is_a_warning() {
     servers.wait_for_log(1, "--peer is set without --peers");
     servers.wait_for_voters(&[1]);
 }
+
+#[test]
+fn an_ensemble_has_the_name_and_the_secret_in_its_configuration() {
+    let mut servers = Servers::new();
+    let secret = servers.path("secret");
+    fs::write(&secret, "a secret for staging alone").unwrap();
+    let lines = servers.lines(&[1]);
+    let keys =
+        format!("quorate.clusterName=staging\nquorate.secretFile={}", crate::property(&secret));
+    servers.start(1, &format!("{lines}{keys}"), &[]);
+    let credentials = ["--secret-file", secret.to_str().unwrap(), "--cluster", "staging"];
+    servers.wait_for(1, &[&credentials[..], &["set", "/a", "1"]].concat(), "");
+    assert!(!servers.log(1).contains("unknown key"), "{}", servers.log(1));
+    assert!(servers.refused(1, &lines).contains("quorate.clusterName"));
+    assert!(servers.refused(1, "quorate.secretFile=").contains("must not be empty"));
+}
