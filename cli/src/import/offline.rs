@@ -17,10 +17,7 @@ use super::{
     importer::{Failure, Options, ends::Source, tally::Tally},
     state::State,
 };
-use crate::{
-    console, platform, progress,
-    serve::server::store::{self, Store},
-};
+use crate::{console, platform, progress, serve::server::ids::StoreDir, store};
 
 /// Creates the store of member `id` in `data`, from the tree that `source` opens.
 pub(super) fn import(
@@ -31,9 +28,10 @@ pub(super) fn import(
     id: NodeId,
     limits: Limits,
 ) -> Result<(), Failure> {
+    let mut dir = store::directory(data, cluster);
     if store::exists(data) {
         // This fails while a server runs. One that has waited for the import leaves an empty store.
-        let store = Store::open(data, cluster, id).map_err(|error| error.to_string())?;
+        let store = store::open(&mut dir, id).map_err(|error| error.to_string())?;
         if store.restored.has_state() {
             let data = data.display();
             return Err(format!(
@@ -41,7 +39,7 @@ pub(super) fn import(
             )
             .into());
         }
-        store.discard(data).map_err(|error| error.to_string())?;
+        dir.discard(store).map_err(|error| error.to_string())?;
     }
     let unwritten = |error| Failure::from(format!("{error}; nothing was written"));
     let source = source().map_err(unwritten)?;
@@ -51,10 +49,11 @@ pub(super) fn import(
     platform::file::create_private_directory(data).map_err(named)?;
     let staging = data.join(STAGING);
     let built = (|| {
-        let _lock = store::lock(data).map_err(named)?;
+        let _lock = dir.lock().map_err(named)?;
         remove(&staging).map_err(named)?;
         let built = build(options, source, &staging, cluster, id, limits).map_err(unwritten);
-        let moved = built.and_then(|()| Ok(install(&staging.join(RESTORED), data).map_err(named)?));
+        let moved =
+            built.and_then(|()| Ok(install(&staging.join(RESTORED), &dir, data).map_err(named)?));
         // The result stands, whether or not the remains can be removed.
         if let Err(error) = remove(&staging) {
             console::log(format_args!("warning: cannot remove {}: {error}", staging.display()));
@@ -62,7 +61,7 @@ pub(super) fn import(
         moved
     })();
     if built.is_err() && !existed {
-        let _ = fs::remove_file(data.join(store::LOCK));
+        let _ = fs::remove_file(data.join(StoreDir::LOCK));
         let _ = fs::remove_dir(data);
     }
     built
@@ -98,8 +97,8 @@ fn build(
 }
 
 /// Moves the files of a store. The data directory may be a mount point, so it cannot be replaced.
-fn install(from: &Path, data: &Path) -> io::Result<()> {
-    store::change_files(data, || {
+fn install(from: &Path, dir: &StoreDir, data: &Path) -> io::Result<()> {
+    dir.change_files(|| {
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
             if name.to_str().is_some_and(is_store_file) {

@@ -1,5 +1,5 @@
-//! The policy for fixed server numbers on a host (docs/design/identity.md, "Servers that lose their
-//! store").
+//! The steps that a self-healing host takes for its supervisor (docs/design/identity.md, "Servers
+//! that lose their store").
 //!
 //! Invariant: only a node without cluster state and without writes in flight is replaced. Its
 //! successor uses the same open store, whose local record then names the new id.
@@ -13,13 +13,18 @@ use crate::{
     client::NodeGone,
     config::{Config, ConfigError},
     dispatch::Dispatcher,
-    driver::numbered::{self, Controller, MODULUS, Peers},
+    driver::numbered::{
+        Action, Controller, MODULUS, Peers, Role, StoreFacts, StoreState, Supervisor,
+    },
     id::NodeId,
     node::{Node, OpenError, Restored},
 };
 
 #[derive(Debug)]
 pub(super) struct Healing {
+    supervisor: Supervisor,
+    /// Whether the supervisor has asked to replace the running node.
+    must_reopen: bool,
     /// The server's configuration as a joining member, under its number.
     joining: Config,
     /// Created on first use, because the handles may be replaced until then.
@@ -65,17 +70,32 @@ impl Healing {
         if joined_as.is_some() && config.backup.is_some() {
             warn!(config.logger, "the backup is ignored: change this server to `Config::founding`");
         }
-        let config = joined_as.map_or(config, |id| Config { id, ..joining.clone() });
-        let healing = Self { joining, controller: None, next_update: Duration::ZERO };
+        let joins = config.founders.is_none() || joined_as.is_some();
+        let mut supervisor = Supervisor::by_number(config.id, joins);
+        let id = joined_as.unwrap_or(config.id);
+        let store = facts(StoreState::of(&restored, id, config.id), id);
+        let opening = supervisor.open(store, 0).expect("a host can be reached, and has not ended");
+        // Any other store is opened as configured, so that the node reports a mismatch.
+        let has_joined = opening.role == Role::Joiner && joined_as.is_some();
+        let config = if has_joined { Config { id: opening.id, ..joining.clone() } } else { config };
+        let healing = Self {
+            supervisor,
+            must_reopen: false,
+            joining,
+            controller: None,
+            next_update: Duration::ZERO,
+        };
         Ok((healing, Node::open(config, restored)?))
     }
 }
 
 impl Host {
-    /// On the leader, starts the next change of the membership.
-    pub(super) fn update_membership(&mut self, now: Duration) {
+    /// Reports to the supervisor, and starts the step that it returns.
+    pub(super) fn supervise(&mut self, now: Duration) {
+        // The supervisor has nothing to decide for a follower that has data.
+        let has_decisions = self.node.is_leader() || !self.node.has_state();
         let is_due = |healing: &Healing| now >= healing.next_update;
-        if !self.node.is_leader() || !self.healing.as_ref().is_some_and(is_due) {
+        if !self.healing.as_ref().is_some_and(is_due) || !has_decisions {
             return;
         }
         let client = self.client();
@@ -86,42 +106,66 @@ impl Host {
             answered_by: self.node.successors(),
             ..Peers::default()
         };
+        let logger = &healing.joining.logger;
+        let change = match healing.supervisor.decide(&self.node.status(), &peers) {
+            Some(Action::Change(change)) => Some(change),
+            Some(Action::Reopen(reason)) => {
+                if !std::mem::replace(&mut healing.must_reopen, true) {
+                    info!(logger, "{}", reason);
+                }
+                None
+            }
+            // The application manages the connections.
+            Some(Action::Dial(..) | Action::Disconnect(_)) | None => None,
+        };
         let controller = healing.controller.get_or_insert_with(|| Controller::new(client));
-        if let Some(change) = controller.update(&self.node.status(), &peers) {
-            info!(healing.joining.logger, "{}", change);
+        if let Some(completed) = controller.carry_out(change) {
+            info!(logger, "{}", completed);
         }
     }
 
     /// Returns whether the node has ended, and will be replaced once its writes are durable.
     pub(super) fn awaits_new_id(&self) -> bool {
-        !self.over && self.node.ended().is_some_and(|ended| self.node.rejoins_after(ended))
+        let Some((healing, ended)) = self.healing.as_ref().zip(self.node.ended()) else {
+            return false;
+        };
+        !self.over && healing.supervisor.continues_after(ended, self.node.has_state())
     }
 
-    /// Replaces a drained node that has to join under a new id, or to join a restored cluster.
-    /// Returns whether it has done so.
+    /// Replaces a drained node that has to join, under its id or a new one. Returns whether it has
+    /// done so.
     pub(super) fn rejoin(&mut self) -> bool {
-        let Some(healing) = &self.healing else { return false };
         let needs_new_id = self.awaits_new_id();
-        if !(needs_new_id || self.node.has_restored_peer()) || self.node.is_writing() {
+        let Some(healing) = &mut self.healing else { return false };
+        // The node may have adopted a bootstrap while its last write was in flight.
+        healing.must_reopen &= self.node.ended().is_none() && !self.node.has_state();
+        if !(needs_new_id || healing.must_reopen) || self.node.is_writing() {
             return false;
         }
-        let old = self.node.status().id;
-        let logger = &healing.joining.logger;
-        let id = if needs_new_id {
+        healing.must_reopen = false;
+        let old = self.node.id();
+        let mut random = 0;
+        if let Some(ended) = self.node.ended() {
+            healing.supervisor.member_ended(ended.clone()).expect("it continues after this end");
             // Without randomness, the previous id selects the next one.
-            let random = self.random.number().unwrap_or(old.as_u64() / MODULUS);
-            let id = numbered::replacement(old, random);
+            random = self.random.number().unwrap_or(old.as_u64() / MODULUS);
+        }
+        let opening = healing.supervisor.open(facts(StoreState::Expected, old), random);
+        let id = opening.expect("an empty store is never kept from joining").id;
+        if needs_new_id {
             warn!(
-                logger,
+                healing.joining.logger,
                 "the cluster has known member {} with other data: rejoining as member {}", old, id
             );
-            id
-        } else {
-            info!(logger, "another server has restored the cluster's data: joining it");
-            old
-        };
-        let restored = self.node.restored_as_joiner();
+        }
         let config = Config { id, ..healing.joining.clone() };
+        self.replace_node(config);
+        true
+    }
+
+    /// Continues with an empty node that joins, on the same open store.
+    fn replace_node(&mut self, config: Config) {
+        let restored = self.node.restored_as_joiner();
         self.node = Node::open(config, restored).expect("a joining node opens on an empty store");
         self.node.set_hosted();
         self.dispatcher.end(&NodeGone::Replaced);
@@ -133,8 +177,12 @@ impl Host {
         self.next_name_probes = Duration::ZERO;
         self.deferred_ticks = 0;
         self.told = true;
-        true
     }
+}
+
+/// Describes the store of a host, which never sets one aside.
+fn facts(state: StoreState, id: NodeId) -> StoreFacts {
+    StoreFacts { state, id, was_removed: false, hides_data: false }
 }
 
 /// The shortest time between two steps of a replacement.

@@ -193,7 +193,7 @@ impl Host {
             let more = self.run_timers_and_tasks() || more;
             let has_requests = self.server.transmit(&mut *self.transport, now.mono);
             let more = more || (has_requests && !self.is_paused());
-            self.update_membership(now.mono);
+            self.supervise(now.mono);
             let more = self.rejoin() || more;
             self.end_with_node();
             self.measure(now.mono);

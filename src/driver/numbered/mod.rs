@@ -5,17 +5,28 @@
 //! member id of a server is its number. After the loss of its store, it takes a random multiple of
 //! [`MODULUS`] plus its number, so that the last digits still identify the server.
 //!
+//! A [`Supervisor`] makes all decisions of a server, for `quorate serve` and for a self-healing
+//! host. [`StoreDir`] and [`Controller`] carry them out on a directory and on the membership.
+//!
 //! This module is public only for `quorate serve`, and is exempt from semantic versioning.
 //! Applications use [`HostBuilder::self_healing`](super::HostBuilder::self_healing).
 
+mod dialer;
+mod ensemble;
 mod policy;
 mod start;
+mod store_dir;
+mod supervisor;
 
 use std::num::NonZeroU64;
 
 pub use self::{
+    dialer::{Connection, is_wildcard},
+    ensemble::{Addresses, Ensemble, published_addresses},
     policy::{Change, Controller, Peers},
     start::{Deployment, Start, StartCause, StoreState, choose_start},
+    store_dir::{OpenStore, StoreDir},
+    supervisor::{Action, JoinReason, Opening, Role, Stop, StoreAction, StoreFacts, Supervisor},
 };
 use crate::{
     config::ConfigBuilder,
@@ -31,7 +42,7 @@ pub const ELECTION_TAG: &str = crate::node::ELECTION_TAG;
 /// Ids that are equal modulo this number belong to one server.
 pub const MODULUS: NonZeroU64 = NonZeroU64::new(1_000_000_000_000).expect("it is not 0");
 
-/// Configures a member whose owner runs a [`Controller`].
+/// Configures a member whose owner runs a [`Supervisor`].
 pub fn configure(config: ConfigBuilder) -> ConfigBuilder {
     config.id_modulus(MODULUS).healed_by_policy()
 }
@@ -47,13 +58,13 @@ pub fn is_same_server(one: NodeId, other: NodeId) -> bool {
 }
 
 /// Returns whether a member that has stopped for this reason, and has no cluster state, must rejoin
-/// under a new id.
+/// under a new id. Only the command lines of earlier releases decide that themselves.
 pub fn needs_new_id(ended: &Ended) -> bool {
     ended.rejects_id()
 }
 
 /// Returns whether a founder must be reopened as a member that joins, because its peers have a
-/// cluster that it has not founded.
+/// cluster that it has not founded. Only the command line of 0.5 decides that itself.
 pub fn must_join(status: &Status) -> bool {
     status.is_late_founder
 }

@@ -55,13 +55,20 @@ impl Controller {
         Self { client, change: None }
     }
 
-    /// Starts the next change, if any. Returns the previous one if it has just succeeded.
+    /// Chooses the next change and [carries it out](Self::carry_out), for the command lines of
+    /// earlier releases.
     pub fn update(&mut self, status: &Status, peers: &Peers) -> Option<Change> {
+        self.carry_out(next_change(status, peers))
+    }
+
+    /// Starts `next`, unless a change is in flight. Returns the previous one if it has just
+    /// succeeded.
+    pub fn carry_out(&mut self, next: Option<Change>) -> Option<Change> {
         let completed = match &mut self.change {
             Some((change, completion)) => completion.try_take()?.ok().map(|()| *change),
             None => None,
         };
-        self.change = next_change(status, peers).map(|change| {
+        self.change = next.map(|change| {
             let completion = match change {
                 Change::Add(id) => self.client.add_learner(id),
                 Change::Promote(id) => self.client.promote(id),
@@ -83,7 +90,7 @@ impl fmt::Display for Change {
     }
 }
 
-fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
+pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
     if status.leader != Some(status.id) {
         return None;
     }

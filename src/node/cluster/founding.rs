@@ -242,7 +242,7 @@ impl Node {
     }
 
     /// Returns whether this member has the state of a cluster.
-    pub(super) fn has_state(&self) -> bool {
+    pub(crate) fn has_state(&self) -> bool {
         self.identity.takes_part() && !self.membership.members.is_empty()
     }
 

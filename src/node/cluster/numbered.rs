@@ -197,11 +197,6 @@ impl Node {
         self.answering().into_iter().chain([self.config.id]).flat_map(with_predecessors).collect()
     }
 
-    /// Returns whether this founder must join a restored cluster instead of bootstrapping.
-    pub(crate) fn has_restored_peer(&self) -> bool {
-        self.ended.is_none() && self.waits_to_join_restored().is_some()
-    }
-
     /// Returns the state for an empty joining node that replaces this one on the same open store.
     ///
     /// The boot stays the same, because no request of a node without state can have reached a log.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate::{
-    NodeId,
     node::Status,
     zookeeper::{ListenerOptions, ServerAddress},
 };
@@ -45,20 +44,9 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns the addresses to publish in `/zookeeper/config`. A member that has replaced another
-    /// inherits its addresses.
+    /// Returns the addresses to publish in `/zookeeper/config`.
     pub(super) fn published(&self, status: &Status, recorded: &Recorded) -> Recorded {
-        let configured = self.configured_addresses();
-        let address = |id: NodeId| {
-            let inherit = |from: &Recorded| {
-                from.iter()
-                    .find(|(other, _)| ids::is_same_server(**other, id))
-                    .map(|(_, address)| address.clone())
-            };
-            let unrecorded = || inherit(recorded).filter(|_| !recorded.contains_key(&id));
-            configured.get(&id).cloned().or_else(|| inherit(&configured)).or_else(unrecorded)
-        };
-        status.members.keys().filter_map(|&id| Some((id, address(id)?))).collect()
+        ids::published_addresses(status, &self.configured_addresses(), recorded)
     }
 
     fn configured_addresses(&self) -> Recorded {

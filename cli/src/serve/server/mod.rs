@@ -10,11 +10,11 @@ mod listener;
 mod log;
 mod member;
 mod options;
-mod peers;
 pub(crate) mod process;
 pub(crate) mod store;
 #[cfg(feature = "tls")]
 mod tls;
+mod transport;
 pub(crate) mod trust;
 pub(crate) mod values;
 mod waits;
@@ -30,8 +30,8 @@ use std::{
 pub(crate) use quorate::driver::numbered as ids;
 use quorate::{
     NodeId,
-    driver::numbered::Controller,
-    node::{Status, Waiting},
+    driver::numbered::{Action, Controller, Supervisor},
+    node::Status,
     zookeeper::{Listener, Monitor, ServerAddress},
 };
 use slog::Logger;
@@ -39,7 +39,7 @@ use slog::Logger;
 use crate::console;
 use limits::LimitUpdater;
 use listen::{listen, look_up};
-use member::{Member, Start};
+use member::Member;
 pub(crate) use options::*;
 use waits::WaitReporter;
 
@@ -67,12 +67,9 @@ pub(crate) fn run(
     stop: &AtomicBool,
     observe: &mut dyn FnMut(Option<Observation<'_>>),
 ) -> Result<(), Failure> {
-    let mut server =
-        Server { options, stop, observe, logger: log::logger(), recorded: Recorded::new() };
-    let mut next = Some(Start::AsConfigured);
-    while let Some(start) = next {
-        next = server.run_member(start)?;
-    }
+    let supervisor = Supervisor::by_member_id(options.ensemble()?);
+    let mut server = Server { options, stop, observe, logger: log::logger(), supervisor };
+    while server.run_member()? {}
     Ok(())
 }
 
@@ -81,16 +78,15 @@ struct Server<'a> {
     stop: &'a AtomicBool,
     observe: &'a mut dyn FnMut(Option<Observation<'_>>),
     logger: Logger,
-    /// The addresses that a member has last known. The options may lack some of them.
-    recorded: Recorded,
+    supervisor: Supervisor,
 }
 
 impl Server<'_> {
-    /// Opens the member and serves. Returns the way in which it must be reopened, if it must.
-    fn run_member(&mut self, start: Start) -> Result<Option<Start>, Failure> {
+    /// Opens a member and serves. Returns whether another member follows it.
+    fn run_member(&mut self) -> Result<bool, Failure> {
         let Self { options, stop, ref logger, .. } = *self;
         let served = options.listener(logger)?;
-        let mut member = Member::start(options, start, &self.recorded, logger, stop)?;
+        let mut member = Member::start(options, &mut self.supervisor, logger, stop)?;
         let client = member.driver.client().clone();
         let mut limits = LimitUpdater::new(client.clone(), options);
         limits.wait_for_first_update();
@@ -106,29 +102,22 @@ impl Server<'_> {
         };
         announce(&listener);
         process::check_file_limit(served.connections_max);
-        let next = self.serve(&mut member, &listener, &mut limits);
+        let must_reopen = self.serve(&mut member, &listener, &mut limits);
         (self.observe)(None);
-        self.recorded.extend(listener.servers());
         listener.stop();
-        let has_peers = options.data.as_deref().is_some_and(store::was_removed);
-        match member.driver.stop() {
-            None => Ok(next),
-            Some(why)
-                if options.rejoins_after(&why)
-                    || ids::needs_new_id(&why) && (options.has_other_servers() || has_peers) =>
-            {
-                Ok(Some(Start::Replacing(why)))
-            }
-            Some(why) => Err(waits::stopped(&why, options).into()),
-        }
+        let Some(ended) = member.driver.stop() else { return Ok(must_reopen) };
+        self.supervisor.member_ended(ended).map_err(|stop| waits::stopped(&stop, options))?;
+        Ok(true)
     }
 
+    /// Serves until the member or the process stops. Returns `true` if the supervisor has asked to
+    /// reopen the store instead.
     fn serve(
         &mut self,
         member: &mut Member,
         listener: &Listener,
         limits: &mut LimitUpdater<'_>,
-    ) -> Option<Start> {
+    ) -> bool {
         let client = member.driver.client().clone();
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
         let mut membership = Controller::new(client.clone());
@@ -148,25 +137,26 @@ impl Server<'_> {
             }));
             waits.report(&status, client.now());
             limits.update(&status);
-            let Some(peers) = &mut member.peers else { continue };
-            if let Some(Waiting::RestoredPeer(id)) = status.waiting {
-                console::log(format_args!(
-                    "member {id} has restored or imported the cluster's data: joining it"
-                ));
-                return Some(Start::Joining);
-            }
-            if ids::must_join(&status) {
-                console::log("the other servers have a cluster already: joining it");
-                return Some(Start::Joining);
-            }
+            let Some(tcp) = &member.transport else { continue };
             listener.set_servers(self.options.published(&status, &recorded));
-            let mut known = peers.update(&status, &recorded, client.now());
-            known.observers = self.options.observers.iter().flatten().map(|(id, _)| *id).collect();
-            if let Some(change) = membership.update(&status, &known) {
-                console::log(change);
+            let connections = transport::connections(tcp);
+            let addresses = recorded.into_iter().map(|(id, server)| (id, server.peer)).collect();
+            let mut change = None;
+            for action in self.supervisor.observe(&status, &connections, &addresses, client.now()) {
+                match action {
+                    Action::Reopen(reason) => {
+                        console::log(reason);
+                        return true;
+                    }
+                    Action::Change(next) => change = Some(next),
+                    Action::Dial(..) | Action::Disconnect(_) => transport::carry_out(tcp, &action),
+                }
+            }
+            if let Some(completed) = membership.carry_out(change) {
+                console::log(completed);
             }
         }
-        None
+        false
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::node::{DiskFault, Ended, Status, Waiting};
 
-use super::{Options, existing::ZooKeeperData};
+use super::{Options, existing::ZooKeeperData, ids::Stop};
 use crate::console;
 
 /// Prints the reason for a wait whenever it changes.
@@ -84,8 +84,15 @@ impl<'a> WaitReporter<'a> {
     }
 }
 
-/// Returns the error message for a member that has stopped.
-pub(super) fn stopped(why: &Ended, options: &Options) -> String {
+/// Returns the error message for a server that stops.
+pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
+    let Stop::Ended(why) = stop else {
+        return format!(
+            "the store in {} waits to join a cluster that it has met: configure that cluster's \
+             servers, or move the directory away to start a new cluster",
+            options.data.clone().unwrap_or_default().display()
+        );
+    };
     let is_store_unusable = matches!(
         why,
         Ended::Wiped { .. }

@@ -1,0 +1,30 @@
+//! The TCP transport of a server, as its supervisor sees and directs it.
+
+use quorate::tcp::{PeerStatus, TcpHandle};
+
+use super::ids::{Action, Connection};
+use crate::console;
+
+/// Returns the state of the connections to other members.
+pub(super) fn connections(transport: &TcpHandle) -> Vec<Connection> {
+    let convert = |status: PeerStatus| Connection {
+        peer: status.peer,
+        address: status.address,
+        is_established: status.connected,
+        answered_by: status.answered_by,
+    };
+    transport.status().peers.into_iter().map(convert).collect()
+}
+
+/// Carries out `action`, if it concerns the transport.
+pub(super) fn carry_out(transport: &TcpHandle, action: &Action) {
+    match action {
+        Action::Dial(id, address) => {
+            if let Err(error) = transport.connect(*id, address) {
+                console::log(format_args!("cannot connect to member {id} at {address}: {error}"));
+            }
+        }
+        Action::Disconnect(id) => transport.disconnect(*id),
+        Action::Change(_) | Action::Reopen(_) => {}
+    }
+}

@@ -1,0 +1,163 @@
+//! The members that a server dials, if its transport names them by their ids.
+//!
+//! The addresses come from the configuration and from the replicated state, which also lists the
+//! servers that have since joined or moved.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
+
+use super::{Action, Addresses, ensemble::of_server, is_same_server, server};
+use crate::{id::NodeId, node::Status};
+
+/// The state of a transport's connection to one member id.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Connection {
+    /// The id that is dialed.
+    pub peer: NodeId,
+    /// The address at which it is dialed.
+    pub address: String,
+    /// Whether the handshake has completed.
+    pub is_established: bool,
+    /// The other id that has refused the last attempt. This is not authenticated.
+    pub answered_by: Option<NodeId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Dialer {
+    id: NodeId,
+    /// The configured addresses, including that of this server.
+    given: Addresses,
+    /// By server number, an id that has answered in place of another id of that server and is not a
+    /// member yet, with its address.
+    successors: BTreeMap<u64, (NodeId, String)>,
+    links: BTreeMap<NodeId, Link>,
+}
+
+/// The addresses of one peer.
+#[derive(Debug)]
+struct Link {
+    given: String,
+    /// The address in the replicated state.
+    recorded: Option<String>,
+    /// The time at which the current address was chosen.
+    dialed_at: Duration,
+    /// The last time at which the peer was a member or expected to become one.
+    wanted_at: Duration,
+}
+
+impl Dialer {
+    /// Dials the servers in `given` for the member `id`.
+    pub(super) fn new(id: NodeId, given: Addresses, actions: &mut Vec<Action>) -> Self {
+        let mut dialer = Self { id, given, successors: BTreeMap::new(), links: BTreeMap::new() };
+        dialer.connect(BTreeSet::new(), &Addresses::new(), Duration::ZERO, actions);
+        dialer
+    }
+
+    /// Dials all members, and the new ids of their servers.
+    pub(super) fn update(
+        &mut self,
+        status: &Status,
+        connections: &[Connection],
+        recorded: &Addresses,
+        now: Duration,
+        actions: &mut Vec<Action>,
+    ) {
+        self.find_successors(status, connections);
+        let mut wanted: BTreeSet<NodeId> = status.members.keys().copied().collect();
+        wanted.extend(recorded.keys());
+        wanted.extend(self.successors.values().map(|(successor, _)| successor));
+        self.connect(wanted, recorded, now, actions);
+        self.try_other_addresses(connections, now, actions);
+    }
+
+    fn find_successors(&mut self, status: &Status, connections: &[Connection]) {
+        for connection in connections {
+            if let Some(id) = connection.answered_by {
+                if is_same_server(id, connection.peer) {
+                    self.successors.insert(server(id), (id, connection.address.clone()));
+                }
+            }
+        }
+        self.successors.retain(|_, (id, _)| {
+            let is_rival = |link: &Connection| {
+                link.is_established && link.peer != *id && is_same_server(link.peer, *id)
+            };
+            !status.members.contains_key(id) && !connections.iter().any(is_rival)
+        });
+    }
+
+    /// Dials `wanted`, and the configured servers that have no id among them.
+    fn connect(
+        &mut self,
+        mut wanted: BTreeSet<NodeId>,
+        recorded: &Addresses,
+        now: Duration,
+        actions: &mut Vec<Action>,
+    ) {
+        let servers: BTreeSet<u64> =
+            wanted.iter().chain([&self.id]).map(|member| server(*member)).collect();
+        wanted.extend(self.given.keys().filter(|id| !servers.contains(&server(**id))));
+        wanted.remove(&self.id);
+        for &id in &wanted {
+            let Some(given) = self.fallback_address(id, recorded).cloned() else { continue };
+            let recorded = recorded.get(&id).filter(|address| !is_wildcard(address)).cloned();
+            let dialed_at = match self.links.get(&id) {
+                Some(link) if link.recorded == recorded && link.given == given => link.dialed_at,
+                _ => {
+                    actions.push(Action::Dial(id, recorded.as_ref().unwrap_or(&given).clone()));
+                    now
+                }
+            };
+            self.links.insert(id, Link { given, recorded, dialed_at, wanted_at: now });
+        }
+        // Stay connected to a removed member for a while, so that it learns of its removal, unless
+        // its server has a new id.
+        self.links.retain(|id, link| {
+            let is_recent = now.saturating_sub(link.wanted_at) < REMOVAL_GRACE;
+            let stays = wanted.contains(id) || is_recent && !servers.contains(&server(*id));
+            if !stays {
+                actions.push(Action::Disconnect(*id));
+            }
+            stays
+        });
+    }
+
+    /// Returns the address of the server of `id`, preferably from the configuration.
+    fn fallback_address<'a>(&'a self, id: NodeId, recorded: &'a Addresses) -> Option<&'a String> {
+        let successor = self.successors.get(&server(id)).map(|(_, address)| address);
+        let given = self.given.get(&id).or_else(|| of_server(&self.given, id));
+        given.or_else(|| of_server(recorded, id)).or(successor)
+    }
+
+    /// Alternates between the given and the recorded address of each unreachable member, because
+    /// either may be the more recent one.
+    fn try_other_addresses(
+        &mut self,
+        connections: &[Connection],
+        now: Duration,
+        actions: &mut Vec<Action>,
+    ) {
+        for connection in connections.iter().filter(|connection| !connection.is_established) {
+            let Some(link) = self.links.get_mut(&connection.peer) else { continue };
+            let Some(recorded) = link.recorded.as_ref() else { continue };
+            if now.saturating_sub(link.dialed_at) >= ADDRESS_TIMEOUT {
+                link.dialed_at = now;
+                let other = if connection.address == link.given { recorded } else { &link.given };
+                actions.push(Action::Dial(connection.peer, other.clone()));
+            }
+        }
+    }
+}
+
+/// Returns `true` if `address` is only for listening, and leads to no other machine.
+pub fn is_wildcard(address: &str) -> bool {
+    address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
+}
+
+/// The time for which a member that is no longer listed stays connected.
+const REMOVAL_GRACE: Duration = Duration::from_secs(60);
+/// The time for which one address is tried. Connecting can take 2 s, after a backoff of 1 s.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,95 @@
+//! The configuration of a numbered server, and that of its member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Role, configure, is_same_server};
+use crate::{
+    config::{Config, ConfigBuilder},
+    id::{ClusterId, NodeId},
+    node::Status,
+};
+
+/// The `host:port` of each member or server.
+pub type Addresses = BTreeMap<NodeId, String>;
+
+/// The servers as one of them is configured to know them. Each is given by its first member id.
+#[derive(Clone, Debug)]
+pub struct Ensemble {
+    /// This server.
+    pub server: NodeId,
+    /// Whether it listens for other servers.
+    pub has_peer_address: bool,
+    /// The addresses of all configured servers, including this one.
+    pub addresses: Addresses,
+    /// The servers that are listed as voters. They are also the founders.
+    pub voters: BTreeSet<NodeId>,
+    /// The servers that are listed as observers.
+    pub observers: BTreeSet<NodeId>,
+    /// The servers of a running cluster, if this one is told to join it.
+    pub join: Option<BTreeSet<NodeId>>,
+    /// Whether it gives up its store after its removal, and waits to be added again.
+    pub rejoins_after_removal: bool,
+}
+
+impl Ensemble {
+    /// Returns the configuration of the member `id`. `has_state` is whether its store has data.
+    pub fn member_config(
+        &self,
+        cluster: ClusterId,
+        id: NodeId,
+        role: Role,
+        has_state: bool,
+    ) -> ConfigBuilder {
+        let config = match role {
+            Role::Joiner => Config::joining(cluster, id),
+            // The founders matter only until the bootstrap is complete.
+            Role::Founder if self.voters.is_empty() || has_state && !self.voters.contains(&id) => {
+                Config::founding(cluster, id, [id])
+            }
+            Role::Founder => Config::founding(cluster, id, self.voters.iter().copied()),
+        };
+        let mut configured = self.voters.clone();
+        let mut voters = configured.len();
+        if role == Role::Founder && has_state {
+            // A restored store votes whatever its options say, and needs a majority of all who do.
+            configured.extend(self.join.iter().flatten().filter(|id| !self.is_observer(**id)));
+            let is_listed = configured.iter().any(|other| is_same_server(*other, id));
+            voters = configured.len() + usize::from(!is_listed && !configured.is_empty());
+            if self.join.is_some() && !is_listed {
+                configured.insert(id);
+            }
+        }
+        configure(config.configured_voters(voters).configured_members(configured))
+    }
+
+    pub(super) fn is_observer(&self, id: NodeId) -> bool {
+        self.observers.iter().any(|observer| is_same_server(*observer, id))
+    }
+
+    pub(super) fn has_other_servers(&self) -> bool {
+        self.addresses.keys().any(|id| *id != self.server)
+    }
+}
+
+/// Returns the addresses to publish for the members. One that has replaced another inherits its
+/// addresses.
+pub fn published_addresses<T: Clone>(
+    status: &Status,
+    configured: &BTreeMap<NodeId, T>,
+    recorded: &BTreeMap<NodeId, T>,
+) -> BTreeMap<NodeId, T> {
+    let mut published = BTreeMap::new();
+    for &id in status.members.keys() {
+        let mut address = configured.get(&id).or_else(|| of_server(configured, id));
+        if address.is_none() && !recorded.contains_key(&id) {
+            address = of_server(recorded, id);
+        }
+        published.extend(address.map(|address| (id, address.clone())));
+    }
+    published
+}
+
+/// Returns the first entry with any id of the server of `id`.
+pub(super) fn of_server<T>(entries: &BTreeMap<NodeId, T>, id: NodeId) -> Option<&T> {
+    entries.iter().find(|(other, _)| is_same_server(**other, id)).map(|(_, entry)| entry)
+}

@@ -1,0 +1,192 @@
+//! Opening, discarding and setting aside the store in the data directory of a server.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use super::{Opening, Role, StoreAction, StoreFacts, StoreState, is_same_server};
+use crate::{
+    driver::Log,
+    id::{ClusterId, NodeId},
+    node::Restored,
+    wal::{Fs, FsFile, Wal, WalError, WalOptions, is_store_file},
+};
+
+/// The data directory of a server. It carries out the decisions of its
+/// [`Supervisor`](super::Supervisor).
+pub struct StoreDir {
+    fs: Arc<dyn Fs>,
+    path: PathBuf,
+    cluster: ClusterId,
+    /// Returns the options for each opening of a store.
+    pub(crate) options: Box<dyn FnMut() -> WalOptions>,
+}
+
+/// An open store, which locks its directory.
+#[derive(Debug)]
+pub struct OpenStore {
+    /// The member id that the store belongs to.
+    pub id: NodeId,
+    /// Its log.
+    pub log: Log,
+    /// Its contents.
+    pub restored: Restored,
+}
+
+impl StoreDir {
+    /// The file that an open store locks.
+    pub const LOCK: &str = "LOCK";
+
+    /// Refers to the directory `path`, which need not exist.
+    pub fn new(fs: Arc<dyn Fs>, path: &Path, cluster: ClusterId) -> Self {
+        let options = Box::new(|| WalOptions { stream_entries: true, ..WalOptions::default() });
+        Self { fs, path: path.to_owned(), cluster, options }
+    }
+
+    /// Opens the store of the server of `id`, under the member id that it has last taken. Creates a
+    /// store for `id` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be used, or has the store of another server or cluster.
+    pub fn open(&mut self, id: NodeId) -> Result<OpenStore, WalError> {
+        if self.fs.open_read(&self.path.join(INCOMPLETE)).is_ok() {
+            let removed =
+                self.lock().and_then(|_lock| self.change_files(|| self.remove_files(&self.path)));
+            removed.map_err(|error| WalError::io("empty", &self.path, error))?;
+        }
+        match self.open_as(id) {
+            Err(WalError::OtherNode { found, .. }) if is_same_server(found, id) => {
+                self.open_as(found)
+            }
+            opened => opened,
+        }
+    }
+
+    /// Returns the store for `opening`, in place of the one that is open.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be changed.
+    pub fn prepare(&mut self, store: OpenStore, opening: Opening) -> Result<OpenStore, WalError> {
+        let mut store = match opening.store {
+            StoreAction::Keep => store,
+            StoreAction::Discard => {
+                self.discard(store)?;
+                self.open(opening.id)?
+            }
+            StoreAction::SetAside => {
+                self.set_aside(store)?;
+                self.open(opening.id)?
+            }
+        };
+        if opening.role == Role::Joiner {
+            store.restored.abandon_bootstrap();
+        }
+        Ok(store)
+    }
+
+    /// Deletes a store that holds no cluster state. Other files in the directory are kept.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be changed.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the store has data.
+    pub fn discard(&self, store: OpenStore) -> Result<(), WalError> {
+        assert!(!store.restored.has_state(), "only an empty store may be discarded");
+        let removed = self.change_files(|| self.remove_files(&self.path));
+        removed.map_err(|error| WalError::io("empty", &self.path, error))
+    }
+
+    /// Takes the lock that an open store holds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process uses the directory.
+    pub fn lock(&self) -> io::Result<Box<dyn FsFile>> {
+        self.fs.lock(&self.path.join(Self::LOCK)).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => io::Error::other("another process uses the directory"),
+            _ => error,
+        })
+    }
+
+    /// Adds or removes the files of a store. If `change` is interrupted, the next
+    /// [`open`](Self::open) finds no store instead of a damaged one. The caller must hold the lock.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `change`, or of the file system.
+    pub fn change_files(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let marker = self.path.join(INCOMPLETE);
+        match self.fs.create(&marker) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            created => drop(created),
+        }
+        self.fs.sync_dir(&self.path)?;
+        change()?;
+        self.fs.sync_dir(&self.path)?;
+        self.fs.remove(&marker)?;
+        self.fs.sync_dir(&self.path)
+    }
+
+    /// Describes the open store of `server`.
+    pub fn facts(&self, store: &OpenStore, server: NodeId) -> StoreFacts {
+        // The subdirectory is created before the store is moved, so that no crash leaves an empty
+        // directory in which a founder would bootstrap. A file system in memory has only files.
+        let was_removed = self.names(&self.path).iter().any(|name| name == REMOVED)
+            || !self.names(&self.removed_path()).is_empty();
+        let state = StoreState::of(&store.restored, store.id, server);
+        StoreFacts { state, id: store.id, was_removed, hides_data: false }
+    }
+
+    /// Returns the subdirectory with the store that the server had when it was last removed.
+    pub fn removed_path(&self) -> PathBuf {
+        self.path.join(REMOVED)
+    }
+
+    fn open_as(&mut self, id: NodeId) -> Result<OpenStore, WalError> {
+        let fs = Arc::clone(&self.fs);
+        let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, (self.options)())?;
+        Ok(OpenStore { id, log: Log::Wal(Box::new(wal)), restored })
+    }
+
+    /// Moves the store of a removed member into a subdirectory, in place of the previous one.
+    fn set_aside(&self, _locked: OpenStore) -> Result<(), WalError> {
+        let target = self.removed_path();
+        let move_files = || {
+            for name in self.fs.list(&self.path)?.into_iter().filter(|name| is_store_file(name)) {
+                self.fs.rename(&self.path.join(&name), &target.join(&name))?;
+            }
+            self.fs.sync_dir(&target)
+        };
+        let emptied = self.fs.create_dir(&target).and_then(|()| self.remove_files(&target));
+        let moved = emptied.and_then(|()| self.change_files(move_files));
+        moved.map_err(|error| WalError::io("move the store to", &target, error))
+    }
+
+    fn remove_files(&self, dir: &Path) -> io::Result<()> {
+        for name in self.fs.list(dir)?.into_iter().filter(|name| is_store_file(name)) {
+            self.fs.remove(&dir.join(name))?;
+        }
+        Ok(())
+    }
+
+    fn names(&self, dir: &Path) -> Vec<String> {
+        self.fs.list(dir).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for StoreDir {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoreDir").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+/// The file that marks the files of the store as incomplete.
+const INCOMPLETE: &str = "INCOMPLETE";
+const REMOVED: &str = "removed";
