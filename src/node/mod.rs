@@ -73,6 +73,8 @@ pub(crate) use cluster::founding::PresenceSource;
 pub use cluster::identity::LocalRecordError;
 #[cfg(feature = "driver")]
 pub(crate) use cluster::numbered::is_replacement;
+#[cfg(feature = "zookeeper")]
+pub(crate) use cluster::numbered::observer_marker;
 pub use cluster::peers::StepError;
 pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]

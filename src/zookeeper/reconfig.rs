@@ -23,7 +23,7 @@ use crate::{
     client::{Client, Error},
     driver::numbered,
     id::NodeId,
-    node::{Consistency, MemberEntry, MembershipError, RequestError, Status},
+    node::{Consistency, MemberEntry, MembershipError, RequestError, Status, observer_marker},
     op::{Identities, OpError, Outcome, Rights, Stat},
     path::Path,
     zookeeper::{
@@ -130,6 +130,8 @@ impl Reconfigs {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
     add: Vec<NodeId>,
+    /// The marker for each observer in `add`, if its server can take new ids.
+    markers: BTreeMap<NodeId, NodeId>,
     /// Server numbers, because a server may take a new member id meanwhile.
     promote: Vec<NodeId>,
     remove: Vec<NodeId>,
@@ -166,7 +168,8 @@ impl Plan {
             let id =
                 if now.contains_key(&id) { id } else { status.member_id(server).unwrap_or(id) };
             match now.get(&id) {
-                None => plan.add.push(id),
+                None if votes => plan.add.push(id),
+                None => plan.add_observer(id, status),
                 // Demoting a voter to a learner is not supported.
                 Some(member) if member.voter && !votes => return None,
                 Some(_) => {}
@@ -195,6 +198,24 @@ impl Plan {
             .flat_map(ServerAddress::places)
             .all(|place| places.insert(place));
         (is_unique && has_voter).then_some(plan)
+    }
+
+    /// Adds an observer. If the leader could take it for a voter that has lost its disk, a marker
+    /// holds its place first.
+    fn add_observer(&mut self, id: NodeId, status: &Status) {
+        let marker = match status.id_modulus {
+            Some(numbered::MODULUS) => observer_marker(id, numbered::MODULUS),
+            _ => None,
+        };
+        let Some(marker) = marker else { return self.add.push(id) };
+        let may_be_promoted = status.removed_applicants.contains(&id)
+            || status.configured.contains(&status.server_number(id));
+        if may_be_promoted {
+            self.add.push(marker);
+        } else {
+            self.add.push(id);
+            self.markers.insert(id, marker);
+        }
     }
 }
 
@@ -385,7 +406,8 @@ impl Change {
                 // The server must take a new id. Until it has, an unused one holds its address.
                 (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !late => {
                     let random = crate::random::bytes().map_err(|_| None)?;
-                    step = Step::Add(numbered::replacement(id, u64::from_le_bytes(random)));
+                    let unused = numbered::replacement(id, u64::from_le_bytes(random));
+                    step = Step::Add(plan.markers.get(&id).copied().unwrap_or(unused));
                     continue;
                 }
                 // The leader has just replaced or promoted that learner.

@@ -102,8 +102,9 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
 /// Returns the next step if the server of the member `old` now answers as `new`.
 ///
 /// An old voter is removed before the new member is promoted. With both as voters, a second failure
-/// of that server would count twice. Only if the configuration does not list the server is the
-/// order reversed, because nothing else would show that the new member should vote.
+/// of that server would count twice. The order is reversed only if the configuration does not list
+/// the server, or it was once added as an observer. Nothing else would then show that the new member
+/// should vote.
 fn replace(status: &Status, peers: &Peers, old: NodeId, new: NodeId) -> Option<Change> {
     let votes = status.members.get(&old)?.voter;
     // Over TCP, only a completed handshake authenticates the new id.
@@ -117,7 +118,9 @@ fn replace(status: &Status, peers: &Peers, old: NodeId, new: NodeId) -> Option<C
         if !status.synced.contains(&new) {
             return None;
         }
-        let is_promoted_later = status.configured.contains(&old) && is_replacement(new);
+        let is_promoted_later = status.configured.contains(&old)
+            && is_replacement(new)
+            && !status.added_as_observers.contains(&old);
         if !is_promoted_later || Mutant::ServerVotesTwice.active() {
             return Some(Change::Promote(new));
         }

@@ -212,7 +212,9 @@ impl Node {
                 probe.lineage != Lineage::NONE && self.leads_to_cluster(probe.lineage);
             probe.is_restored && is_candidate && !self.is_obsolete(*probe)
         };
-        let (&id, _) = self.configured.probes.iter().find(|(_, probe)| is_restored(probe))?;
+        // An observer is not among the configured members, but a backup can be restored on it.
+        let voters = self.configured.probes.iter().map(|(id, probe)| (*id, *probe));
+        let (id, _) = voters.chain(self.reached_members()).find(|(_, probe)| is_restored(probe))?;
         Some(Waiting::RestoredPeer(id))
     }
 

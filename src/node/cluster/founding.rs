@@ -226,7 +226,15 @@ impl Node {
 
     /// Returns whether this is an empty founder whose peers have a cluster with other founders.
     pub(in crate::node) fn is_late_founder(&self) -> bool {
-        self.has_other_founders() && !self.identity.takes_part() && self.identity.has_met_cluster()
+        if self.identity.takes_part() || !self.identity.has_met_cluster() {
+            return false;
+        }
+        // Servers that have all taken new ids cannot say that they list other founders. No
+        // bootstrap can have included this store, unless it has pinned every founder.
+        let founders = self.identity.unconfirmed();
+        let is_left_out = founders.iter().any(|id| self.identity.pinned_store(*id).is_none());
+        self.has_other_founders()
+            || is_left_out && self.reached_members().any(|(id, _)| !self.identity.is_founder(id))
     }
 
     /// Returns whether a founder of this member's list has another list.

@@ -301,6 +301,16 @@ impl Identity {
         self.greeted.retain(|id| !removed.contains(id));
     }
 
+    /// Discards the pin of `id`, unless it is of `store`. Only for a member without data.
+    pub(crate) fn forget_other_store(&mut self, id: NodeId, store: StoreId) {
+        if self.pinned_store(id).is_some_and(|pinned| pinned != store) {
+            self.pins.remove(&id);
+            self.reported.remove(&id);
+            self.promises.remove(&id);
+            self.changed = true;
+        }
+    }
+
     pub(crate) fn set_recovering(&mut self, recovering: bool) {
         self.changed |= self.recovering != recovering;
         self.recovering = recovering;

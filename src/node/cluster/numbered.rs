@@ -85,12 +85,23 @@ impl Node {
             let mut configured = self.config.configured_members.iter();
             (is_restored || is_replacement(id, modulus))
                 && configured.any(|other| self.is_same_server(*other, id))
+                && !self.was_added_as_observer(id)
         };
         let learners = self.membership.members.iter().filter(|(_, member)| !member.voter);
         learners
             .map(|(id, _)| *id)
             .filter(|id| self.replaces_voter(*id) || should_vote(*id))
             .collect()
+    }
+
+    /// Returns whether an operator has added the server of `id` as an observer, although a
+    /// configuration may list it as a voter.
+    pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
+        let marker = self.config.id_modulus.and_then(|modulus| observer_marker(id, modulus));
+        marker.is_some_and(|marker| {
+            self.membership.members.contains_key(&marker)
+                || self.membership.removed.contains(&marker)
+        })
     }
 
     /// Returns whether this member replaces a voter, and the quorum does not reflect that yet.
@@ -232,6 +243,16 @@ pub(crate) fn is_replacement(id: NodeId, modulus: NonZeroU64) -> bool {
     id.as_u64() / modulus >= 2
 }
 
+/// Returns the id that holds the place of the server of `id` when it is added as an observer.
+///
+/// The server's real id replaces it. Removed ids are replicated for good, so the marker outlasts
+/// restarts and changes of the leader, and earlier releases need not understand it.
+pub(crate) fn observer_marker(id: NodeId, modulus: NonZeroU64) -> Option<NodeId> {
+    NodeId::new(modulus.get().checked_mul(MARKER_FACTOR)?.checked_add(id.as_u64() % modulus)?)
+}
+
+/// Above the factors of the ids that servers take, and low enough for ids below 2^53.
+const MARKER_FACTOR: u64 = 9_005;
 /// The number of election timeouts for which an answer counts. The leader greets an unresponsive
 /// member once in each.
 #[cfg(feature = "driver")]

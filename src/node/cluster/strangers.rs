@@ -68,6 +68,16 @@ impl Node {
             }
     }
 
+    /// Returns the members of the clusters to which the configuration of a server leads, with their
+    /// latest probes.
+    pub(super) fn reached_members(&self) -> impl Iterator<Item = (NodeId, PeerProbe)> {
+        let probes = self.strangers.probes.iter().map(|(id, (_, probe))| (*id, *probe));
+        probes.filter(|(_, probe)| {
+            let has_cluster = probe.lineage != Lineage::NONE;
+            self.config.heals && has_cluster && self.leads_to_cluster(probe.lineage)
+        })
+    }
+
     /// Returns whether this member is empty, and cannot tell which cluster `peer` belongs to.
     pub(super) fn needs_history_of(&self, peer: NodeId) -> bool {
         self.is_joining() && !self.strangers.probes.contains_key(&peer)
@@ -208,6 +218,11 @@ impl Node {
         }
         if matches!(frame.body, Body::Raft(_)) {
             self.choose(probe.lineage);
+        }
+        // An empty member may have pinned a server whose store a restore has replaced since.
+        let is_chosen = self.strangers.chosen.is_some_and(|(chosen, _)| chosen == probe.lineage);
+        if self.is_joining() && is_chosen {
+            self.identity.forget_other_store(from, store);
         }
         Ok(())
     }

@@ -114,6 +114,8 @@ pub struct Status {
     pub(crate) lag: Option<Lag>,
     /// The learners that the policy for servers promotes by itself.
     pub(crate) promotable: BTreeSet<NodeId>,
+    /// The members whose servers have been added as observers, whatever a configuration lists.
+    pub(crate) added_as_observers: BTreeSet<NodeId>,
     /// Whether this member replaces a voter, and the quorum does not reflect that yet.
     pub(crate) awaits_promotion: bool,
     /// The applicants whose servers have been removed.
@@ -456,6 +458,7 @@ impl Node {
     /// Returns the status of this member and its cluster.
     pub fn status(&self) -> Status {
         let unrelated = self.unrelated_peers().map(|(id, _)| id);
+        let member_ids = self.membership.members.keys().copied();
         let (znodes, ephemerals) = self.namespace.znodes();
         let counters = self.consensus.counters().iter();
         let now = Duration::from_millis(self.clock.now.wall_ms);
@@ -504,6 +507,7 @@ impl Node {
             upgrade: self.upgrade(),
             lag: self.lag(),
             promotable: self.promotable(),
+            added_as_observers: member_ids.filter(|id| self.was_added_as_observer(*id)).collect(),
             awaits_promotion: self.awaits_promotion(),
             removed_applicants: self.removed_applicants(),
             stopping: self.namespace.stopping_member(),

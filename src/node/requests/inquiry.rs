@@ -171,6 +171,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         certificate_warnings: Vec::new(),
         elections: record.elections.into_iter().filter_map(election_from_record).collect(),
         promotable: BTreeSet::new(),
+        added_as_observers: BTreeSet::new(),
         awaits_promotion: false,
         removed_applicants: BTreeSet::new(),
         stopping: None,

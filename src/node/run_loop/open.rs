@@ -340,9 +340,7 @@ fn initial_state(
 /// Every bootstrap snapshot has the same index and term, so Raft would mistake it for that of the
 /// leader. It stays on disk until the leader's snapshot replaces it.
 fn ignore_unused_bootstrap(restored: &mut Restored) {
-    let is_bootstrap =
-        restored.snapshot.as_ref().is_some_and(|snapshot| snapshot.index == FOUNDING.index);
-    if is_bootstrap && restored.entries.is_empty() {
+    if restored.has_only_bootstrap() {
         restored.snapshot = None;
         restored.hard_state =
             restored.hard_state.map(|state| HardState::new(state.term, state.vote, 0));
@@ -455,7 +453,7 @@ fn options(config: &Config) -> Options {
 }
 
 /// The position of the bootstrap snapshot. Raft requires a non-zero index and term.
-const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
+pub(super) const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
 /// The number of terms that a member skips if it may have lost a vote.
 const TERMS_SKIPPED: u64 = 1_000;
 /// The maximum size of the committed entries that one drain applies.

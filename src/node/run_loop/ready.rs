@@ -275,6 +275,12 @@ impl Restored {
         self.local = Some(prost::Message::encode_to_vec(&record).into());
     }
 
+    /// Returns whether the store has nothing but the snapshot with which a founder starts.
+    pub(super) fn has_only_bootstrap(&self) -> bool {
+        let index = self.snapshot.as_ref().map(|snapshot| snapshot.index);
+        index == Some(super::open::FOUNDING.index) && self.entries.is_empty()
+    }
+
     pub(in crate::node) fn record(&self) -> Option<crate::proto::LocalRecord> {
         prost::Message::decode(self.local.clone()?).ok()
     }
@@ -292,6 +298,8 @@ impl Restored {
     pub fn has_state(&self) -> bool {
         match self.record() {
             Some(record) if record.founder => record.founded,
+            // A founder that has become a member that joins still has its bootstrap snapshot.
+            Some(_) if self.has_only_bootstrap() => false,
             _ => self.snapshot.is_some() || !self.entries.is_empty(),
         }
     }
