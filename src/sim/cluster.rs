@@ -266,6 +266,12 @@ impl Cluster {
             if life == 0 && lost_power {
                 self.network.silence(id);
             } else if let Some(sender) = machine.address().filter(|_| life == 0) {
+                // The peers of another process with this member id still have its connection.
+                let has_id =
+                    |other: &Machine| other.process().is_some() && other.address() == Some(sender);
+                if self.machines.iter().any(has_id) {
+                    continue;
+                }
                 for peer in self.machines.iter().filter(|peer| peer.id != id) {
                     self.network.notify_closed(self.now, (id, peer.id), sender);
                 }

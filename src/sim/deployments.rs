@@ -117,7 +117,7 @@ pub fn run_deployment(seed: u64) -> Result<(), String> {
 fn families() -> Vec<Family> {
     let families = super::numbered::families().into_iter();
     #[cfg(feature = "tcp")]
-    let families = families.chain(super::instances::families());
+    let families = families.chain(super::instances::families()).chain(super::servers::families());
     families.collect()
 }
 
@@ -173,6 +173,7 @@ mod tests {
         hosts_lose_disks: 2799, [(DataIsDown, 844), (NobodyIsNamed, 134)];
         hosts_start: 36, [];
         hosts_replace_disks: 32, [];
+        hosts_grow: 4, [];
         hosts_keep_learners: 2, [];
         hosts_get_late_copies: 16, [];
         hosts_restore: 45, [];
@@ -184,5 +185,17 @@ mod tests {
         members_are_copied: 21, [(OriginalIsDown, 3)];
         members_replace_disks: 10, [];
         members_restore: 6, [];
+        members_reuse_addresses: 10, [];
+        members_are_copied_unseen: 8, [];
+        members_return_to_their_copies: 4, [];
+        servers_lose_disks: 88, [(DataIsDown, 9)];
+        servers_replace_disks: 12, [];
+        servers_grow: 16, [];
+        servers_restore: 8, [];
+        servers_become_observers: 8, [];
+        servers_reuse_addresses: 14, [];
+        servers_drill: 3, [];
+        servers_are_copied: 12, [];
+        servers_return_to_their_copies: 4, [];
     }
 }

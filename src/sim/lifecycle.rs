@@ -32,6 +32,8 @@ impl Cluster {
         }
         #[cfg(feature = "tcp")]
         self.run_controller(at)?;
+        #[cfg(feature = "tcp")]
+        self.run_server(at);
         if self.machines[at].disk.is_dark() {
             self.power_off(at);
         }
@@ -71,7 +73,7 @@ impl Cluster {
         let machine = &self.machines[at];
         let node = machine.node().expect("it has just been turned");
         let member = node.id();
-        let history = self.histories.of(node);
+        let history = if machine.is_duplicate { None } else { self.histories.of(node) };
         let is_dark = machine.disk.is_dark();
         // A node that is blocked on its disk or has ended is not bound by non-durable state.
         let is_bound = ended.is_none() && !node.is_blocked() && !is_dark;
@@ -91,6 +93,11 @@ impl Cluster {
         let Some(ended) = ended else { return Ok(()) };
         if ended.is_violation() {
             return Err(self.violation("invariants", format!("member {member}: {ended}")));
+        }
+        #[cfg(feature = "tcp")]
+        if self.machines[at].server().is_some() {
+            self.machines[at].replace_member(Some(ended), self.now);
+            return Ok(());
         }
         #[cfg(feature = "tcp")]
         if self.machines[at].is_instance() {
@@ -123,7 +130,7 @@ impl Cluster {
             self.network.send(departure, link, Route::Datagram, Payload::ToWorker(message.bytes));
             return Ok(());
         }
-        let is_known = self.machine(message.to).is_some() || machine.is_instance();
+        let is_known = self.machine(message.to).is_some() || machine.dials_members();
         if message.to == sender || (machine.heals() && !is_known) {
             return Err(self.violation("addresses", format!("{from} has sent {message:?}")));
         }
@@ -144,6 +151,11 @@ impl Cluster {
             let (to, route) = self.route(at, message)?;
             return Some((self.machines[to].id, route));
         }
+        #[cfg(feature = "tcp")]
+        if self.machines[at].server().is_some() {
+            let (to, route) = self.route_of_server(at, message)?;
+            return Some((self.machines[to].id, route));
+        }
         Some((message.to, self.network.route()))
     }
 
@@ -154,7 +166,11 @@ impl Cluster {
         let process = machine.process().expect("it has just been turned");
         let host = process.host().expect("it has just been turned");
         let seen = host.node().basic_status();
-        let observed = self.histories.observe(machine.life_key(), &seen, host.node());
+        let observed = if machine.is_duplicate {
+            Ok(())
+        } else {
+            self.histories.observe(machine.life_key(), &seen, host.node())
+        };
         let own = host.check_invariants().map_err(|why| ("invariants", format!("on {id}: {why}")));
         observed.and(own).map_err(|(check, why)| self.violation(check, why))?;
         if machine.wiped && seen.term > FOUNDING_TERM {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[cfg(feature = "tcp")]
-use crate::sim::process::InstanceSettings;
+use crate::sim::process::{InstanceSettings, ServerSettings};
 use crate::{
     config::Config,
     id::NodeId,
@@ -58,6 +58,8 @@ pub(super) struct Machine {
     pub(super) has_lost_data: bool,
     /// Whether a fault may have left an incomplete write on its disk.
     pub(super) is_torn: bool,
+    /// Whether its member runs beside another one of the same store, and so outside its history.
+    pub(super) is_duplicate: bool,
     /// Whether its next start has `accept_cut_tail` set.
     pub(super) accepts_cut_tail: bool,
 }
@@ -72,6 +74,9 @@ pub(super) enum Setup {
     /// The parts of a `Member`.
     #[cfg(feature = "tcp")]
     Instance(Box<InstanceSettings>),
+    /// The parts of `quorate serve`.
+    #[cfg(feature = "tcp")]
+    Server(Box<ServerSettings>),
     /// A remote client or a `ClientHost`, and no member.
     Client,
 }
@@ -111,6 +116,7 @@ impl Machine {
             wiped: false,
             has_lost_data: false,
             is_torn: false,
+            is_duplicate: false,
             accepts_cut_tail: false,
         }
     }
@@ -176,9 +182,18 @@ impl Machine {
         }
     }
 
+    /// Returns whether its transport dials member ids at addresses, instead of naming machines.
+    pub(super) fn dials_members(&self) -> bool {
+        #[cfg(feature = "tcp")]
+        if self.server_settings().is_some() {
+            return true;
+        }
+        self.is_instance()
+    }
+
     /// Returns the name that the transports have for its member.
     pub(super) fn address(&self) -> Option<NodeId> {
-        if self.is_instance() { self.member } else { Some(self.id) }
+        if self.dials_members() { self.member } else { Some(self.id) }
     }
 
     /// Returns the entry of its member in the membership of `status`.

@@ -149,6 +149,8 @@ mod process;
 mod program;
 mod rng;
 mod search;
+#[cfg(feature = "tcp")]
+mod servers;
 mod severity;
 // The project's own simulation, which its example `swarm` runs.
 #[doc(hidden)]

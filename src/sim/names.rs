@@ -38,6 +38,9 @@ pub(super) struct Names {
     dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
     /// The names that are not those of one machine.
     pub(super) shared: BTreeMap<String, Record>,
+    /// By the resolving machine and a name, the machine that it leads to there instead. `None` is a
+    /// lookup that fails.
+    pub(super) views: BTreeMap<(usize, String), Option<usize>>,
     /// Whether incoming connections appear to come from a sidecar proxy.
     has_sidecars: bool,
     next_ip: u32,
@@ -81,6 +84,7 @@ impl Names {
             stale: None,
             dns_cache: BTreeMap::new(),
             shared: BTreeMap::new(),
+            views: BTreeMap::new(),
             has_sidecars: rng.below(4) == 0,
             next_ip: Ipv4Addr::new(10, 0, 0, 0).to_bits(),
             rng,
@@ -218,6 +222,10 @@ impl Cluster {
     /// Returns the socket addresses of `address` for `from`, each with the machine it leads to.
     fn resolve(&mut self, from: usize, address: &str) -> Vec<(SocketAddr, Option<usize>)> {
         let socket = |ip: Ipv4Addr| SocketAddr::from((ip, PORT));
+        if let Some(&target) = self.names.views.get(&(from, address.to_owned())) {
+            let ip = target.map_or(Ipv4Addr::UNSPECIFIED, |at| self.machines[at].settings().ip);
+            return vec![(socket(ip), target)];
+        }
         match self.names.shared.get(address).cloned() {
             Some(Record::Machines(mut machines, _)) => {
                 machines.sort_by_key(|at| *at != from);

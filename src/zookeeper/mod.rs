@@ -89,6 +89,8 @@ mod response;
 #[cfg(feature = "tls-no-provider")]
 mod secure;
 mod servers;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+pub(crate) mod simulated;
 mod slot;
 mod status_query;
 mod system_znodes;

@@ -84,7 +84,7 @@ struct Restore {
     is_first: bool,
 }
 
-pub(in crate::sim) fn families() -> Vec<Family> {
+pub(super) fn families() -> Vec<Family> {
     let all_seeds = [Seeds::None, Seeds::List, Seeds::Name, Seeds::SlowName];
     let new_founders =
         (1..=3).flat_map(|founders| all_seeds.map(|seeds| NewFounders { founders, seeds }));
@@ -177,7 +177,7 @@ fn first_starts() -> Vec<FirstStart> {
 }
 
 /// Runs a procedure on machines that are all down.
-fn run<T: std::fmt::Debug>(
+pub(super) fn run<T: std::fmt::Debug>(
     founders: usize,
     machines: usize,
     case: &T,
@@ -368,7 +368,7 @@ fn restore(run: &mut Run, case: &Restore) -> Outcome {
 
 impl Run {
     /// Starts the first machines, and returns the lineage of their cluster.
-    fn bootstrap(&mut self, machines: usize) -> Result<Lineage, String> {
+    pub(super) fn bootstrap(&mut self, machines: usize) -> Result<Lineage, String> {
         self.start(0..machines);
         self.wait_until_ready(0..machines)?;
         self.world.settle()?;
@@ -376,7 +376,7 @@ impl Run {
     }
 
     /// Starts those of `machines` that are down.
-    fn start(&mut self, machines: Range<usize>) {
+    pub(super) fn start(&mut self, machines: Range<usize>) {
         let now = self.world.cluster.now;
         self.world.cluster.machines[machines].iter_mut().for_each(|machine| machine.start_at(now));
     }
@@ -425,7 +425,7 @@ impl Run {
         }
     }
 
-    fn wait_until_ready(&mut self, machines: Range<usize>) -> Result<(), String> {
+    pub(super) fn wait_until_ready(&mut self, machines: Range<usize>) -> Result<(), String> {
         self.wait("the instances are ready", |world| {
             machines.clone().all(|at| world.is_ready(at)).then_some(())
         })
@@ -433,7 +433,7 @@ impl Run {
 }
 
 impl World {
-    fn names(&self, machines: Range<usize>) -> BTreeSet<String> {
+    pub(super) fn names(&self, machines: Range<usize>) -> BTreeSet<String> {
         self.cluster.machines[machines]
             .iter()
             .map(|machine| machine.settings().name.clone())
@@ -481,6 +481,6 @@ impl World {
 
 const FOUNDER_NAME: &str = "founders:7001";
 const SEED_NAME: &str = "seeds:7001";
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// The longest listening period, and an election.
-const LISTENED: Duration = Duration::from_secs(8);
+pub(super) const LISTENED: Duration = Duration::from_secs(8);

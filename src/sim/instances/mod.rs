@@ -2,6 +2,7 @@
 
 mod checks;
 mod deployments;
+mod neighbors;
 mod operator;
 mod progress;
 mod recipes;
@@ -14,7 +15,6 @@ mod tests;
 
 use std::{collections::BTreeSet, time::Duration};
 
-pub(super) use self::deployments::families;
 pub use self::run::{InstancesReport, run_instances};
 use self::{
     checks::Checks,
@@ -27,6 +27,10 @@ use crate::{
     node::Status,
     sim::{Cluster, builder::MachineKind, machine::Machine, world::World as Conditions},
 };
+
+pub(super) fn families() -> Vec<super::deployments::Family> {
+    deployments::families().into_iter().chain(neighbors::families()).collect()
+}
 
 /// A cluster of instances, with the checks of the scenarios. Machines are given by their positions.
 struct World {

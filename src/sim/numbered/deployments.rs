@@ -56,6 +56,13 @@ struct Replacement {
     is_outdated: bool,
 }
 
+/// A fourth server lists itself as a further founder, after the disks of the three others have been
+/// replaced in turn.
+#[derive(Debug)]
+struct LateFounder {
+    replacements: usize,
+}
+
 /// A learner that lists itself as a voter, while the voters do not list it.
 #[derive(Debug)]
 struct Unlisted {
@@ -96,6 +103,7 @@ pub(in crate::sim) fn families() -> Vec<Family> {
         [(3, 0), (3, 1), (3, 2), (5, 0)].into_iter().flat_map(phases)
     };
     let all_replacements = replacements(false).chain(replacements(true));
+    let growths = [0, 2, 3, 7].map(|replacements| LateFounder { replacements });
     let unlisted = [false, true].map(|is_demoted| Unlisted { is_demoted });
     let mut restores = Vec::new();
     for (servers, is_in_place) in [(1, false), (3, false), (3, true)] {
@@ -119,6 +127,7 @@ pub(in crate::sim) fn families() -> Vec<Family> {
         Family::new("hosts_replace_disks", all_replacements, |case| {
             run(case.servers, case, replace)
         }),
+        Family::new("hosts_grow", growths, |case| run(4, case, add_founder)),
         Family::new("hosts_keep_learners", unlisted, |case| run(4, case, keep_learner)),
         Family::new("hosts_get_late_copies", replacements(false), |case| {
             run(case.servers, case, replay)
@@ -276,6 +285,24 @@ fn replace(world: &mut World, case: &Replacement) -> Outcome {
         }
     }
     world.wait_until_ready(0..case.servers).map(|()| None)
+}
+
+fn add_founder(world: &mut World, case: &LateFounder) -> Outcome {
+    world.layout.founders = 3;
+    world.layout.listed_by_founders = 1..=3;
+    (0..3).try_for_each(|at| world.start(at))?;
+    world.wait_until_ready(0..3)?;
+    for at in (0..3).cycle().take(case.replacements) {
+        world.replace_disk(at)?;
+        world.wait_until_ready(0..3)?;
+    }
+    world.layout.founders = 4;
+    world.layout.listed_by_founders = 1..=4;
+    world.start(3)?;
+    world.run_for(3 * SECOND)?;
+    let client = world.cluster.machines[0].host().ok_or("the server is down")?.client();
+    world.complete(client.add_learner(world.cluster.machines[3].id))?;
+    world.wait_until_ready(0..4).map(|()| None)
 }
 
 /// Checks that a learner is ready if only its own configuration lists it as a voter.

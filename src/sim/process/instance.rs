@@ -265,7 +265,8 @@ impl Machine {
     ) -> Result<(), HostError> {
         self.empty_disk();
         let mut rng = self.boot(now);
-        let id = NodeId::new(rng.next() >> 2 | 1).expect("it has 62 bits and is not 0");
+        let random = NodeId::new(rng.next() >> 2 | 1).expect("it has 62 bits and is not 0");
+        let id = self.server_settings().map_or(random, |settings| settings.ensemble.server);
         let config = Config::restoring(self.config.cluster(), id, [id], backup.to_vec());
         let config = config.found_at_once(true).seed(rng.next()).build()?;
         let (wal, restored) = self.open_log(&config, &mut rng)?;

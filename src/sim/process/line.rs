@@ -18,6 +18,8 @@ use crate::{
 pub(super) struct Line {
     disk: Disk,
     state: Arc<Mutex<State>>,
+    #[cfg(feature = "tcp")]
+    pub(super) name_probes: Option<crate::driver::NameProbes>,
 }
 
 #[derive(Debug, Default)]
@@ -36,7 +38,12 @@ pub(super) struct Sent {
 
 impl Line {
     pub(super) fn new(disk: Disk) -> Self {
-        Self { disk, state: Arc::default() }
+        Self {
+            disk,
+            state: Arc::default(),
+            #[cfg(feature = "tcp")]
+            name_probes: None,
+        }
     }
 
     /// Returns the messages sent since the last call.
@@ -57,6 +64,11 @@ impl Transport for Line {
             let sent = Sent { waited: self.disk.busy(), spent: Spent::now(), message };
             self.state.lock().sent.push(sent);
         }
+    }
+
+    #[cfg(feature = "tcp")]
+    fn made_for(&self) -> crate::driver::MadeFor {
+        crate::driver::MadeFor { name_probes: self.name_probes.clone(), ..Default::default() }
     }
 
     fn peers(&self) -> BTreeMap<NodeId, Peer> {

@@ -4,6 +4,8 @@ mod host;
 #[cfg(feature = "tcp")]
 mod instance;
 mod line;
+#[cfg(feature = "tcp")]
+mod server;
 mod start;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -13,6 +15,8 @@ use futures_util::future::LocalBoxFuture;
 #[cfg(feature = "tcp")]
 pub(super) use self::instance::{Connection, InstanceLoop, InstanceSettings, PORT};
 use self::line::Line;
+#[cfg(feature = "tcp")]
+pub(super) use self::server::{ServerLoop, ServerSettings};
 pub(super) use self::{
     host::{HostLoop, is_woken},
     start::Failure,
@@ -38,6 +42,8 @@ pub(super) struct Process {
     host: Option<HostLoop>,
     #[cfg(feature = "tcp")]
     pub(super) instance: Option<Box<InstanceLoop>>,
+    #[cfg(feature = "tcp")]
+    pub(super) server: Option<Box<ServerLoop>>,
     pub(super) inbox: Inbox,
     /// A client of the member.
     client: Client,
@@ -157,6 +163,8 @@ impl Process {
             host: None,
             #[cfg(feature = "tcp")]
             instance: None,
+            #[cfg(feature = "tcp")]
+            server: None,
             inbox,
             client,
             application,
@@ -197,6 +205,8 @@ impl Process {
         let next = written.into_iter().chain(outside).fold(self.poll_at, Duration::min);
         #[cfg(feature = "tcp")]
         let next = self.instance.as_ref().map_or(next, |instance| next.min(instance.next_at()));
+        #[cfg(feature = "tcp")]
+        let next = self.server.as_ref().map_or(next, |server| next.min(server.due));
         next.min(self.turn_due())
     }
 

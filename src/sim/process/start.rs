@@ -43,6 +43,8 @@ impl Machine {
             }
             #[cfg(feature = "tcp")]
             Setup::Instance(_) => return self.open_instance(now, config, line, application, rng),
+            #[cfg(feature = "tcp")]
+            Setup::Server(_) => return self.open_server(now, line, application, rng),
             Setup::Client => {
                 let context = HostContext::simulated(Inbox::new(), self.clock.handle());
                 let client = context.client();

@@ -1,0 +1,63 @@
+//! The parts of a listener that concern the membership, for simulated servers.
+
+use std::{collections::BTreeMap, task::Waker, time::Duration};
+
+use super::{
+    options::ServerAddress,
+    reconfig::{Reconfig, Reconfigs, Reconfigured},
+    record::ReconfigRequest,
+    system_znodes::{CONFIG, SystemZnodes},
+};
+use crate::{client::Client, id::NodeId, op::Identities, path::Path};
+
+/// Maintains `/zookeeper/config`, and runs `reconfig` requests.
+pub(crate) struct Administration {
+    znodes: SystemZnodes,
+    reconfigs: Reconfigs,
+    /// The result of the last `reconfig`, once it has one.
+    pub(crate) result: Option<Result<(), String>>,
+}
+
+impl Administration {
+    pub(crate) fn new(client: &Client, servers: &BTreeMap<NodeId, ServerAddress>) -> Self {
+        let reconfigs = Reconfigs::new(client, Waker::noop().clone(), true);
+        Self { znodes: SystemZnodes::new(client, servers), reconfigs, result: None }
+    }
+
+    pub(crate) fn tick(&mut self, now: Duration) {
+        let before = self.znodes.config().to_owned();
+        self.znodes.tick(now);
+        if self.znodes.config() != before {
+            // A listener has a watch for this.
+            self.znodes.notice(&Path::new(CONFIG).expect("it is a valid path"));
+        }
+        for (_, result) in self.reconfigs.poll() {
+            self.result = Some(match result {
+                Reconfigured::Done(..) => Ok(()),
+                failure => Err(format!("{failure:?}")),
+            });
+        }
+    }
+
+    /// Starts a `reconfig` of a superuser.
+    pub(crate) fn reconfig(&mut self, joining: &str, leaving: &str, until: Duration) {
+        let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
+        self.result = None;
+        self.reconfigs.begin(0, Reconfig::new(&request, Identities::superuser(), until));
+    }
+
+    /// Like [`Listener::set_servers`](super::Listener::set_servers).
+    pub(crate) fn set_servers(&self, servers: BTreeMap<NodeId, ServerAddress>) {
+        self.znodes.servers().lock().known = servers;
+    }
+
+    /// Like [`Listener::servers`](super::Listener::servers).
+    pub(crate) fn servers(&self) -> BTreeMap<NodeId, ServerAddress> {
+        self.znodes.servers().lock().found.clone()
+    }
+
+    /// Returns whether the listener would serve clients.
+    pub(crate) fn is_established(&self) -> bool {
+        self.znodes.is_established()
+    }
+}
