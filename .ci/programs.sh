@@ -106,10 +106,6 @@ patch_programs() {
             use_built_examples pub testkit/src/example.rs
             # A shutdown now gives the job of a lock its notice, during which writes still succeed.
             edit '/member.put("\/late", "")/d' tests/integration/service/in_process.rs
-            # This test compares all znodes, and a service with a job now has one below /quorate.
-            local others='.iter().filter(|znode| !znode.0.as_str().starts_with("/quorate"))'
-            edit "s#_eq!(tree.latest(), before,#!(tree.latest()$others.eq(before$others),#" \
-                tests/integration/service/recipes/conflicts.rs
             ;;
         *)
             use_built_examples pub testkit/src/example.rs

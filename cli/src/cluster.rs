@@ -131,7 +131,7 @@ impl Cluster {
 }
 
 /// Reads a password without its line ending, and warns of invisible characters that it keeps.
-fn read_password(file: &Path) -> Result<String, Failure> {
+pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
     static WARNED: Once = Once::new();
     let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
     let text =

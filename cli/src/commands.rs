@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::{
-    backup, clients, cluster::Cluster, completions, drain, du, ended::Failure, evict, health,
+    acl, backup, clients, cluster::Cluster, completions, drain, du, ended::Failure, evict, health,
     inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status, tree, ui,
     watch,
 };
@@ -44,6 +44,8 @@ pub(crate) enum Command {
     Ls(tree::List),
     /// Delete a znode
     Rm(tree::Remove),
+    /// Print or set the ACL of a znode or subtree
+    Acl(acl::AclCommand),
     /// Print each change to a znode or subtree
     Watch(watch::Watch),
     #[command(flatten)]
@@ -79,6 +81,7 @@ impl Command {
             Self::Set(command) => command.run(cluster)?,
             Self::Ls(command) => command.run(cluster)?,
             Self::Rm(command) => command.run(cluster)?,
+            Self::Acl(command) => command.run(cluster)?,
             Self::Watch(command) => command.run(cluster)?,
             Self::Job(command) => return command.run(cluster),
             Self::Inspect(command) => command.run(cluster)?,

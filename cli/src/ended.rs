@@ -35,6 +35,15 @@ impl Failure {
         Self { code: 3, why: format!("there is no job at {path}: `quorate jobs` lists them") }
     }
 
+    /// Creates the error for a search that an ACL has kept from looking at `path`.
+    pub(crate) fn unreadable(path: &quorate::Path) -> Self {
+        Self::failed(format!(
+            "permission denied: the command requires permission 'r' on {}; authenticate with \
+             --user, or name a path that you may read",
+            crate::print::line(path.as_str())
+        ))
+    }
+
     /// Creates the error for a cluster that did not respond.
     pub(crate) fn unreachable(why: impl fmt::Display) -> Self {
         Self { code: 5, why: why.to_string() }

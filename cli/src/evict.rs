@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::{ArgGroup, Args};
 use quorate::{
-    Path, SessionId,
+    Client, Path, Service, SessionId,
     client::ClientKind,
-    service::operating::{Eviction, evict},
+    service::operating::{Eviction, evict, ttl_to_await},
 };
 use serde_json::json;
 
@@ -28,7 +28,8 @@ pub(crate) struct Evict {
     /// id
     #[arg(long, value_name = "NAME")]
     instance: Option<String>,
-    /// The TTL of a holder that has not published its own, such as one of release 0.4
+    /// Wait at least as long as for a holder with this TTL; required if the member runs a release
+    /// before 0.6, which does not tell the TTL
     #[arg(long, value_name = "TIME", value_parser = time)]
     delay: Option<Duration>,
     /// Evict a holder that may be a ZooKeeper client. It may never notice, and keep working
@@ -40,15 +41,17 @@ impl Evict {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let survey = Survey::settled(&mut fleet, self.path.as_ref().unwrap_or(&Path::root()))?;
-        print::warn_of_unreadable(survey.unreadable);
+        print::warn_of_unreadable(survey.hidden.count);
         let jobs = match &self.path {
-            Some(path) => vec![survey.job(path).ok_or_else(|| Failure::no_job(path))?],
+            Some(path) => vec![survey.require_job(path)?],
             None => survey.jobs.iter().collect(),
         };
-        let sessions = self.select(&jobs, &survey.instances)?;
-        let ttls: Result<Vec<Duration>, Failure> =
-            sessions.iter().map(|session| self.ttl(*session, &survey.instances)).collect();
-        let ttl = ttls?.into_iter().max().expect("a selection is not empty");
+        let sessions = self.select(&jobs, &survey)?;
+        let mut ttl = self.delay.unwrap_or_default();
+        for &session in &sessions {
+            self.check_notices(session, &jobs, &survey.instances)?;
+            ttl = ttl.max(self.ttl(&fleet.client, session, &survey.instances)?);
+        }
         let evictions: Vec<Eviction> =
             jobs.iter().flat_map(|job| self.evictions(job, &sessions)).collect();
         let holder = survey.instances.label(sessions.first().copied());
@@ -72,7 +75,8 @@ impl Evict {
     }
 
     /// Returns the sessions to evict, which belong to one process.
-    fn select(&self, jobs: &[&Job], instances: &Instances) -> Result<BTreeSet<SessionId>, Failure> {
+    fn select(&self, jobs: &[&Job], survey: &Survey) -> Result<BTreeSet<SessionId>, Failure> {
+        let instances = &survey.instances;
         let session_of = |claim: &Claim| claim.session.filter(|_| !claim.is_placeholder());
         let sessions: BTreeSet<SessionId> = match &self.instance {
             Some(selector) => {
@@ -81,6 +85,10 @@ impl Evict {
             }
             None => jobs.iter().flat_map(|job| &job.holders).filter_map(session_of).collect(),
         };
+        if sessions.is_empty() {
+            instances.require_readable(jobs.iter().flat_map(|job| job.claims()))?;
+            survey.require_complete()?;
+        }
         let selector = |session: &SessionId| match instances.record(*session) {
             Some(record) => format::shell_word(&format!("{}:{}", record.name, record.pid)),
             None => session.to_string(),
@@ -108,22 +116,50 @@ impl Evict {
         }
     }
 
-    /// Returns the time for which the owner of `session` may rely on a claim that has ended.
-    fn ttl(&self, session: SessionId, instances: &Instances) -> Result<Duration, Failure> {
-        if let Some(record) = instances.record(session) {
-            return Ok(record.ttl.max(self.delay.unwrap_or_default()));
+    /// Fails if the owner of `session` may be a client that does not stop when it is evicted.
+    fn check_notices(
+        &self,
+        session: SessionId,
+        jobs: &[&Job],
+        instances: &Instances,
+    ) -> Result<(), Failure> {
+        let connection = instances.connection(session).map(|(kind, _)| kind);
+        let is_native = instances.record(session).is_some()
+            || matches!(connection, Some(ClientKind::Local | ClientKind::Remote));
+        if is_native || self.force {
+            return Ok(());
+        }
+        if connection.is_none() {
+            let claims = jobs.iter().flat_map(|job| job.claims());
+            instances.require_readable(claims.filter(|claim| claim.session == Some(session)))?;
         }
         let holder = instances.label(Some(session));
-        let connection = instances.connection(session).map(|(kind, _)| kind);
-        if !matches!(connection, Some(ClientKind::Local | ClientKind::Remote)) && !self.force {
-            return Err(Failure::failed(format!(
-                "{holder} may not notice an eviction, as ZooKeeper's clients do not: stop its \
-                 process instead, or pass --force and its session timeout as --delay"
-            )));
-        }
-        self.delay.ok_or_else(|| {
+        let cause = if connection.is_some() {
+            "ZooKeeper's clients do not"
+        } else {
+            "it has no name, as a ZooKeeper client or an instance that may not write to \
+             /quorate/sessions, and only permission 'a' on / shows which it is"
+        };
+        Err(Failure::failed(format!(
+            "{holder} may not notice an eviction: {cause}. Stop its process instead, or pass --force"
+        )))
+    }
+
+    /// Returns the time for which the owner of `session` may rely on a claim that has ended. Its
+    /// record has a TTL too, but other clients may have been able to change that.
+    fn ttl(
+        &self,
+        client: &Client,
+        session: SessionId,
+        instances: &Instances,
+    ) -> Result<Duration, Failure> {
+        let ttl = ttl_to_await(client, session.lease()).wait()?;
+        ttl.or(self.delay).ok_or_else(|| {
+            let example = instances.record(session).map_or(Service::TTL, |record| record.ttl);
             Failure::usage(format!(
-                "the TTL of {holder} is unknown: pass it as --delay, such as 10s"
+                "the member runs a release before 0.6, and does not tell the TTL of {}: pass it as \
+                 --delay, such as {example:?}",
+                instances.label(Some(session))
             ))
         })
     }

@@ -3,6 +3,7 @@
 // These macros panic if their stream is closed. Use `print` or `console` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod acl;
 mod backup;
 mod clients;
 mod cluster;

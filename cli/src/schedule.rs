@@ -61,7 +61,7 @@ impl Schedule {
         };
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let survey = Survey::settled(&mut fleet, path)?;
-        let job = survey.job(path).ok_or_else(|| Failure::no_job(path))?;
+        let job = survey.require_job(path)?;
         if !matches!(job.kind, Kind::Schedule(_)) {
             return Err(Failure::failed(format!(
                 "{path} is not a schedule: its kind is {}",
@@ -91,6 +91,9 @@ impl Target {
     /// Fails if a candidate would ignore the command.
     fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         let instances = &survey.instances;
+        if !self.force {
+            instances.require_readable(job.claims())?;
+        }
         match job
             .claims()
             .find(|claim| instances.record_of(claim).is_none() && !claim.is_placeholder())

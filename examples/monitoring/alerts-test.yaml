@@ -162,3 +162,11 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="QuorateJobsUnknown",alertstate="firing"})
         eval_time: 10m
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_jobs_hidden_znodes{instance="bad"}', values: 1x20 }
+      - { series: 'quorate_jobs_hidden_znodes{instance="good"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="QuorateJobsHidden",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]

@@ -92,7 +92,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No instance leads. Run `quorate jobs {{ $labels.path }}`."
-      # The next two need the metrics of `quorate ui`, which work when every instance is down.
+      # The next three need the metrics of `quorate ui`, which work when every instance is down.
       - alert: QuorateJobProblem
         expr: quorate_job_problem{problem!="paused"} == 1
         for: 2m
@@ -105,3 +105,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "`quorate ui` on {{ $labels.instance }} cannot read the cluster."
+      - alert: QuorateJobsHidden
+        expr: quorate_jobs_hidden_znodes > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "ACLs may hide jobs from `quorate ui` on {{ $labels.instance }}."

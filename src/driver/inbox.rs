@@ -1,6 +1,12 @@
 //! The input of a member: the frames from other members, and the mailbox of its handles.
 
-use std::{collections::VecDeque, fmt::Display, mem, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    fmt::{self, Display},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -37,7 +43,7 @@ use crate::{
 /// // A custom run loop takes the frames itself:
 /// assert_eq!(inbox.take_frames(Duration::ZERO), [(peer, "frame".into())]);
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Inbox {
     pub(crate) mailbox: Arc<Mailbox>,
     queue: Arc<Mutex<FrameQueue>>,
@@ -251,6 +257,13 @@ impl Inbox {
         if must_wake {
             self.signal().wake();
         }
+    }
+}
+
+impl fmt::Debug for Inbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The frames of workers have the secrets of their sessions.
+        f.debug_struct("Inbox").finish_non_exhaustive()
     }
 }
 

@@ -125,6 +125,16 @@ impl Log {
         Ok((Self::Wal(Box::new(wal)), restored))
     }
 
+    /// Warns if every user can read a file of the store, as one that an earlier release created.
+    pub(super) fn warn_if_exposed(&self, logger: &slog::Logger) {
+        let Self::Wal(wal) = self else { return };
+        if let Some(file) = wal.find_exposed() {
+            slog::warn!(logger, "every user of this machine can read the data directory, which has \
+                all values and the hashes of passwords: run `chmod -R o-rwx` on it";
+                "file" => %file.display());
+        }
+    }
+
     /// Makes `write` durable. After a transient error, it must be called with the same write.
     pub(super) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
         match self {

@@ -18,7 +18,7 @@ use super::{
     data_dir::{DataDir, RESCUED, Store},
 };
 use crate::{
-    client::{Client, Completion, Written},
+    client::{Client, Completion, Error, Written},
     config::Config,
     driver::probes::reserved::ReservedZnodes,
     driver::{Host, Inbox, Log, MemoryNetwork},
@@ -134,6 +134,12 @@ impl Succession {
         let Some(pending) = &mut self.pending else { return false };
         if let Some(result) = pending.write.as_mut().and_then(Completion::try_take) {
             pending.write = None;
+            if result.as_ref().is_err_and(Error::is_no_node) {
+                // A client has deleted `/quorate` while it had no reserved znode yet.
+                let lineage = pending.lineage;
+                self.record(Some(lineage));
+                return false;
+            }
             if result.is_ok() || result.is_err_and(|error| ReservedZnodes::already_exists(&error)) {
                 pending.paths.pop();
             }

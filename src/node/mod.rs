@@ -49,7 +49,7 @@ mod verification;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 pub use crate::{
     command::CommandError,
@@ -152,7 +152,6 @@ use crate::{
 /// Its methods fall into four groups: inputs (`tick`, `step`, `disconnected`), requests (`submit`,
 /// `read`, `watch` and others), outputs (`ready`, `confirm`, `failed`), and getters that take
 /// `&self`. The [module documentation](crate::node) shows the run loop.
-#[derive(Debug)]
 #[doc(alias("RawNode"))]
 pub struct Node {
     config: Config,
@@ -656,5 +655,12 @@ impl Node {
     fn send(&mut self, to: NodeId, body: Body) {
         let message = self.frame(to, body);
         self.fragments.send(message, &mut self.drain.messages);
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Its log has the hashes of passwords.
+        f.debug_struct("Node").field("id", &self.config.id()).finish_non_exhaustive()
     }
 }

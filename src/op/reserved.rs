@@ -1,6 +1,7 @@
 //! The znodes that members maintain themselves, and the operations that would interfere with them.
 
-use super::{ChildRange, CreateMode, Op};
+use super::{Check, ChildRange, CreateMode, Guard, Op};
+use crate::{id::SessionId, path::Path};
 
 /// The parent of all reserved znodes.
 pub(crate) const ROOT: &str = "/quorate";
@@ -8,6 +9,8 @@ pub(crate) const ROOT: &str = "/quorate";
 pub(crate) const STOPPING: &str = "/quorate/stopping";
 /// Has one child for each cluster that this one replaced in a rescue, named by its lineage.
 pub(crate) const SUCCEEDED: &str = "/quorate/succeeded";
+/// Has the records in which services describe their sessions, each named by its session.
+pub(crate) const SESSIONS: &str = "/quorate/sessions";
 
 /// The znodes that ZooKeeper clients rely on. They can be changed, but not deleted.
 pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
@@ -58,6 +61,37 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
         | Op::Revoke { .. } => return None,
     };
     (contains(path) || (path == ROOT && affects_children)).then_some(path)
+}
+
+/// Returns the path of `op` if it changes the data of the record of a session other than `writer`.
+///
+/// ACLs cannot prevent that: a record inherits the permission that all services need for their own.
+pub(super) fn foreign_record(op: &Op, writer: Option<SessionId>) -> Option<&str> {
+    let (Op::Set { path, .. }
+    | Op::Put { path, .. }
+    | Op::PutLeased { path, .. }
+    | Op::PutWithTtl { path, .. }) = op
+    else {
+        return None;
+    };
+    if path.parent_str() != Some(SESSIONS) {
+        return None;
+    }
+    let is_own = writer.is_some_and(|session| session.to_string() == path.name());
+    if is_own { None } else { Some(path.as_str()) }
+}
+
+/// Returns whether `op` deletes [`ROOT`] with its descendants.
+pub(super) fn deletes_root(op: &Op) -> bool {
+    matches!(op, Op::DeleteTree { path } if path.as_str() == ROOT)
+}
+
+/// Returns the guards that hold while the members have no znode below [`ROOT`].
+pub(super) fn absence_guards() -> [Guard; 2] {
+    [STOPPING, SUCCEEDED].map(|path| Guard {
+        path: Path::new(path).expect("reserved paths are valid"),
+        check: Check::Exists(false),
+    })
 }
 
 /// Returns a reserved path that `range` includes or lies below.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::{
     config::Parameters,
-    id::{LeaseId, Zxid},
-    op::{CreateMode, LimitName, Op},
+    id::{LeaseId, SessionId, Zxid},
+    op::{CreateMode, LimitName, Op, reserved},
     path::{Path, PathError},
     release::Release,
 };
@@ -336,9 +336,31 @@ impl Txn {
         Ok(())
     }
 
-    /// Returns the first path for which this transaction must be refused as reserved.
-    pub(crate) fn reserved_path(&self) -> Option<&str> {
-        self.ops().filter(|_| !self.internal).find_map(super::reserved::touched_by)
+    /// Returns the first path for which this transaction must be refused as reserved, if `writer`
+    /// is the session that submits it. Any other must be submitted
+    /// [with guards](Self::sparing_reserved).
+    pub(crate) fn reserved_path(&self, writer: Option<SessionId>) -> Option<&str> {
+        if self.internal {
+            return None;
+        }
+        // A failed guard does not stop a transaction that has a second branch.
+        let can_be_guarded = !matches!(self.body, Body::Many { otherwise: Some(_), .. });
+        self.ops().find_map(|op| {
+            if can_be_guarded && reserved::deletes_root(op) {
+                return None;
+            }
+            reserved::touched_by(op).or_else(|| reserved::foreign_record(op, writer))
+        })
+    }
+
+    /// Makes a deletion of the subtree `/quorate` fail while members have znodes in it.
+    ///
+    /// A program that deletes each child of the root meets that subtree as soon as a job has run.
+    pub(crate) fn sparing_reserved(mut self) -> Self {
+        if self.ops().any(reserved::deletes_root) {
+            self.guards.extend(reserved::absence_guards());
+        }
+        self
     }
 
     pub(crate) fn is_for_zookeeper(&self) -> bool {

@@ -15,6 +15,7 @@ mod backlog;
 mod channel;
 mod dialer;
 mod link;
+mod password;
 pub(crate) mod protocol;
 
 pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
@@ -23,6 +24,7 @@ pub(crate) use channel::{Channel, ClientChannels, Packet};
 pub(crate) use dialer::STAGGER;
 pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
 pub(crate) use link::{Link, LinkEvent, LinkOptions};
+pub(crate) use password::Password;
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     Traffic, ZnodeEntry,

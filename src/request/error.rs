@@ -55,7 +55,8 @@ pub enum SubmitError {
     /// The path is invalid. A non-sequential znode needs a complete path, not a prefix.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// The request would change a znode that the members maintain themselves. Use another path.
+    /// The request would change a znode that the members maintain themselves, or the record of
+    /// another session. Use another path.
     #[error("cannot change {path}: it is reserved for the cluster's members; use another path")]
     Reserved {
         /// The path in the request.

@@ -243,8 +243,9 @@ pub enum ReadOp {
     GetAcl(Path),
     /// Reads the quota that is set on a znode, and its current usage.
     Quota(Path),
-    /// Reads the remaining time of one of the calling session's leases: its own or an additional
-    /// one.
+    /// Reads the TTL and the remaining time of a session's own lease or an additional one. A
+    /// session finds only its own leases. A caller without a session finds any, unless its member
+    /// runs a release before 0.6.
     Lease(LeaseId),
     /// Lists one page of a lease's ephemeral znodes, omitting those that the caller may not read.
     Owned {

@@ -83,7 +83,7 @@ impl Candidate {
     /// Starts to campaign. The result completes once it is known whether this instance leads.
     pub(super) fn join(mut request: Request, path: Path) -> Completion<Self> {
         let client = request.service.client().clone();
-        let is_unfit = request.service.inner.fitness.lost();
+        let is_unfit = request.service.inner.fitness.lost(&path);
         let is_queued = Latch::new();
         request.on_blocked = Some(is_queued.clone());
         let shared = Arc::new(Shared {

@@ -5,19 +5,21 @@
 //! depends on this check: a wrong verdict only moves work.
 
 use std::{
+    collections::BTreeMap,
     mem,
-    ops::Deref,
+    ops::{Bound, Deref},
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
-use super::{drain_marker, inner::Inner};
+use super::{drain_marker::Markers, inner::Inner};
 use crate::{
     client::Client,
     mutant::Mutant,
     node::{NotReady, Status, Waiting},
+    path::Path,
     task::{Notify, Task},
 };
 
@@ -28,15 +30,15 @@ pub(super) struct Fitness(Arc<SharedFitness>);
 #[derive(Default)]
 struct SharedFitness {
     state: Mutex<FitnessState>,
-    changed: Notify,
+    markers: Arc<Markers>,
 }
 
 #[derive(Default)]
 struct FitnessState {
     is_unfit: bool,
-    marker: Marker,
-    /// The task that follows the marker. Only a service with work that can move needs it.
-    follower: Option<Task>,
+    /// The jobs that can move, by the path that the application has passed to the call. An entry
+    /// outlives its last [`JobFitness`] until the next check, so that the next term can use it.
+    jobs: BTreeMap<Path, JobState>,
     /// Whether a write was refused for lack of space since the last check.
     has_met_full_disk: bool,
     /// The number of [`Monitored`] handles.
@@ -46,7 +48,23 @@ struct FitnessState {
     monitor: Option<Task>,
 }
 
-/// What is known of the znode that drains this instance.
+#[derive(Default)]
+struct JobState {
+    marker: Marker,
+    /// The task that follows the markers.
+    follower: Option<Task>,
+    /// Each [`JobFitness`] has a reference.
+    changed: Arc<Notify>,
+}
+
+/// Whether an instance should run one job. The job's drain markers stay followed while this exists.
+pub(super) struct JobFitness {
+    fitness: Arc<SharedFitness>,
+    job: Path,
+    changed: Arc<Notify>,
+}
+
+/// What is known of the znodes that drain this instance of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Marker {
     #[default]
@@ -59,6 +77,7 @@ enum Marker {
 /// Lets the calls that wait for the marker find that the member has stopped.
 struct Follower {
     fitness: Arc<SharedFitness>,
+    job: Path,
     client: Client,
 }
 
@@ -91,31 +110,41 @@ impl Inner {
 }
 
 impl Monitored {
-    /// Makes the fitness depend on whether an operator has drained this instance.
-    pub(super) fn follow_drain_marker(&self) {
+    /// Makes the fitness for `job` depend on whether an operator has drained this instance.
+    pub(super) fn follow_drain_markers(&self, job: &Path) -> JobFitness {
         let shared = &self.fitness.0;
+        let fitness = self.fitness.of(job);
         let mut state = shared.state.lock();
-        if state.marker != Marker::Unfollowed {
-            return;
+        let entry = state.job_mut(job);
+        if entry.marker != Marker::Unfollowed {
+            return fitness;
         }
-        state.marker = Marker::Loading;
+        entry.marker = Marker::Loading;
         drop(state);
-        let follower = Follower { fitness: Arc::clone(shared), client: self.client.clone() };
+        let follower =
+            Follower { fitness: Arc::clone(shared), job: job.clone(), client: self.client.clone() };
         let task = self.client.spawn_cancellable(async move {
-            match drain_marker::follow(&follower.client, |exists| follower.report(exists)).await {}
+            let Follower { fitness, job, client } = &follower;
+            match fitness
+                .markers
+                .follow(client, job, |is_drained| follower.report(is_drained))
+                .await {}
         });
-        shared.state.lock().follower = Some(task);
+        shared.state.lock().job_mut(job).follower = Some(task);
+        fitness
     }
 }
 
 impl Follower {
     fn report(&self, is_drained: bool) {
         let mut state = self.fitness.state.lock();
-        if state.marker != Marker::Unfollowed {
-            state.marker = if is_drained { Marker::Present } else { Marker::Absent };
+        let Some(entry) = state.jobs.get_mut(&self.job) else { return };
+        if entry.marker != Marker::Unfollowed {
+            entry.marker = if is_drained { Marker::Present } else { Marker::Absent };
         }
+        let changed = Notify::clone(&entry.changed);
         drop(state);
-        self.fitness.changed.notify_all();
+        changed.notify_all();
     }
 }
 
@@ -128,10 +157,44 @@ impl Drop for Follower {
 }
 
 impl FitnessState {
-    fn obstacle(&self) -> Option<&'static str> {
-        let is_drained = self.marker == Marker::Present;
-        let drained = is_drained.then_some("this instance is drained");
-        drained.or(self.is_unfit.then_some("the disk of this member is full"))
+    fn job_mut(&mut self, job: &Path) -> &mut JobState {
+        self.jobs.get_mut(job).expect("an entry stays while a `JobFitness` refers to it")
+    }
+
+    fn marker(&self, job: &Path) -> Marker {
+        self.jobs.get(job).map_or(Marker::Unfollowed, |entry| entry.marker)
+    }
+
+    fn obstacle(&self, job: &Path) -> Option<&'static str> {
+        if self.marker(job) == Marker::Present {
+            Some("this instance is drained")
+        } else if self.is_unfit {
+            Some("the disk of this member is full")
+        } else {
+            None
+        }
+    }
+
+    /// Stops following the markers of the jobs that have ended, or of all jobs. Returns the
+    /// followers, which must not be dropped under the lock.
+    fn unfollow(&mut self, all_jobs: bool) -> Vec<Task> {
+        let mut followers = Vec::new();
+        self.jobs.retain(|_, entry| {
+            let is_used = Arc::strong_count(&entry.changed) > 1;
+            if all_jobs || !is_used {
+                entry.marker = Marker::Unfollowed;
+                followers.extend(entry.follower.take());
+            }
+            is_used
+        });
+        followers
+    }
+}
+
+impl JobFitness {
+    async fn until(self, holds: fn(&FitnessState, &Path) -> bool) {
+        let is_reached = || holds(&self.fitness.state.lock(), &self.job).then_some(());
+        self.changed.wait_for(is_reached).await;
     }
 }
 
@@ -140,47 +203,74 @@ impl Fitness {
         self.0.state.lock().has_met_full_disk = true;
     }
 
-    /// Waits until the instance must give up its work.
-    pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.until(|state| state.obstacle().is_some())
+    /// Waits until the instance must give up `job`.
+    pub(super) fn lost(&self, job: &Path) -> impl Future<Output = ()> + Send + use<> {
+        self.of(job).until(|state, job| state.obstacle(job).is_some())
     }
 
-    /// Waits until the instance may take on work.
-    pub(super) fn regained(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.until(|state| state.obstacle().is_none() && state.marker != Marker::Loading)
+    /// Waits until the instance may take on `job`.
+    pub(super) fn regained(&self, job: &Path) -> impl Future<Output = ()> + Send + use<> {
+        self.of(job).until(|state, job| {
+            state.obstacle(job).is_none() && state.marker(job) != Marker::Loading
+        })
     }
 
-    pub(super) fn is_lost(&self) -> bool {
-        self.obstacle().is_some()
+    pub(super) fn is_lost(&self, job: &Path) -> bool {
+        self.obstacle(job).is_some()
     }
 
-    /// Returns the reason why the instance must not work.
-    pub(super) fn obstacle(&self) -> Option<&'static str> {
-        self.0.state.lock().obstacle()
+    /// Returns the reason why the instance must not run `job`.
+    pub(super) fn obstacle(&self, job: &Path) -> Option<&'static str> {
+        self.0.state.lock().obstacle(job)
     }
 
-    pub(super) fn is_drained(&self) -> bool {
-        self.0.state.lock().marker == Marker::Present
+    pub(super) fn is_drained(&self, job: &Path) -> bool {
+        self.0.state.lock().marker(job) == Marker::Present
     }
 
-    fn until(&self, holds: fn(&FitnessState) -> bool) -> impl Future<Output = ()> + Send + use<> {
-        let shared = Arc::clone(&self.0);
-        async move {
-            let is_reached = || holds(&shared.state.lock()).then_some(());
-            shared.changed.wait_for(is_reached).await;
-        }
+    fn of(&self, job: &Path) -> JobFitness {
+        let changed = Arc::clone(&self.0.state.lock().jobs.entry(job.clone()).or_default().changed);
+        JobFitness { fitness: Arc::clone(&self.0), job: job.clone(), changed }
     }
 
     fn set(&self, is_unfit: bool) {
-        if mem::replace(&mut self.0.state.lock().is_unfit, is_unfit) != is_unfit {
-            self.0.changed.notify_all();
+        let mut state = self.0.state.lock();
+        if mem::replace(&mut state.is_unfit, is_unfit) == is_unfit {
+            return;
+        }
+        let waiters: Vec<Notify> =
+            state.jobs.values().map(|entry| Notify::clone(&entry.changed)).collect();
+        drop(state);
+        for changed in waiters {
+            changed.notify_all();
         }
     }
 
-    /// Returns the state, with the monitor's own handle, if that has no users and so must end.
-    fn retire_monitor(&self) -> Option<FitnessState> {
+    /// Drops the state that no call needs any more. Returns whether that includes the monitor,
+    /// which must then end.
+    fn retire_unused(&self) -> bool {
         let mut state = self.0.state.lock();
-        (state.users == 0 && state.monitor.is_some()).then(|| mem::take(&mut *state))
+        let is_unused = state.users == 0 && state.monitor.is_some();
+        let mut tasks = state.unfollow(is_unused);
+        if is_unused {
+            tasks.extend(state.monitor.take());
+            *state = FitnessState { jobs: mem::take(&mut state.jobs), ..FitnessState::default() };
+        }
+        drop(state);
+        drop(tasks);
+        is_unused
+    }
+
+    /// Checks that the markers of the job after `previous` are readable, and returns that job. One
+    /// job at a time keeps the cost independent of their number.
+    fn check_marker_access(&self, client: &Client, previous: Option<&Path>) -> Option<Path> {
+        let state = self.0.state.lock();
+        let start = previous.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut later = state.jobs.range::<Path, _>((start, Bound::Unbounded));
+        let job = later.next().or(state.jobs.first_key_value())?.0.clone();
+        drop(state);
+        self.0.markers.check_access(client, &job);
+        Some(job)
     }
 }
 
@@ -188,7 +278,8 @@ impl Drop for Fitness {
     fn drop(&mut self) {
         // The futures of jobs can outlive the service.
         let mut state = self.0.state.lock();
-        let tasks = [state.monitor.take(), state.follower.take()];
+        let mut tasks = Vec::from_iter(state.monitor.take());
+        tasks.extend(state.jobs.values_mut().filter_map(|entry| entry.follower.take()));
         drop(state);
         drop(tasks);
     }
@@ -212,15 +303,29 @@ impl Drop for Monitored {
 /// its waits.
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut evidence = Evidence::default();
+    let mut checked_job = None;
+    let mut next_access_check = Duration::ZERO;
+    // The record of the session follows its first job promptly, so that the tree is soon at rest.
+    client.sleep(FIRST_REPORT_DELAY).await;
+    if let Some(service) = weak.upgrade() {
+        service.reporter.check(&service);
+    }
+    let mut delay = CHECK_INTERVAL - FIRST_REPORT_DELAY;
     loop {
-        client.sleep(CHECK_INTERVAL).await;
+        client.sleep(mem::replace(&mut delay, CHECK_INTERVAL)).await;
         let Some(service) = weak.upgrade() else { return };
         if client.is_stopped() {
             // The calls that wait then find that the member has stopped.
             return service.fitness.set(false);
         }
-        if service.fitness.retire_monitor().is_some() {
+        if service.fitness.retire_unused() {
             return;
+        }
+        if client.now() >= next_access_check {
+            checked_job = service.fitness.check_marker_access(&client, checked_job.as_ref());
+            if checked_job.is_some() {
+                next_access_check = client.now() + ACCESS_CHECK_INTERVAL;
+            }
         }
         service.reporter.check(&service);
         service.waits.check(&service);
@@ -286,6 +391,9 @@ fn lasted(since: &mut Option<Duration>, holds: bool, now: Duration) -> Duration 
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A job that is over by then costs no write of the record.
+const FIRST_REPORT_DELAY: Duration = Duration::from_millis(250);
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Long enough to hear of other disks that have filled at the same time.
 const FULL_MIN: Duration = Duration::from_millis(1_500);
 /// Keeps a disk that hovers at its limit from moving work back and forth.

@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use super::{
     Service, Term,
     failure::{Streak, Subject},
-    fitness::Monitored,
+    fitness::{JobFitness, Monitored},
     inner::Inner,
     recipes::{Claim, Request},
     releases::Tracked,
@@ -56,6 +56,8 @@ pub(super) struct JobGuard {
     is_lock: bool,
     /// Set if this is the job of a lock within another job.
     inner_lock: Option<InnerLock>,
+    /// Keeps the drain markers followed, if this job can move.
+    fitness: Option<JobFitness>,
 }
 
 /// The future of a job, whose destructor may panic too.
@@ -118,6 +120,7 @@ impl JobGuard {
             notice: None,
             is_lock: matches!(role, Role::Lock(_)),
             inner_lock: None,
+            fitness: None,
             began: service.client.now(),
         }))
     }
@@ -314,20 +317,22 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
     // The locks within the job may belong to another service, which is not shutting down.
     let shutdown = service.drain.begun.clone();
     let shutdown = async move { drop(shutdown.wait().await) };
-    guard.stop_on(or(shutdown, service.fitness.lost()), JOB_GRACE);
+    guard.stop_on(or(shutdown, service.fitness.lost(&request.job_path()?)), JOB_GRACE);
     Ok(guard)
 }
 
 /// Waits for a claim, and contends only while this instance can write and is not drained.
 pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Error> {
-    request.check()?;
+    let job = request.job_path()?;
     let service = request.service.inner.monitored();
-    service.follow_drain_marker();
+    let fitness = service.follow_drain_markers(&job);
     request.prepare_metrics();
     loop {
         request.wait_until_fit().await?;
-        if let Ok(guard) = unless(service.fitness.lost(), request.clone().acquire()).await {
-            return guard;
+        if let Ok(guard) = unless(service.fitness.lost(&job), request.clone().acquire()).await {
+            let mut guard = guard?;
+            guard.fitness = Some(fitness);
+            return Ok(guard);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -12,7 +13,7 @@ use super::{Batch, BoxError, Change, Store};
 /// A [`Store`] in memory, for tests.
 ///
 /// Clones share their records, so a test can restart a member on a clone of its store.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct MemoryStore {
     records: Arc<Mutex<BTreeMap<u64, Bytes>>>,
 }
@@ -25,6 +26,13 @@ impl MemoryStore {
 
     pub(crate) fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Bytes>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for MemoryStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Its records have the hashes of passwords.
+        f.debug_struct("MemoryStore").finish_non_exhaustive()
     }
 }
 

@@ -105,7 +105,7 @@ impl Store for Box<dyn Store> {
 /// A change to a [`Store`].
 ///
 /// This enum is exhaustive, so that a store never ignores a kind of change.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Change {
     /// Inserts a record, or replaces the one that has the same key.
     Put {
@@ -120,6 +120,20 @@ pub enum Change {
         /// do not iterate over it.
         keys: Range<u64>,
     },
+}
+
+impl fmt::Debug for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A record can have the hashes of passwords.
+        match self {
+            Self::Put { key, record } => f
+                .debug_struct("Put")
+                .field("key", key)
+                .field("record_bytes", &record.len())
+                .finish(),
+            Self::Remove { keys } => f.debug_struct("Remove").field("keys", keys).finish(),
+        }
+    }
 }
 
 /// An iterator over the changes of one [commit](Store::commit).

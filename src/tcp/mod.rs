@@ -53,7 +53,7 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
-    io,
+    fmt, io,
     net::{Ipv6Addr, SocketAddr, ToSocketAddrs},
     sync::Arc,
     thread::JoinHandle,
@@ -89,7 +89,6 @@ use crate::{
 ///
 /// Dropping it has the effect of a crash: queued frames are lost, and the listener and all
 /// connections are closed.
-#[derive(Debug)]
 pub struct TcpTransport {
     network: Arc<Mutex<Network>>,
     name_probes: NameProbes,
@@ -182,6 +181,13 @@ impl TcpTransport {
     /// Fails like [`TcpHandle::connect`].
     pub fn connect(&self, peer: NodeId, address: impl ToString) -> Result<(), TcpError> {
         self.handle().connect(peer, address)
+    }
+}
+
+impl fmt::Debug for TcpTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The buffers of its connections can hold passwords.
+        f.debug_struct("TcpTransport").finish_non_exhaustive()
     }
 }
 
@@ -304,9 +310,16 @@ impl Transport for SharedTransport {
 }
 
 /// A handle for changing and inspecting the peers of a [`TcpTransport`]. It is cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct TcpHandle {
     network: Arc<Mutex<Network>>,
+}
+
+impl fmt::Debug for TcpHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The buffers of the connections can hold passwords.
+        f.debug_struct("TcpHandle").finish_non_exhaustive()
+    }
 }
 
 impl TcpHandle {

@@ -301,8 +301,8 @@ impl RemoteConnection {
                     io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;
                 if let ClientPayload::Login { user, password } = &message.what {
-                    self.who
-                        .extend(DigestId::of_password(user, password).ok().map(Identity::Digest));
+                    let id = DigestId::of_password(user, password.expose());
+                    self.who.extend(id.ok().map(Identity::Digest));
                     self.who.truncate(Identities::MAX - 1);
                     connection_events.push((
                         number as u64,

@@ -5,6 +5,7 @@ mod room;
 
 use std::{
     collections::VecDeque,
+    fmt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -47,7 +48,6 @@ use room::{Interrupted, Progress};
 /// wal.persist(&Write::default())?;
 /// # Ok::<(), WalError>(())
 /// ```
-#[derive(Debug)]
 pub struct Wal {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
@@ -609,6 +609,19 @@ impl Wal {
             Scrub::Snapshot(snapshot) if snapshot.at < snapshot.file.length => Some(place),
             Scrub::Snapshot(snapshot) => self.scrub_snapshot(snapshot.file.serial + 1),
         }
+    }
+
+    /// Returns a file in the log's directory that all users of the machine can read.
+    #[cfg(feature = "driver")]
+    pub(crate) fn find_exposed(&self) -> Option<PathBuf> {
+        self.fs.find_exposed(&self.dir)
+    }
+}
+
+impl fmt::Debug for Wal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Its buffers have the hashes of passwords.
+        f.debug_struct("Wal").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Raft log entries and hard state.
 
+use std::fmt;
+
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 
@@ -7,7 +9,7 @@ use super::FrameError;
 use crate::proto;
 
 /// An entry of the replicated log.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogEntry {
     /// The index of the entry, starting at 1.
@@ -24,6 +26,18 @@ impl LogEntry {
     /// Creates an entry.
     pub fn new(index: u64, term: u64, kind: EntryKind, data: Bytes) -> Self {
         Self { index, term, kind, data }
+    }
+}
+
+impl fmt::Debug for LogEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The data can have the hashes of passwords.
+        f.debug_struct("LogEntry")
+            .field("index", &self.index)
+            .field("term", &self.term)
+            .field("kind", &self.kind)
+            .field("data_bytes", &self.data.len())
+            .finish_non_exhaustive()
     }
 }
 

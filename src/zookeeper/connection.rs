@@ -16,7 +16,7 @@ mod requests;
 mod skipped_acls;
 mod turns;
 
-use std::{mem, net::IpAddr, sync::Arc, time::Duration};
+use std::{fmt, mem, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
@@ -45,7 +45,6 @@ use crate::{
 ///
 /// Feed it bytes, responses and time, then drain [`take_asks`](Self::take_asks) and
 /// [`output`](Self::output). [`Listener`](crate::zookeeper::Listener) does this for TCP sockets.
-#[derive(Debug)]
 pub struct Connection {
     options: Arc<ConnectionOptions>,
     /// The connection's id in `Watches`.
@@ -534,6 +533,17 @@ impl Connection {
 
     fn wire_zxid(&self) -> i64 {
         i64::try_from(self.zxid.as_u64()).unwrap_or(i64::MAX)
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Its buffers can hold passwords.
+        f.debug_struct("Connection")
+            .field("id", &self.id)
+            .field("phase", &self.phase)
+            .field("identities", &self.identities)
+            .finish_non_exhaustive()
     }
 }
 

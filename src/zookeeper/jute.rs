@@ -208,12 +208,13 @@ fn write_length(length: usize, out: &mut Vec<u8>) {
 
 /// Defines records whose fields are encoded in declaration order.
 macro_rules! records {
-    ($($(#[$doc:meta])* $name:ident$(<$life:lifetime>)? {
+    // For records that can hold a secret, and implement `Debug` themselves.
+    (@without_debug $($(#[$doc:meta])* $name:ident$(<$life:lifetime>)? {
         $($(#[$field_doc:meta])* $field:ident: $type:ty,)*
     })*) => {
         $(
             $(#[$doc])*
-            #[derive(Clone, PartialEq, Eq, Debug)]
+            #[derive(Clone, PartialEq, Eq)]
             #[allow(clippy::exhaustive_structs, reason = "the protocol fixes its fields")]
             pub struct $name$(<$life>)? {
                 $($(#[$field_doc])* pub $field: $type,)*
@@ -221,6 +222,9 @@ macro_rules! records {
 
             records!(@impl $name [$($life)?] $($field: $type,)*);
         )*
+    };
+    ($($(#[$doc:meta])* $name:ident$(<$life:lifetime>)? { $($fields:tt)* })*) => {
+        records!(@without_debug $($(#[$doc])* #[derive(Debug)] $name$(<$life>)? { $($fields)* })*);
     };
     (@impl $name:ident [$life:lifetime] $($field:ident: $type:ty,)*) => {
         impl<$life> $crate::zookeeper::jute::Jute<$life> for $name<$life> {

@@ -83,6 +83,7 @@ mod outbox;
 mod quota;
 mod reconfig;
 mod record;
+mod redacted;
 mod report;
 mod request;
 mod response;

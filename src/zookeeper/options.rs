@@ -9,7 +9,7 @@ use std::{
 use crate::{id::NodeId, zookeeper::words::Word};
 
 /// Limits and settings for each client connection.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionOptions {
     /// The minimum session timeout. A value below the cluster's

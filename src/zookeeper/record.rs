@@ -5,6 +5,8 @@
 use crate::zookeeper::jute::{Jute, JuteError, Reader, records};
 
 records! {
+    @without_debug
+
     /// An identity in an authentication scheme.
     Id<'a> {
         /// The scheme, such as `world`, `auth`, `digest` or `ip`.
@@ -13,6 +15,24 @@ records! {
         id: &'a str,
     }
 
+    /// An authentication request.
+    AuthPacket<'a> {
+        /// Always 0.
+        kind: i32,
+        /// The authentication scheme.
+        scheme: &'a str,
+        /// The credentials.
+        auth: Option<&'a [u8]>,
+    }
+
+    /// A `sasl` request or response.
+    SaslRecord<'a> {
+        /// The token for one step of the exchange.
+        token: Option<&'a [u8]>,
+    }
+}
+
+records! {
     /// An ACL entry, which grants permissions to an identity.
     AclEntry<'a> {
         /// The permission bits: read 1, write 2, create 4, delete 8, admin 16.
@@ -73,16 +93,6 @@ records! {
         done: bool,
         /// An [`ErrorCode`](super::ErrorCode).
         err: i32,
-    }
-
-    /// An authentication request.
-    AuthPacket<'a> {
-        /// Always 0.
-        kind: i32,
-        /// The authentication scheme.
-        scheme: &'a str,
-        /// The credentials.
-        auth: Option<&'a [u8]>,
     }
 
     /// A `create`, `create2` or `createContainer` request.
@@ -203,12 +213,6 @@ records! {
         config_id: i64,
     }
 
-    /// A `sasl` request or response.
-    SaslRecord<'a> {
-        /// The token for one step of the exchange.
-        token: Option<&'a [u8]>,
-    }
-
     /// The response to `create2`, `createContainer` or `createTTL`.
     Create2Response<'a> {
         /// The path of the new znode.
@@ -279,7 +283,7 @@ records! {
 }
 
 /// The handshake request, which is the first packet from a client.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs, reason = "the protocol fixes its fields")]
 pub struct ConnectRequest<'a> {
     /// Always 0.
@@ -297,7 +301,7 @@ pub struct ConnectRequest<'a> {
 }
 
 /// The handshake response, which is the first packet from a server.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs, reason = "the protocol fixes its fields")]
 pub struct ConnectResponse<'a> {
     /// Always 0.

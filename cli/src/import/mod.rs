@@ -23,6 +23,7 @@ use crate::{
         zoo_cfg::ZooCfg,
     },
 };
+pub(crate) use importer::policy::is_digest_id;
 use importer::{ends::Source, files};
 
 #[derive(Args)]

@@ -11,7 +11,7 @@ use crate::{
 
 pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
     let claims =
-        |claims: &[Claim]| claims.iter().map(|found| claim(found, survey)).collect::<Vec<_>>();
+        |claims: &[Claim]| claims.iter().map(|found| claim(found, job, survey)).collect::<Vec<_>>();
     let problem =
         |problem: &Problem| json!({ "problem": problem.kind.name(), "detail": problem.detail });
     let mut line = json!({
@@ -40,7 +40,7 @@ pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
     line
 }
 
-fn claim(claim: &Claim, survey: &Survey) -> Value {
+fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
     let record = survey.instances.record_of(claim);
     let connection = claim.session.and_then(|session| survey.instances.connection(session));
     json!({
@@ -50,7 +50,7 @@ fn claim(claim: &Claim, survey: &Survey) -> Value {
         "name": record.map(|record| &record.name),
         "host": record.map(|record| &record.host),
         "pid": record.map(|record| record.pid),
-        "drained": record.is_some_and(|record| survey.drained.contains(&record.name)),
+        "drained": record.is_some_and(|record| job.drained.contains(&record.name)),
         "client": connection.map(|(kind, _)| kind_name(kind)),
         "address": connection.map(|(_, address)| address),
         "data": claim.data,

@@ -16,7 +16,7 @@ use crate::{
     ended::Failure,
     fleet::Fleet,
     format, print, progress,
-    survey::{REFRESH_INTERVAL, Survey, Surveyor},
+    survey::{Marker, REFRESH_INTERVAL, Survey, Surveyor},
 };
 
 #[derive(Args)]
@@ -61,7 +61,7 @@ impl Jobs {
     fn print(&self, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
         let jobs = survey.jobs.iter().filter(|job| !self.problems || !job.problems.is_empty());
         let jobs: Vec<_> = jobs.collect();
-        print::warn_of_unreadable(survey.unreadable);
+        print::warn_of_unreadable(survey.hidden.count);
         if cluster.json {
             return jobs
                 .iter()
@@ -69,17 +69,18 @@ impl Jobs {
         }
         if jobs.is_empty() {
             let what = if self.problems { "no job has a problem" } else { "there is no job" };
-            print::say(&format!("{what} at or below {}", self.path))?;
+            let limit = if survey.hidden.count > 0 { ", as far as you may read" } else { "" };
+            print::say(&format!("{what} at or below {}{limit}", self.path))?;
         } else {
             text::table(&jobs, survey)?;
         }
         if let Some(job) = jobs.iter().find(|job| job.path == self.path) {
             text::details(job, survey)?;
         }
-        if survey.drained.is_empty() {
+        if survey.markers.is_empty() {
             return Ok(());
         }
-        let names: Vec<_> = survey.drained.iter().map(|name| format::text(name, 128)).collect();
+        let names: Vec<_> = survey.markers.iter().map(Marker::label).collect();
         print::say(&format!("drained: {}", names.join(", ")))
     }
 }

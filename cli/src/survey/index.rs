@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::{
     Client, Consistency, Error, List, OpError, Path, Stat,
-    service::operating::{Contender, Part, RecentFailure, is_placeholder},
+    service::operating::{Contender, Part, RecentFailure, SCOPED_MARKER_PREFIX, is_placeholder},
     tree::Child,
 };
 
@@ -18,8 +18,25 @@ pub(super) struct Index {
     /// The checksums of the paths whose jobs have failed, and the znodes that have one of them.
     failed_checksums: BTreeSet<u32>,
     pub(super) failed: Vec<Path>,
+    pub(super) drain_markers: Vec<Path>,
     pub(super) znodes: u64,
-    pub(super) unreadable: u64,
+    /// The znodes whose subtrees an ACL hides.
+    pub(super) hidden: Hidden,
+}
+
+/// The znodes that a scan may not read.
+#[derive(Clone, Default)]
+pub(crate) struct Hidden {
+    pub(crate) count: u64,
+    /// The first of them.
+    pub(crate) example: Option<Path>,
+}
+
+impl Hidden {
+    fn add(&mut self, path: Path) {
+        self.count += 1;
+        self.example.get_or_insert(path);
+    }
 }
 
 impl Index {
@@ -30,7 +47,8 @@ impl Index {
             failed_checksums,
             failed: Vec::new(),
             znodes: 0,
-            unreadable: 0,
+            drain_markers: Vec::new(),
+            hidden: Hidden::default(),
         }
     }
 
@@ -50,7 +68,7 @@ impl Index {
                 match stat.wait().and_then(|stat| Ok((stat, scan.wait()?))) {
                     Ok((stat, scan)) => self.add_subtree(root, stat, scan)?,
                     Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {}
-                    Err(error) if is_hidden(&error) => self.unreadable += 1,
+                    Err(error) if is_hidden(&error) => self.hidden.add((*root).clone()),
                     Err(error) => return Err(error),
                 }
             }
@@ -67,15 +85,20 @@ impl Index {
         // The size of the data of each ancestor of the current znode.
         let mut sizes = vec![stat.map_or(0, |stat| stat.data_length)];
         self.check_failed(root);
+        if stat.is_some() {
+            self.check_marker(root);
+        }
         for child in scan {
             let child = child?;
             self.znodes += 1;
             sizes.truncate(child.name.split('/').count());
             let parent_bytes = sizes.last().copied().unwrap_or(0);
             sizes.push(child.stat.map_or(0, |stat| stat.data_length));
+            let path = child.path(root)?;
+            self.check_marker(&path);
             match child.stat {
-                Some(stat) => self.add(child.path(root)?, &stat, parent_bytes),
-                None => self.unreadable += 1,
+                Some(stat) => self.add(path, &stat, parent_bytes),
+                None => self.hidden.add(path),
             }
         }
         Ok(())
@@ -110,22 +133,33 @@ impl Index {
         }
     }
 
+    fn check_marker(&mut self, path: &Path) {
+        if path.name().starts_with(SCOPED_MARKER_PREFIX) {
+            self.drain_markers.push(path.clone());
+        }
+    }
+
     /// Takes the possible claims below `parent`.
     pub(super) fn take(&mut self, parent: &Path) -> Vec<Claim> {
         self.claims.remove(parent).unwrap_or_default()
     }
 }
 
-/// Returns the children of `parent` with their stats and data, or none if it is missing or hidden.
+/// Returns the znodes that `list` selects, or `None` if an ACL hides their parent. A missing parent
+/// has no children.
 pub(super) fn children(
     client: &Client,
-    parent: Path,
+    list: List,
     consistency: Consistency,
-) -> Result<Vec<Child>, Error> {
-    match client.scan(List::of(parent).with_stat().with_data(), consistency).wait() {
-        Err(error) if is_hidden(&error) => Ok(Vec::new()),
-        scan => scan?.collect(),
+) -> Result<Option<Vec<Child>>, Error> {
+    match client.scan(list, consistency).wait() {
+        Err(error) if is_denied(&error) => Ok(None),
+        scan => scan?.collect::<Result<_, _>>().map(Some),
     }
+}
+
+pub(super) fn is_denied(error: &Error) -> bool {
+    matches!(error.op(), Some(OpError::NoAuth { .. }))
 }
 
 /// Returns whether a read has failed because the znode is missing, or an ACL hides it.

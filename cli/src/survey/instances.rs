@@ -6,19 +6,23 @@ use std::{
 };
 
 use quorate::{
-    Client, Consistency, Error, SessionId,
+    Client, Consistency, Error, List, SessionId,
     client::ClientKind,
     service::operating::{RecentFailure, SessionRecord, session_records},
 };
 
 use super::{Claim, index};
-use crate::{fleet::Loads, format};
+use crate::{ended::Failure, fleet::Loads, format};
 
 #[derive(Default)]
 pub(crate) struct Instances {
     /// Each record, with the time at which it was written.
     records: BTreeMap<SessionId, (SessionRecord, u64)>,
     connections: BTreeMap<SessionId, (ClientKind, String)>,
+    /// Whether an ACL hides the list of records.
+    are_all_hidden: bool,
+    /// The names of the records that are listed, but that an ACL hides.
+    hidden: BTreeSet<String>,
 }
 
 /// The recent failures of jobs with their current ages, by the checksum of their path.
@@ -26,7 +30,12 @@ pub(super) type Failures = BTreeMap<u32, Vec<(SessionId, RecentFailure)>>;
 
 impl Instances {
     pub(crate) fn read(client: &Client, consistency: Consistency) -> Result<Self, Error> {
-        let children = index::children(client, session_records(), consistency)?;
+        let list = List::of(session_records()).with_stat().with_data();
+        let Some(children) = index::children(client, list, consistency)? else {
+            return Ok(Self { are_all_hidden: true, ..Self::default() });
+        };
+        let hidden = children.iter().filter(|child| child.stat.is_none());
+        let hidden = hidden.map(|child| child.name.clone()).collect();
         let records = children.into_iter().filter_map(|child| {
             let stat = child.stat?;
             let session = SessionId::new(stat.owner?.as_u64())?;
@@ -35,7 +44,29 @@ impl Instances {
             let record = SessionRecord::parse(&child.data.filter(|_| is_own)?)?;
             Some((session, (record, stat.mtime_ms)))
         });
-        Ok(Self { records: records.collect(), connections: BTreeMap::new() })
+        Ok(Self { records: records.collect(), hidden, ..Self::default() })
+    }
+
+    /// Returns whether an ACL hides the record that `session` may have.
+    pub(crate) fn is_hidden(&self, session: SessionId) -> bool {
+        self.are_all_hidden || self.hidden.contains(&session.to_string())
+    }
+
+    /// Fails if an ACL hides the record of the owner of one of `claims`. A command must not take
+    /// that owner for one without a name.
+    pub(crate) fn require_readable<'a>(
+        &self,
+        claims: impl IntoIterator<Item = &'a Claim>,
+    ) -> Result<(), Failure> {
+        let mut sessions = claims.into_iter().filter_map(|claim| claim.session);
+        if sessions.any(|session| self.is_hidden(session)) {
+            return Err(Failure::failed(format!(
+                "permission denied: the names of instances require permission 'r' on {} and its \
+                 children",
+                session_records()
+            )));
+        }
+        Ok(())
     }
 
     pub(super) fn add_connections(&mut self, loads: &Loads) {

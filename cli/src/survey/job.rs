@@ -1,6 +1,9 @@
 //! One recipe, with its holders and waiters.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate::{
     Path, SessionId, Stat, Zxid,
@@ -20,6 +23,8 @@ pub(crate) struct Job {
     /// The members of a group.
     pub(crate) members: Vec<Claim>,
     pub(crate) problems: Vec<Problem>,
+    /// The names of the instances that have a claim, and are drained of this job.
+    pub(crate) drained: BTreeSet<String>,
 }
 
 pub(crate) enum Kind {
@@ -77,6 +82,7 @@ impl Job {
             waiters: Vec::new(),
             members: Vec::new(),
             problems: Vec::new(),
+            drained: BTreeSet::new(),
         }
     }
 

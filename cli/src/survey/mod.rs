@@ -1,6 +1,7 @@
 //! The state of all jobs, as the tree shows it (docs/design/operating.md, "Discovery").
 
 mod assemble;
+mod drains;
 mod index;
 mod instances;
 mod job;
@@ -8,14 +9,16 @@ mod problems;
 
 use std::{
     collections::BTreeMap,
-    thread,
+    mem, thread,
     time::{Duration, Instant},
 };
 
-use quorate::{Consistency, Path, service::operating::drain_markers};
+use quorate::{Consistency, Path};
 
 use self::index::Index;
 pub(crate) use self::{
+    drains::{Acls, Marker},
+    index::Hidden,
     instances::Instances,
     job::{Claim, Job, Kind, ScheduleState},
     problems::{Problem, ProblemKind},
@@ -28,10 +31,10 @@ pub(crate) struct Survey {
     /// Sorted by path.
     pub(crate) jobs: Vec<Job>,
     pub(crate) instances: Instances,
-    /// The names that are drained.
-    pub(crate) drained: Vec<String>,
-    /// The number of znodes whose subtrees an ACL hides.
-    pub(crate) unreadable: u64,
+    /// The drain markers at, below and above the root, sorted by name.
+    pub(crate) markers: Vec<Marker>,
+    /// The znodes whose subtrees an ACL hides.
+    pub(crate) hidden: Hidden,
 }
 
 /// Takes repeated surveys of one subtree.
@@ -48,7 +51,7 @@ struct Scan {
     ended_at: Instant,
     duration: Duration,
     znodes: u64,
-    unreadable: u64,
+    hidden: Hidden,
 }
 
 impl Survey {
@@ -70,6 +73,20 @@ impl Survey {
         let index = self.jobs.binary_search_by(|job| job.path.cmp(path)).ok()?;
         Some(&self.jobs[index])
     }
+
+    /// Returns the job at `path`, or the reason why the survey has none.
+    pub(crate) fn require_job(&self, path: &Path) -> Result<&Job, Failure> {
+        let Some(job) = self.job(path) else {
+            self.require_complete()?;
+            return Err(Failure::no_job(path));
+        };
+        Ok(job)
+    }
+
+    /// Fails if ACLs hide a znode. A command calls this before it reports that it has found nothing.
+    pub(crate) fn require_complete(&self) -> Result<(), Failure> {
+        self.hidden.example.as_ref().map_or(Ok(()), |path| Err(Failure::unreadable(path)))
+    }
 }
 
 impl Surveyor {
@@ -85,17 +102,31 @@ impl Surveyor {
         if scans_all {
             let start = Instant::now();
             index.scan(&client, &[self.root.clone(), index::kazoo_mutex(&self.root)])?;
-            let Index { znodes, unreadable, .. } = index;
-            let duration = start.elapsed();
-            self.last_scan = Some(Scan { ended_at: Instant::now(), duration, znodes, unreadable });
+            if index.hidden.example.as_ref() == Some(&self.root) {
+                // The next survey must not report the jobs that were known before as all there is.
+                self.last_scan = None;
+                return Err(Failure::unreadable(&self.root));
+            }
+            self.last_scan = Some(Scan {
+                ended_at: Instant::now(),
+                duration: start.elapsed(),
+                znodes: index.znodes,
+                hidden: index.hidden.clone(),
+            });
         } else {
             index.scan(&client, &self.known)?;
         }
+        // A known job may have become hidden since the last scan.
+        let scanned = &self.last_scan.as_ref().expect("the first survey scans").hidden;
+        let hidden =
+            if index.hidden.count > scanned.count { &index.hidden } else { scanned }.clone();
+        let found_markers = mem::take(&mut index.drain_markers);
         let mut jobs = assemble::jobs(&client, index)?;
         self.add_vacant_elections(&mut jobs);
         jobs.sort_by(|one, other| one.path.cmp(&other.path));
         if scans_all {
-            self.known = index::outermost(jobs.iter().flat_map(Job::subtrees));
+            let subtrees = jobs.iter().flat_map(Job::subtrees);
+            self.known = index::outermost(subtrees.chain(found_markers.iter().cloned()));
         }
         let now_ms = format::now_ms();
         let failures = instances.recent_failures(now_ms);
@@ -108,10 +139,9 @@ impl Surveyor {
             fleet.loads().iter().for_each(|loads| instances.add_connections(loads));
             assemble::read_data(&client, &mut jobs, &instances);
         }
-        let markers = index::children(&client, drain_markers(), Consistency::Linearizable)?;
-        let drained = markers.into_iter().map(|marker| marker.name).collect();
-        let unreadable = self.last_scan.as_ref().map_or(0, |scan| scan.unreadable);
-        Ok(Survey { now_ms, jobs, instances, drained, unreadable })
+        let mut markers = drains::read(&client, &self.root, &found_markers)?;
+        drains::apply(&client, &mut markers, &mut jobs, &instances)?;
+        Ok(Survey { now_ms, jobs, instances, markers, hidden })
     }
 
     /// Returns whether to look for new jobs. That takes a small share of the time, unless reading

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::service::operating::{RecentFailure, RunOutcome};
 
-use super::{Instances, Job, Kind, ScheduleState, instances::Failures};
+use super::{Claim, Instances, Job, Kind, RECORD_DELAY, ScheduleState, instances::Failures};
 use crate::format;
 
 pub(crate) struct Problem {
@@ -20,12 +20,14 @@ pub(crate) enum ProblemKind {
     Stalled,
     Overdue,
     Failed,
+    /// A candidate may run a schedule that is paused.
+    Unpausable,
     Paused,
 }
 
 impl ProblemKind {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Vacant, Self::Stalled, Self::Overdue, Self::Failed, Self::Paused];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Vacant, Self::Stalled, Self::Overdue, Self::Failed, Self::Unpausable, Self::Paused];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -33,6 +35,7 @@ impl ProblemKind {
             Self::Stalled => "stalled",
             Self::Overdue => "overdue",
             Self::Failed => "failed",
+            Self::Unpausable => "unpausable",
             Self::Paused => "paused",
         }
     }
@@ -55,6 +58,7 @@ pub(super) fn find(
             || restarts(job, instances, failures),
             |schedule| failed_run(schedule, now_ms),
         ),
+        if paused_ms.is_some() { ignored_pause(job, instances, now_ms) } else { None },
         paused_ms.map(|since| format!("since {}", format::time(since))),
     ];
     let problem =
@@ -96,6 +100,20 @@ fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Op
     let delay = Duration::from_millis(now_ms.saturating_sub(*due));
     let is_late = delay >= OVERDUE_MIN && schedule.paused_ms.is_none();
     is_late.then(|| format!("by {}", format::duration(delay)))
+}
+
+/// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor names.
+fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String> {
+    let is_nameless = |claim: &&Claim| {
+        instances.record_of(claim).is_none()
+            && claim.session.is_some_and(|session| !instances.is_hidden(session))
+            && !claim.is_placeholder()
+            && claim.age(now_ms).is_none_or(|age| age >= RECORD_DELAY)
+    };
+    let candidate = instances.label_of(job.claims().find(is_nameless)?);
+    Some(format!(
+        "while {candidate} is a candidate: it has no name, as in release 0.4, which ignores a pause"
+    ))
 }
 
 fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<String> {

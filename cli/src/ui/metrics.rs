@@ -11,7 +11,7 @@ use super::state::Latest;
 pub(super) fn render(latest: &Latest) -> String {
     let mut text = String::new();
     let survey = latest.survey.as_ref().filter(|_| latest.staleness().is_none());
-    let mut gauge = |name: &str, help: &str, samples: Vec<(String, u8)>| {
+    let mut gauge = |name: &str, help: &str, samples: Vec<(String, u64)>| {
         write_help_line(&mut text, name, None, None, help);
         write_type_line(&mut text, name, None, None, "gauge");
         for (labels, value) in samples {
@@ -20,6 +20,12 @@ pub(super) fn render(latest: &Latest) -> String {
     };
     let is_fresh = vec![(String::new(), survey.is_some().into())];
     gauge("quorate_jobs_fresh", "1 while the state of the jobs is up to date", is_fresh);
+    let hidden = survey.iter().map(|survey| (String::new(), survey.value.hidden.count));
+    gauge(
+        "quorate_jobs_hidden_znodes",
+        "znodes whose subtrees ACLs hide, with any jobs in them",
+        hidden.collect(),
+    );
     let jobs = survey.iter().flat_map(|survey| &survey.value.jobs);
     let problems = jobs.flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let problems = problems.take(SERIES_MAX).map(|(job, problem)| {

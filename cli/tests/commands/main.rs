@@ -12,6 +12,9 @@ mod monitoring;
 mod operating;
 mod options;
 mod processes;
+// It runs the commands of the manual in a shell.
+#[cfg(unix)]
+mod securing;
 mod serve;
 mod server;
 // Windows has no `lock`.

@@ -97,10 +97,10 @@ fn every_recipe_is_found_with_its_holders_and_waiters() {
 }
 
 #[test]
-fn a_holder_without_a_record_is_shown_by_its_data_and_needs_a_delay() {
+fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl() {
     let cluster = Operated::start();
     let client = cluster.member.client();
-    let session = client.open_session(wait::NEVER).wait().expect("there is room");
+    let session = client.open_session(Duration::from_secs(4)).wait().expect("there is room");
     let _guard = session
         .lock_with(Layout::Curator, &path("/lock"), "old \u{1b}[2J")
         .wait()
@@ -115,7 +115,6 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_needs_a_delay() {
     let table = String::from_utf8(cluster.run(&["jobs"]).stdout).expect("text");
     assert!(table.contains(&format!("session {} \"old \\u{{1b}}[2J\"", session.id())), "{table}");
     assert_eq!(cluster.json(&["jobs"])[0]["holders"][0]["since_is_exact"], false);
-    assert_exit(&cluster.run(&["evict", "/lock"]), 2, "pass it as --delay");
     assert_exit(&cluster.run(&["drain", "forged"]), 1, "no running instance is named");
     assert_exit(&cluster.run(&["evict", "/nothing"]), 3, "there is no job at /nothing");
 
@@ -123,7 +122,8 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_needs_a_delay() {
     cluster.restrict("/", Rights::READ);
     assert_exit(&cluster.run(&["clients"]), 1, "requires the ADMIN permission");
     assert_exit(&cluster.run(&["evict", "/lock", "--delay", "1ms"]), 1, "may not notice");
-    assert_eq!(cluster.json(&["evict", "/lock", "--delay", "1ms", "--force"])[0]["evicted"], 1);
+    let eviction = &cluster.json(&["evict", "/lock", "--delay", "1ms", "--force"])[0];
+    assert_eq!((&eviction["evicted"], &eviction["ttl_ms"]), (&1.into(), &4_000.into()));
     assert_eq!(cluster.json(&["jobs"]), Vec::<Value>::new());
 }
 
@@ -143,11 +143,29 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
     assert_eq!(cluster.json(&["schedule", "/hidden/job"])[0]["paused"], false);
     assert_eq!(cluster.json(&["schedule", "resume", "/hidden/job"])[0]["changed"], false);
 
+    // After a rollback, that candidate runs a schedule that was paused earlier.
+    cluster.json(&["schedule", "pause", "/hidden/job", "--force"]);
+    wait::until("the problem", || {
+        cluster.json(&["jobs"])[0]["problems"][0]["problem"] == "unpausable"
+    });
+    session.close().wait().expect("it is open");
+    assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
+
+    // A candidate whose record is hidden may well have a name.
+    cluster.restrict("/quorate/sessions", Rights::CREATE | Rights::WRITE);
+    assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
+    cluster.restrict("/", Rights::READ);
+    for command in
+        [&["schedule", "run", "/hidden/job"][..], &["evict", "/hidden/job"], &["drain", "a"]]
+    {
+        assert_exit(&cluster.run(command), 1, "require permission 'r' on /quorate/sessions");
+    }
+
     cluster.restrict("/hidden", Rights::ADMIN);
     for command in ["jobs", "du"] {
         let output = cluster.run(&[command]);
         assert!(!String::from_utf8_lossy(&output.stdout).contains("/job"), "{output:?}");
-        assert_exit(&output, 0, "ACLs hide the contents of 1 znodes");
+        assert_exit(&output, 0, "ACLs hide the contents of 2 znodes");
     }
 }
 
@@ -189,4 +207,29 @@ fn odd_znodes_and_acls_do_not_defeat_the_commands() {
     cluster.member.put("/job/quorate-paused", "").wait().expect("it is open");
     cluster.restrict("/job/quorate-paused", Rights::WRITE);
     assert_exit(&cluster.run(&["schedule", "pause", "/job"]), 1, "permission");
+}
+
+#[test]
+fn the_marker_of_release_0_5_serves_open_jobs_and_instances_of_that_release() {
+    let cluster = Operated::start();
+    let client = cluster.member.client();
+    let markers = |arguments: &[&str]| {
+        let arguments = [&["drain", "--force", "--wait", "0"], arguments].concat();
+        cluster.json(&arguments)[0]["markers"].clone()
+    };
+    assert_eq!(markers(&["new"]), serde_json::json!(["/quorate/drained/new"]));
+
+    let session = client.open_session(wait::NEVER).wait().expect("there is room");
+    let _leader = session.campaign(&path("/app/job"), "").wait().expect("it is alone");
+    cluster.member.put("/quorate/sessions", "").wait().expect("it is open");
+    let record = path(&format!("/quorate/sessions/{}", session.id()));
+    let data = "quorate:session\nname old\nversion 0.5.0\nttl 10000\n";
+    session.create(&record, data, CreateMode::Ephemeral).wait().expect("it is open");
+    let other = client.open_session(wait::NEVER).wait().expect("there is room");
+    let _waiter = other.campaign(&path("/app/job"), "");
+    wait::until("the waiter", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
+    assert_exit(&cluster.run(&["drain", "old", "/app"]), 1, "can only be drained of all its jobs");
+    assert_eq!(markers(&["old", "/app"]), serde_json::json!(["/quorate/drained/old"]));
+    assert_eq!(cluster.json(&["undrain", "old"])[0]["was_drained"], true);
+    assert_eq!(cluster.json(&["undrain", "old"])[0]["was_drained"], false);
 }

@@ -97,6 +97,7 @@ impl Host {
         }
         #[cfg(feature = "zookeeper")]
         inbox.mailbox.set_logger(Some(config.logger.clone()));
+        log.warn_if_exposed(&config.logger);
         let tick_interval = config.tick_interval();
         let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
         *shared.request_timeout.lock() = request_timeout;

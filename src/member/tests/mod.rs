@@ -6,6 +6,7 @@ mod readiness;
 #[cfg(target_os = "linux")]
 mod reclaiming;
 mod recovery;
+mod secrets;
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

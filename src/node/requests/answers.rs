@@ -7,7 +7,7 @@ use crate::{
     id::{Lineage, SessionId, Zxid},
     namespace::{PageReader, page_work},
     node::Node,
-    op::{List, OpError},
+    op::{LeaseStat, List, OpError},
     request::{Caller, Output, ReadOp, ReadOutcome, RequestError},
 };
 
@@ -87,9 +87,10 @@ fn look(
         }
         ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
         ReadOp::Lease(lease) => {
-            // A session can read only its own leases.
-            let own = view.lease(*lease).filter(|stat| Some(stat.session) == session);
-            ReadOutcome::Lease(own.ok_or(OpError::NoLease { lease: *lease })?)
+            // A session that takes over a lease relies on this to check that the lease is its own.
+            let is_visible = |stat: &LeaseStat| session.is_none_or(|own| own == stat.session);
+            let stat = view.lease(*lease).filter(is_visible);
+            ReadOutcome::Lease(stat.ok_or(OpError::NoLease { lease: *lease })?)
         }
         ReadOp::Owned { lease, after } => ReadOutcome::Owned(view.owned(*lease, after.as_ref())?),
         ReadOp::Descendants { path, max } => {

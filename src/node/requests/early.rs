@@ -60,9 +60,9 @@ impl Node {
     ) -> Result<(), SubmitError> {
         let mut bytes = 0;
         if let Request::Txn { txn, .. } = &request {
-            self.check_txn_locally(txn)?;
+            self.check_txn_locally(txn, None)?;
             if !self.may_lack_changes() {
-                self.check_txn(txn)?;
+                self.check_txn(txn, None)?;
             }
             bytes = txn.bytes();
         }

@@ -9,7 +9,7 @@ use crate::{
     config::Limits,
     consensus::MembershipChange,
     flow::Flow,
-    id::Origin as OriginId,
+    id::{Origin as OriginId, SessionId},
     mutant::Mutant,
     node::{Misuse, Node, Request, Seq, SubmitError, Ticket, cluster::changes::DEMOTION},
     op::{LimitName, Op, OpError, Txn},
@@ -58,7 +58,8 @@ impl Node {
                 if !(Mutant::LimitsFirst.active() && self.disk.usage.is_full)
                     && self.answer_again(ticket, &seq) => {}
             Request::SessionTxn { seq, txn } => {
-                self.check_txn(&txn)?;
+                let txn = txn.sparing_reserved();
+                self.check_txn(&txn, Some(seq.session))?;
                 self.check_release(txn.min_release())?;
                 let work = self.work_of(&txn);
                 self.submit_seq(ticket, seq, true, work, |numbered| Command::SessionTxn {
@@ -79,7 +80,8 @@ impl Node {
                 self.pending.closes_at(seq.session, seq.seq);
             }
             Request::Txn { identities, txn } => {
-                self.check_txn(&txn)?;
+                let txn = txn.sparing_reserved();
+                self.check_txn(&txn, None)?;
                 self.check_release(txn.min_release())?;
                 let origin = self.origin_id(ticket);
                 let work = self.work_of(&txn);
@@ -229,9 +231,13 @@ impl Node {
         refuse_above(self.config.limits.pending_bytes_max, command.len())
     }
 
-    /// Checks a transaction, except for the release that it needs.
-    pub(super) fn check_txn(&self, txn: &Txn) -> Result<(), SubmitError> {
-        self.check_txn_locally(txn)?;
+    /// Checks a transaction of the session `writer`, except for the release that it needs.
+    pub(super) fn check_txn(
+        &self,
+        txn: &Txn,
+        writer: Option<SessionId>,
+    ) -> Result<(), SubmitError> {
+        self.check_txn_locally(txn, writer)?;
         if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
             return Err(SubmitError::Limit { limit, value, max });
         }
@@ -240,12 +246,16 @@ impl Node {
     }
 
     /// Makes the checks of a transaction that do not depend on the replicated state.
-    pub(super) fn check_txn_locally(&self, txn: &Txn) -> Result<(), SubmitError> {
+    pub(super) fn check_txn_locally(
+        &self,
+        txn: &Txn,
+        writer: Option<SessionId>,
+    ) -> Result<(), SubmitError> {
         if self.disk.usage.is_full && txn.ops().any(grows) {
             return Err(SubmitError::DiskFull);
         }
         txn.check_created_paths()?;
-        match txn.reserved_path() {
+        match txn.reserved_path(writer) {
             Some(path) => Err(SubmitError::Reserved { path: path.to_owned() }),
             None => Ok(()),
         }

@@ -7,6 +7,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     io::{self, Read},
     sync::Arc,
 };
@@ -56,7 +57,7 @@ pub(crate) struct Local {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[doc(alias("backup", "snapshot"))]
 pub struct Image {
     index: u64,
@@ -194,6 +195,13 @@ impl Image {
     /// Returns the CRC32C of the canonical encoding. This takes as long as encoding a snapshot.
     pub fn checksum(&self) -> u32 {
         self.chunks().fold(0, |crc, chunk| crc32c::crc32c_append(crc, &chunk))
+    }
+}
+
+impl fmt::Debug for Image {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Its content has the hashes of passwords.
+        f.debug_struct("Image").field("index", &self.index).finish_non_exhaustive()
     }
 }
 

@@ -25,7 +25,7 @@ fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
         Txn::new(put("/quorate/stopping/below")),
         Txn::all([put("/a")]).or_else([put("/quorate/stopping")]),
         Txn::new(Op::Delete { path: path("/quorate/stopping"), version: None }),
-        Txn::new(Op::DeleteTree { path: path("/quorate") }),
+        Txn::all([]).or_else([Op::DeleteTree { path: path("/quorate") }]),
         quota("/quorate"),
         Txn::new(Op::DeleteTree { path: path("/zookeeper") }),
         Txn::new(Op::DeleteIfPresent { path: path("/zookeeper/config") }),
@@ -37,6 +37,26 @@ fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
     }
     for allowed in ["/quorate", "/quorate/stopping-soon", "/quorate-app"] {
         cluster.write(id(1), create(allowed)).expect("it is not reserved");
+    }
+}
+
+#[test]
+fn the_subtree_of_the_members_can_be_deleted_only_while_they_have_nothing_in_it() {
+    let mut cluster = Cluster::elected(1);
+    cluster.run(3);
+    let mut run = |txn| {
+        let ticket =
+            cluster.submit(id(1), Request::Txn { identities: Identities::superuser(), txn });
+        cluster.run(3);
+        cluster.reply(id(1), ticket).is_ok()
+    };
+    let delete_tree = || Op::DeleteTree { path: path("/quorate") };
+    for reserved in ["/quorate/stopping", "/quorate/succeeded"] {
+        assert!(run(create("/quorate")) && run(create("/quorate/sessions")));
+        assert!(run(create(reserved).internal()));
+        assert!(!run(Txn::new(delete_tree())) && !run(Txn::all([delete_tree()])));
+        assert!(run(Txn::new(Op::Delete { path: path(reserved), version: None }).internal()));
+        assert!(run(Txn::new(delete_tree())));
     }
 }
 

@@ -1,10 +1,10 @@
 //! Files and directories.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, DirBuilder, File, OpenOptions},
     io,
-    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
-    path::Path,
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
 };
 
 use rustix::{
@@ -22,9 +22,47 @@ pub(crate) fn open_private(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Creates a file that must not exist, for reading and writing.
+/// Opens a file for reading and writing, and creates it as [`create`] does if it is missing.
+pub(crate) fn open_or_create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
+}
+
+/// Creates a file that must not exist, for reading and writing. Users other than its owner and
+/// group get no permissions, where the system allows that.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
-    File::create_new(path)
+    File::options().read(true).write(true).create_new(true).mode(FILE_MODE).open(path)
+}
+
+/// Creates a directory and its missing ancestors, with permissions as for [`create`].
+pub(crate) fn create_directories(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir)
+}
+
+/// Returns a file with content in `dir` or one of its subdirectories that all users can read.
+pub(crate) fn find_exposed(dir: &Path) -> Option<PathBuf> {
+    let dir = dir.canonicalize().ok()?;
+    // One closed directory on the way protects everything below it.
+    for ancestor in dir.ancestors() {
+        if fs::metadata(ancestor).ok()?.mode() & OTHERS_SEARCH == 0 {
+            return None;
+        }
+    }
+    find_readable(&dir, SUBDIRECTORY_LEVELS)
+}
+
+fn find_readable(dir: &Path, levels: u32) -> Option<PathBuf> {
+    for entry in fs::read_dir(dir).ok()?.take(ENTRIES_MAX).flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        if metadata.is_file() && metadata.len() > 0 && metadata.mode() & OTHERS_READ != 0 {
+            return Some(entry.path());
+        }
+        if metadata.is_dir() && levels > 0 && metadata.mode() & OTHERS_SEARCH != 0 {
+            if let Some(file) = find_readable(&entry.path(), levels - 1) {
+                return Some(file);
+            }
+        }
+    }
+    None
 }
 
 /// Renames a file, replacing `to` if it exists.
@@ -136,6 +174,16 @@ fn unless_unknown(advised: rustix::io::Result<()>) -> io::Result<()> {
         advised => Ok(advised?),
     }
 }
+
+/// The modes of new files and directories. The umask decides what the group keeps.
+const FILE_MODE: u32 = 0o660;
+const DIRECTORY_MODE: u32 = 0o770;
+const OTHERS_READ: u32 = 0o004;
+const OTHERS_SEARCH: u32 = 0o001;
+/// A store that was set aside is in a subdirectory of the data directory.
+const SUBDIRECTORY_LEVELS: u32 = 1;
+/// The most entries of one directory that [`find_exposed`] examines.
+const ENTRIES_MAX: usize = 1_024;
 
 /// The error codes for a lack of file descriptors, first that for the process's own limit.
 pub(crate) const NO_DESCRIPTORS: &[i32] =

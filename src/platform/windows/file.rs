@@ -4,7 +4,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io,
     os::windows::fs::{FileExt as _, OpenOptionsExt as _},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -17,6 +17,20 @@ pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
 /// The standard library cannot set an ACL.
 pub(crate) fn open_private(_: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn open_or_create(path: &Path) -> io::Result<File> {
+    open(File::options().read(true).write(true).create(true).truncate(false), path)
+}
+
+/// New files and directories inherit the ACL of their parent.
+pub(crate) fn create_directories(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)
+}
+
+/// The standard library cannot read an ACL.
+pub(crate) fn find_exposed(_: &Path) -> Option<PathBuf> {
+    None
 }
 
 pub(crate) fn create(path: &Path) -> io::Result<File> {

@@ -52,8 +52,8 @@ use crate::{
     op::{EventList, Identities},
     release::Release,
     remote::{
-        ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, ServerMessage,
-        ServerPayload, ZnodeEntry, protocol::ProtocolError,
+        ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, Password,
+        ServerMessage, ServerPayload, ZnodeEntry, protocol::ProtocolError,
     },
     request::{
         Caller, Claim, ClaimStatus, Consistency, Endpoint, Output, Read, ReadOp, Request,
@@ -86,7 +86,7 @@ pub(crate) struct Link {
     pub(crate) options: LinkOptions,
     draw: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
     /// The user name and password.
-    login: Option<(String, String)>,
+    login: Option<(String, Password)>,
     now: Duration,
     /// The last number that was assigned to a request, a watch or a keep-alive.
     last: u64,
@@ -256,7 +256,7 @@ impl Link {
     }
 
     /// Sets the user and password that are sent first on each connection.
-    pub(crate) fn log_in(&mut self, user: String, password: String) {
+    pub(crate) fn log_in(&mut self, user: String, password: Password) {
         self.login = Some((user, password));
     }
 

@@ -16,6 +16,7 @@ use crate::{
     path::Path,
     proto::{self, ask_record, op_record, read_ask},
     record::put_delimited,
+    remote::Password,
     request::{AdminRequest, Caller, Claim, Consistency, Read, ReadOp, Request, Seq, Watch},
     time::as_micros,
 };
@@ -64,7 +65,7 @@ pub(crate) enum ClientPayload {
     /// Authenticates with ZooKeeper's `digest` scheme. Has no response.
     Login {
         user: String,
-        password: String,
+        password: Password,
     },
     /// Requests the next chunk of a watch's initial content or of an administrative response.
     More,
@@ -120,9 +121,10 @@ impl ClientPayload {
             Self::Credit(events) => Record::Credit((*events).into()),
             Self::Progress => Record::Progress(true),
             Self::Unwatch => Record::Unwatch(true),
-            Self::Login { user, password } => {
-                Record::Login(proto::LoginAsk { user: text(user), password: text(password) })
-            }
+            Self::Login { user, password } => Record::Login(proto::LoginAsk {
+                user: text(user),
+                password: text(password.expose()),
+            }),
             Self::More => Record::More(true),
             Self::Admin(AdminRequest::Status) => Record::Inquiry(1),
             Self::Admin(AdminRequest::Image) => Record::Inquiry(2),
@@ -156,7 +158,7 @@ impl ClientPayload {
             Record::Unwatch(_) => Self::Unwatch,
             Record::Login(login) => Self::Login {
                 user: String::from_utf8(login.user.to_vec()).ok()?,
-                password: String::from_utf8(login.password.to_vec()).ok()?,
+                password: Password::new(String::from_utf8(login.password.to_vec()).ok()?),
             },
             Record::More(_) => Self::More,
             Record::Inquiry(1) => Self::Admin(AdminRequest::Status),

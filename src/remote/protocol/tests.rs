@@ -131,7 +131,10 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
         ClientPayload::More,
         ClientPayload::Admin(AdminRequest::Status),
         ClientPayload::Admin(AdminRequest::Image),
-        ClientPayload::Login { user: "ann".into(), password: "pw".into() },
+        ClientPayload::Login {
+            user: "ann".into(),
+            password: crate::remote::Password::new("pw".into()),
+        },
     ]);
     asks
 }

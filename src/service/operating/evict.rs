@@ -7,12 +7,12 @@ use futures_util::{StreamExt, TryStreamExt, future::try_join3, stream};
 
 use super::layout::{is_placeholder, placeholder};
 use crate::{
-    client::{Client, Completion, Error, Session},
-    id::Zxid,
+    client::{Answer, Client, Completion, Error, Session},
+    id::{LeaseId, Zxid},
     mutant::Mutant,
-    op::{Check, CreateMode, Guard, Op, Txn},
+    op::{Check, CreateMode, Guard, Op, OpError, Txn},
     path::Path,
-    request::Consistency,
+    request::{Consistency, ReadOp, ReadOutcome},
 };
 
 /// A znode to take from its owner, with its czxid.
@@ -28,6 +28,32 @@ pub enum Eviction {
 
 /// The session of the placeholders. If it is dropped, it must expire instead of being closed.
 struct Placeholders(Session);
+
+/// Asks the member for the TTL that an eviction of the claims of `lease` must wait for. Returns
+/// zero if the lease has ended, and `None` if the member's release does not tell.
+pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Duration>> {
+    let handle = client.clone();
+    client.run_cancellable(async move {
+        let is_missing = |error: &Error| matches!(error.op(), Some(OpError::NoLease { .. }));
+        match handle.read(ReadOp::Lease(lease), Consistency::Linearizable).await {
+            Ok(Answer { outcome: ReadOutcome::Lease(stat), .. }) => {
+                // A session that was shortened keeps the deadline of its earlier TTL. Any other
+                // deadline exceeds the TTL by at most a tick, which the margin of `evict` covers.
+                let has_later_deadline = stat.remaining > stat.ttl.saturating_add(stat.ttl / 10);
+                return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
+            }
+            Ok(_) => return Err(Error::unexpected_response(false)),
+            Err(error) if is_missing(&error) => {}
+            Err(error) => return Err(error),
+        }
+        // A member before release 0.6 gives the same error for a lease that still exists.
+        match handle.owned(lease, None, Consistency::Linearizable).await {
+            Ok(_) => Ok(None),
+            Err(error) if is_missing(&error) => Ok(Some(Duration::ZERO)),
+            Err(error) => Err(error),
+        }
+    })
+}
 
 /// Replaces each znode with a placeholder, and deletes those once every lease of up to `ttl` has
 /// run out. Returns the number of znodes that still existed.

@@ -1,7 +1,7 @@
 //! The paths of the operator's znodes, and the recognition of recipes by their names and data.
 
 use crate::{
-    op::Stat,
+    op::{Stat, reserved},
     path::{Path, PathError},
     recipes::layout::{is_curator_writer, is_reader, sequence},
     service::recipes::Size,
@@ -150,21 +150,26 @@ impl SchedulePaths {
 
 /// Returns the parent of the [records of sessions](super::SessionRecord).
 pub fn session_records() -> Path {
-    Path::new("/quorate/sessions").expect("the path is valid")
+    Path::new(reserved::SESSIONS).expect("the path is valid")
 }
 
-/// Returns the parent of the znodes that drain instances.
+/// Returns the parent of the markers with the scope [`Open`](super::DrainScope::Open).
 pub fn drain_markers() -> Path {
     Path::new("/quorate/drained").expect("the path is valid")
 }
 
-/// Returns the znode that drains the instances with this name.
+/// Returns the znode that drains the instances with this name of the jobs that no ACL protects.
 ///
 /// # Errors
 ///
 /// Fails if no instance can have this name.
 pub fn drain_marker(name: &str) -> Result<Path, PathError> {
     drain_markers().join(name)
+}
+
+/// Returns whether only members may change the znode.
+pub fn is_reserved(path: &Path) -> bool {
+    reserved::contains(path.as_str())
 }
 
 /// Returns whether the znode stands in for one that was evicted. That of a partition cannot have a

@@ -2,16 +2,18 @@
 //!
 //! This is public only for the command line of the same release, and is not part of the API.
 
+mod drain_scope;
 mod evict;
 mod layout;
 mod runs;
 mod session_record;
 
-pub use evict::{Eviction, evict};
+pub use drain_scope::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force};
+pub use evict::{Eviction, evict, ttl_to_await};
 pub(super) use layout::{BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER};
 pub use layout::{
     Contender, Part, QueueKind, Recipe, SchedulePaths, drain_marker, drain_markers, is_placeholder,
-    session_records,
+    is_reserved, session_records,
 };
 pub use runs::{Run, RunOutcome};
 pub use session_record::{RecentFailure, SessionRecord};

@@ -107,9 +107,10 @@ impl Request {
         self.recipe.as_ref().ok().map(|recipe| recipe.path())
     }
 
-    /// Fails if the path or the options are invalid.
-    pub(super) fn check(&self) -> Result<(), Error> {
-        self.recipe.as_ref().map(drop).map_err(Error::clone)
+    /// Returns the path that the application has passed to the call, or the error in its arguments.
+    pub(super) fn job_path(&self) -> Result<Path, Error> {
+        let recipe = self.recipe.clone()?;
+        Ok(self.role(&*recipe).root(recipe.path()))
     }
 
     /// Creates the series that alerts need of a job that runs for long.
@@ -124,7 +125,7 @@ impl Request {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
         let _wait = Recovery::new(&self.service, self.role(&*recipe), recipe.path()).wait();
-        unless(service.closing.wait(), service.fitness.regained()).await
+        unless(service.closing.wait(), service.fitness.regained(&self.job_path()?)).await
     }
 
     /// Waits for a claim, in as many sessions as that takes.

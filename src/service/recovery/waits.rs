@@ -51,11 +51,10 @@ impl Waits {
             *since = if is_suspended { since.or(Some(now)) } else { None };
             *since
         };
-        let is_drained = service.fitness.is_drained();
         let mut overdue = Vec::new();
         let mut unpolled = Vec::new();
         for Waiting { job, since, wakeups } in self.waiting.lock().values() {
-            if is_drained && !job.is_lock {
+            if !job.is_lock && service.fitness.is_drained(&job.path) {
                 continue;
             }
             if wakeups.check(now) >= PATIENCE {
@@ -80,6 +79,11 @@ impl Waits {
                 &"its call is not being polled",
             );
         }
+    }
+
+    /// Returns whether a call waits for another holder, or has waited for the cluster since `time`.
+    pub(in crate::service) fn has_waiter_since(&self, time: Duration) -> bool {
+        self.waiting.lock().values().any(|waiting| waiting.since.is_none_or(|since| since <= time))
     }
 
     /// Logs that the job at `path` cannot run, unless that was logged recently.
@@ -107,7 +111,7 @@ impl Waits {
         let client = &service.client;
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
-        let obstacle = if job.is_lock { None } else { service.fitness.obstacle() };
+        let obstacle = if job.is_lock { None } else { service.fitness.obstacle(&job.path) };
         if let Some(obstacle) = obstacle {
             self.warn(client, &job.path, Cause::Transient, &obstacle);
         } else if let Some(error) = error {

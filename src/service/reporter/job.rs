@@ -87,7 +87,7 @@ impl RunningJob {
         let why = if service.drain.begun.get().is_some() {
             "the service is shutting down"
         } else {
-            service.fitness.obstacle().unwrap_or("the job has ended")
+            service.fitness.obstacle(self.term.path()).unwrap_or("the job has ended")
         };
         info!(self.term.logger(), "gave up a leadership";
             "path" => %self.term.path(), "why" => why);

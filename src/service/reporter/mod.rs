@@ -1,7 +1,7 @@
 //! What a service tells its operator about its jobs: log records, metrics and the record of its
 //! session (docs/design/operating.md).
 //!
-//! No safety rule depends on it, except that an eviction waits for the TTL in the record.
+//! No safety rule depends on it.
 
 mod job;
 mod publisher;
@@ -73,6 +73,11 @@ impl Reporter {
         failures.retain(|failure| now.saturating_sub(failure.age) < RECOVERY);
         record.failures.clone_from(&failures);
         drop(failures);
+        // A call that is refused at once must leave the tree as it was.
+        let has_jobs = !self.jobs.lock().is_empty() || !record.failures.is_empty();
+        if !has_jobs && !service.waits.has_waiter_since(now.saturating_sub(WAIT_MIN)) {
+            return;
+        }
         if let Some((session, ttl)) = session {
             self.publisher.lock().publish(service, &session, SessionRecord { ttl, ..record });
         }
@@ -81,3 +86,5 @@ impl Reporter {
 
 /// The most entries of each kind in a record.
 const ENTRIES_MAX: usize = 64;
+/// The time for which a call without a claim must have lasted to be worth a record.
+const WAIT_MIN: Duration = Duration::from_millis(200);

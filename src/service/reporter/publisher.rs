@@ -4,9 +4,10 @@ use std::{mem, process, sync::Arc, time::Duration};
 
 use super::job::BRIEF;
 use crate::{
-    client::{Completion, Session, Written},
+    client::{Completion, Error, Session, Written},
     id::SessionId,
-    op::{CreateMode, Op, OpError},
+    op::{CreateMode, Op, OpError, Outcome, Stat},
+    request::Consistency,
     service::{
         inner::Inner,
         name,
@@ -22,13 +23,14 @@ pub(super) struct Publisher {
     stored: Option<SessionRecord>,
     in_flight: Option<(Completion<Written>, SessionRecord)>,
     next_write: Duration,
-    /// Whether the cluster has refused the record of this session for good.
-    is_refused: bool,
+    /// The read that finds out whether the record still exists.
+    lookup: Option<Completion<Option<Stat>>>,
+    next_lookup: Duration,
     has_logged_refusal: bool,
 }
 
 impl Publisher {
-    /// Writes `record` if it has news, at most once a second.
+    /// Writes `record` if it has news or its znode is missing, at most once a second.
     pub(super) fn publish(
         &mut self,
         service: &Arc<Inner>,
@@ -39,12 +41,13 @@ impl Publisher {
             let has_logged_refusal = self.has_logged_refusal;
             *self = Self { session: Some(session.id()), has_logged_refusal, ..Self::default() };
         }
-        self.take_result(service);
+        self.take_result(service, session);
         let client = &service.client;
         let now = client.now();
-        if self.in_flight.is_some() || self.is_refused || now < self.next_write {
+        if self.in_flight.is_some() || now < self.next_write {
             return;
         }
+        self.check_existence(service, session);
         let record = SessionRecord { name: name::of(client), ..record };
         if self.stored.as_ref().is_some_and(|stored| !has_news(&record, stored)) {
             return;
@@ -70,14 +73,42 @@ impl Publisher {
         let write = service.submit(Origin::Session(Arc::clone(session.cell())), plan);
         self.in_flight = Some((write, record));
         self.next_write = now.saturating_add(BRIEF);
+        // The write makes the result of an earlier lookup obsolete.
+        self.lookup = None;
+        self.next_lookup = now.saturating_add(REPAIR_INTERVAL);
     }
 
-    fn take_result(&mut self, service: &Inner) {
+    /// Forgets the stored record if another client has deleted or replaced it. A watch would miss
+    /// that if the instance may not read its record.
+    fn check_existence(&mut self, service: &Inner, session: &Session) {
+        if let Some(result) = self.lookup.as_mut().and_then(Completion::try_take) {
+            self.lookup = None;
+            let own = Some(session.id().lease());
+            if result.is_ok_and(|stat| stat.is_none_or(|stat| stat.owner != own)) {
+                self.stored = None;
+            }
+        }
+        let now = service.client.now();
+        if self.stored.is_some() && self.lookup.is_none() && now >= self.next_lookup {
+            let path = SessionRecord::path(session.id());
+            self.lookup = Some(service.client.exists(&path, Consistency::Local));
+            self.next_lookup = now.saturating_add(REPAIR_INTERVAL);
+        }
+    }
+
+    fn take_result(&mut self, service: &Inner, session: &Session) {
         let Some(result) = self.in_flight.as_mut().and_then(|(write, _)| write.try_take()) else {
             return;
         };
         let written = self.in_flight.take().map(|(_, record)| record);
         match result {
+            // Readers ignore a record that another session owns.
+            Ok(Written { outcome: Outcome::Set { stat }, .. })
+                if stat.owner != Some(session.id().lease()) =>
+            {
+                self.stored = None;
+                self.back_off(service, "another client has created a znode in its place");
+            }
             Ok(_) => self.stored = written,
             // An operator has deleted it.
             Err(error) if error.is_no_node() => self.stored = None,
@@ -85,17 +116,24 @@ impl Publisher {
             Err(error) if matches!(error.op_cause(), Some(OpError::NodeExists { .. })) => {
                 self.stored = Some(SessionRecord::default())
             }
-            Err(error) if error.op().is_some() && !error.is_session_lost() => {
-                self.is_refused = true;
-                if !mem::replace(&mut self.has_logged_refusal, true) {
-                    slog::info!(service.client.shared().logger(), "`quorate jobs` cannot name this \
-                        instance, because it may not write below /quorate/sessions";
-                        "why" => %error);
-                }
-            }
+            Err(error) if is_refusal(&error) => self.back_off(service, &error.to_string()),
             Err(_) => {}
         }
     }
+
+    /// Delays the next attempt after a refusal, and warns of the first one.
+    fn back_off(&mut self, service: &Inner, why: &str) {
+        self.next_write = service.client.now().saturating_add(REPAIR_INTERVAL);
+        if !mem::replace(&mut self.has_logged_refusal, true) {
+            slog::warn!(service.client.shared().logger(), "`quorate jobs` cannot name this \
+                instance until it may write its record: it needs the permissions to create and \
+                write on /quorate/sessions"; "why" => why);
+        }
+    }
+}
+
+fn is_refusal(error: &Error) -> bool {
+    error.op().is_some() && !error.is_session_lost()
 }
 
 /// The entry of a claim that has ended misleads nobody, so its end costs no write.
@@ -106,3 +144,7 @@ fn has_news(record: &SessionRecord, stored: &SessionRecord) -> bool {
         || (&record.name, &record.running, &record.stalled)
             != (&stored.name, &stored.running, &stored.stalled)
 }
+
+/// The interval at which a record that was refused is written again, and at which one that was
+/// stored is looked up.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);

@@ -21,7 +21,7 @@ use crate::{
     driver::{HostContext, RemoteHost},
     id::ClusterId,
     net::{EventLoop, NextTurn, Service},
-    remote::{Dialer, LinkOptions},
+    remote::{Dialer, LinkOptions, Password},
     tcp::{ClusterSecret, Streams, TcpError, TcpOptions, client::sockets::Sockets, is_address},
 };
 
@@ -31,7 +31,7 @@ use crate::{
 pub struct Connect {
     addresses: Vec<String>,
     cluster: Option<ClusterId>,
-    login: Option<(String, String)>,
+    login: Option<(String, Password)>,
     stale_images: bool,
     link: LinkOptions,
     options: TcpOptions,
@@ -100,7 +100,7 @@ impl Connect {
     #[doc(alias("digest", "login"))]
     #[must_use]
     pub fn user(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
-        self.login = Some((user.into(), password.into()));
+        self.login = Some((user.into(), Password::new(password.into())));
         self
     }
 

@@ -13,7 +13,7 @@ mod disk;
 mod file;
 
 use std::{
-    io,
+    fmt, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -25,7 +25,7 @@ use self::{
 use crate::wal::{Fs, FsFile};
 
 /// An in-memory file system. Clones share the same simulated disk.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct MemoryFs {
     disk: Arc<Mutex<Disk>>,
 }
@@ -219,6 +219,13 @@ impl MemoryFs {
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for MemoryFs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The files of a store have the hashes of passwords.
+        f.debug_struct("MemoryFs").finish_non_exhaustive()
     }
 }
 

@@ -145,7 +145,7 @@ fn skipped_subtree(text: &str) -> Result<String, &'static str> {
 }
 
 /// Returns `true` if `id` is a user name and a SHA-1 hash in Base64.
-fn is_digest_id(id: &str) -> bool {
+pub(crate) fn is_digest_id(id: &str) -> bool {
     let digits = id.split_once(':').and_then(|(_, hash)| hash.strip_suffix('='));
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     digits.is_some_and(|digits| digits.len() == 27 && digits.bytes().all(is_digit))

@@ -89,6 +89,7 @@ fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
 
 fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
     let record = survey.instances.record(session);
+    let is_drained = |name: &str| survey.markers.iter().any(|marker| marker.name == name);
     html! {
         tr {
             td {
@@ -96,7 +97,7 @@ fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
                     (survey.instances.label(Some(session)))
                 }
                 @if work.is_stalled { " " span.badge.bad { "stalled" } }
-                @if record.is_some_and(|record| survey.drained.contains(&record.name)) {
+                @if record.is_some_and(|record| is_drained(&record.name)) {
                     " " span.badge.notice { "drained" }
                 }
             }

@@ -44,8 +44,8 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
                 } }
             }
             (links)
-            @if survey.unreadable > 0 {
-                p.quiet { "ACLs hide the contents of " (survey.unreadable) " znodes." }
+            @if survey.hidden.count > 0 {
+                p.quiet { "ACLs hide the contents of " (survey.hidden.count) " znodes." }
             }
         }
         .cards { @for chart in charts { (chart) } }
@@ -69,7 +69,7 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
         survey.jobs.iter().flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let mut found: Vec<_> = found.collect();
     found.sort_by_key(|(_, problem)| problem.kind);
-    let count = troubles.len() + found.len() + survey.drained.len();
+    let count = troubles.len() + found.len() + survey.markers.len();
     html! {
         @if count > 0 {
             section #problems {
@@ -85,15 +85,17 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
                             (command(&["jobs", "--problems"]))
                         }
                     }
-                    @for name in survey.drained.iter().take(PROBLEMS_MAX) {
+                    @for marker in survey.markers.iter().take(PROBLEMS_MAX) {
                         li {
                             span.badge.notice { "drained" }
-                            b { (format::text(name, 128)) }
-                            (command(&["undrain", "--", name]))
+                            b { (marker.label()) }
+                            (command(&["undrain", "--", &marker.name]))
                         }
                     }
                 }
             }
+        } @else if is_fresh && survey.hidden.count > 0 {
+            p #problems .quiet { "No problems are visible, but ACLs may hide jobs from this page." }
         } @else if is_fresh {
             p #problems .healthy {
                 "No problems: nothing is vacant, stalled, overdue, failed or paused."

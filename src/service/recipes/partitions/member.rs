@@ -106,7 +106,7 @@ impl GroupMember {
                     self.log_moves(&tasks, &BTreeSet::new());
                     tasks.revoke(|_| true);
                     // A drained instance has not failed, so it returns without probation.
-                    if service.fitness.is_drained() {
+                    if service.fitness.is_drained(&self.paths.root) {
                         self.presence.leave(&self.service);
                     }
                 }
@@ -186,7 +186,7 @@ impl GroupMember {
         );
         let planner = Planner { service, recovery, paths, options, term, plan, count, members };
         let duties = or(planner.run(), upkeep.map_ok(drop));
-        let must_leave = or(service.inner.fitness.lost(), term.states().lost());
+        let must_leave = or(service.inner.fitness.lost(&paths.root), term.states().lost());
         unless(must_leave, duties).await.unwrap_or(Ok(()))
     }
 

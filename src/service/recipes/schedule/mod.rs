@@ -341,7 +341,7 @@ impl Scheduler {
     /// Waits until a shutdown begins, or this instance is drained or cannot write.
     fn must_resign(&self) -> impl Future<Output = ()> + Send + use<> {
         let draining = self.service.inner.drain.begun.clone();
-        let unfit = self.service.inner.fitness.lost();
+        let unfit = self.service.inner.fitness.lost(&self.path);
         async move { or(draining.wait().map(drop), unfit).await }
     }
 

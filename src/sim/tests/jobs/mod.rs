@@ -1,5 +1,6 @@
 //! The rules that docs/jobs.md states for every kind of job, on simulated members.
 
+mod access;
 mod claims;
 mod every_request;
 mod failures;

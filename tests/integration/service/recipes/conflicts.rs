@@ -44,16 +44,10 @@ impl Use {
 #[track_caller]
 fn refused(sim: &mut Sim, service: &Service, call: Use, path: &str) -> Error {
     let tree = sim.wait(service.follow_tree("/")).unwrap();
-    let znodes = || {
-        let mut znodes = (*tree.latest()).clone();
-        // A service names itself there once it has a job.
-        znodes.retain(|path, _| !path.as_str().starts_with("/quorate"));
-        znodes
-    };
-    let before = znodes();
+    let before = tree.latest();
     let error = sim.wait(call.run(service.clone(), path.into())).unwrap_err();
     sim.run_for(SETTLE / 5);
-    assert_eq!(znodes(), before, "{call:?}");
+    assert_eq!(tree.latest(), before, "{call:?}");
     assert!(!error.is_transient() && !error.outcome_unknown());
     error
 }

@@ -215,7 +215,7 @@ impl<'a> Leader<'a> {
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let _running = service.inner.drain.delay()?;
-        if service.inner.fitness.is_lost() {
+        if service.inner.fitness.is_lost(&self.scheduler.path) {
             return Ok(false);
         }
         let records_first = if schedule.is_at_most_once {
@@ -490,7 +490,7 @@ impl<'a> Leader<'a> {
     /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
     async fn retry(&self, error: Error) -> Result<(), Error> {
         let Scheduler { service, recovery, .. } = self.scheduler;
-        unless(service.inner.fitness.lost(), recovery.retry(error.clone()))
+        unless(service.inner.fitness.lost(&self.scheduler.path), recovery.retry(error.clone()))
             .await
             .unwrap_or(Err(error))
     }

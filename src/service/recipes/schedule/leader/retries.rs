@@ -95,7 +95,8 @@ impl Drop for Refund<'_> {
         // The run may have failed or timed out just before its leader was dropped.
         let has_failed = self.run.as_ref().is_some_and(|run| run.take_failure().is_some());
         let service = &self.scheduler.service.inner;
-        let had_notice = service.drain.begun.get().is_some() || service.fitness.is_lost();
+        let had_notice =
+            service.drain.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
         // The run may have cost the lease, as it may crash the process.
         let has_lost_lease = leadership.loss().is_some() && !had_notice;
         if has_failed || has_lost_lease || thread::panicking() {

@@ -11,7 +11,7 @@ use crate::{
     request::Consistency,
     service::{
         Schedule,
-        operating::{Eviction, SessionRecord, drain_marker, evict},
+        operating::{Eviction, drain_marker, evict, ttl_to_await},
     },
 };
 
@@ -42,9 +42,7 @@ impl Call {
         let client = self.service.client();
         let (_, claim) = client.get(path, Consistency::Linearizable).await?;
         let Some(owner) = claim.owner else { return Ok(()) };
-        let record = SessionRecord::path(owner.session());
-        let (record, _) = client.get(&record, Consistency::Linearizable).await?;
-        let ttl = SessionRecord::parse(&record).expect("a service has written it").ttl;
+        let ttl = ttl_to_await(client, owner).await?.expect("all members have this release");
         let eviction = match resource {
             Resource::Partition(_) => Eviction::Partition(path.clone(), claim.czxid),
             _ => Eviction::Place(path.clone(), claim.czxid),

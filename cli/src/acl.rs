@@ -1,0 +1,201 @@
+//! The `acl` command, which shows and sets ACLs.
+
+use std::path::Path as FilePath;
+
+use clap::Args;
+use quorate::{
+    Acl, Check, Client, Consistency, DigestId, Grant, Guard, Lifetime, List, Op, OpError, Outcome,
+    Path, Principal, Rights, Txn,
+    service::operating::is_reserved,
+    zookeeper::{AclEntry, Id, StoreBuilder},
+};
+use serde_json::json;
+
+use crate::{
+    cluster::{Cluster, path, read_password},
+    ended::Failure,
+    format, print, progress,
+};
+
+#[derive(Args)]
+pub(crate) struct AclCommand {
+    /// Path of the znode. Setting an ACL creates a missing one
+    #[arg(value_parser = path)]
+    path: Path,
+    /// The entries of the new ACL: world:anyone:RIGHTS, password:USER:FILE:RIGHTS,
+    /// digest:USER:HASH:RIGHTS, ip:NETWORK:RIGHTS or x509:SUBJECT:RIGHTS. RIGHTS has letters for
+    /// read, write, create, delete and admin: rwcda [default: print the ACL]
+    #[arg(value_name = "ENTRY")]
+    entries: Vec<String>,
+    /// Also replace the ACLs of all descendants, which otherwise keep theirs
+    #[arg(long, short, requires = "entries")]
+    recursive: bool,
+}
+
+impl AclCommand {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        if self.entries.is_empty() {
+            return self.show(cluster);
+        }
+        let grants: Result<Vec<Grant>, Failure> =
+            self.entries.iter().map(|entry| parse(entry)).collect();
+        let acl = Acl::new(grants?).map_err(Failure::usage)?;
+        let client = cluster.client()?;
+        self.set_own(&client, &acl)?;
+        let mut count = 1;
+        if self.recursive {
+            let describe = || "setting the ACLs of the descendants".to_owned();
+            count += progress::report(describe, || set_below(&client, &self.path, &acl))?;
+        }
+        let result = json!({ "path": self.path.as_str(), "znodes": count });
+        let text = format!("set the ACL of {}", format::count(count, "znode"));
+        print::result(cluster.json, &result, &text)
+    }
+
+    fn show(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let (acl, _) = cluster.client()?.get_acl(&self.path, Consistency::Linearizable).wait()?;
+        for Grant { principal, rights } in acl.grants() {
+            let principal = match principal {
+                Principal::World => "world:anyone".to_owned(),
+                Principal::Digest(id) => format!("digest:{}:{}", id.user(), id.hash()),
+                Principal::Ip { addr, bits } => format!("ip:{addr}/{bits}"),
+                Principal::X509(subject) => format!("x509:{}", subject.as_str()),
+                other => format!("{other:?}"),
+            };
+            let line = if cluster.json {
+                print::json(&json!({ "principal": principal, "rights": rights.to_string() }))
+            } else {
+                print::line(&format!("{principal}:{rights}"))
+            };
+            print::say(&line)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the ACL of the znode itself, and makes sure that the znode stays.
+    fn set_own(&self, client: &Client, acl: &Acl) -> Result<(), Failure> {
+        let path = &self.path;
+        let set = Op::SetAcl { path: path.clone(), acl: acl.clone(), version: None };
+        // The permission to set an ACL also allows this read, unlike any other.
+        let check = match client.get_acl(path, Consistency::Linearizable).wait() {
+            Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {
+                Check::Exists(false)
+            }
+            Err(error) => return Err(error.into()),
+            // The first job creates its ancestors as containers. The cluster would delete one
+            // together with its ACL as soon as no job runs, and a put makes it persistent.
+            Ok((_, stat)) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
+                Check::Version(stat.version)
+            }
+            Ok((_, stat)) => {
+                client.txn(set.into()).wait()?;
+                if stat.lifetime != Lifetime::Unlimited || stat.owner.is_some() {
+                    print::note("warning: the znode is not persistent, and its ACL ends with it");
+                }
+                return Ok(());
+            }
+        };
+        let put = Op::Put { path: path.clone(), data: "".into() };
+        client.txn(Txn::all([put, set]).guard(Guard { path: path.clone(), check })).wait()?;
+        Ok(())
+    }
+}
+
+/// Sets the ACLs of the descendants of `root`, which already has `acl`. Returns their number.
+///
+/// A znode is listed only after it has the ACL, so a child that is created meanwhile is either
+/// listed or inherits it.
+fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> {
+    let mut count = 0;
+    let mut parents = vec![root.clone()];
+    while let Some(parent) = parents.pop() {
+        let mut children =
+            client.scan(List::of(parent.clone()), Consistency::Linearizable).wait()?.peekable();
+        while children.peek().is_some() {
+            let mut writes = Vec::new();
+            for child in children.by_ref().take(IN_FLIGHT_MAX) {
+                let path = child?.path(&parent).map_err(Failure::failed)?;
+                if !is_reserved(&path) {
+                    writes.push((client.set_acl(&path, acl.clone(), None), path));
+                }
+            }
+            for (write, path) in writes {
+                let outcome = match write.wait() {
+                    // Claims come and go while jobs run.
+                    Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => continue,
+                    written => written?.outcome,
+                };
+                count += 1;
+                if matches!(outcome, Outcome::AclSet { stat } if stat.children > 0) {
+                    parents.push(path);
+                }
+            }
+        }
+    }
+    Ok(count)
+}
+
+/// Parses `SCHEME:ID:RIGHTS`. No error quotes the id, which may be a password by mistake.
+fn parse(entry: &str) -> Result<Grant, Failure> {
+    let invalid = |why: &str| Failure::usage(format!("invalid ACL entry: {why}"));
+    let form = "it must have the form SCHEME:ID:RIGHTS, such as world:anyone:r";
+    let (scheme, rest) = entry.split_once(':').ok_or_else(|| invalid(form))?;
+    let (id, letters) = rest.rsplit_once(':').ok_or_else(|| invalid(form))?;
+    let mut bits = 0u8;
+    for letter in letters.chars() {
+        let position = "rwcda".find(letter);
+        bits |= 1 << position.ok_or_else(|| invalid("its rights must be letters from rwcda"))?;
+    }
+    let rights = Rights::from_bits(bits).expect("each letter stands for a permission");
+    let principal = match scheme {
+        "password" => {
+            let form = "it must have the form password:USER:FILE:RIGHTS";
+            let (user, file) = id.split_once(':').ok_or_else(|| invalid(form))?;
+            let password = read_password(FilePath::new(file))?;
+            Principal::Digest(DigestId::of_password(user, &password).map_err(Failure::usage)?)
+        }
+        // A masked hash, or a password in place of its hash, would lock the user out.
+        "digest" if !crate::import::is_digest_id(id) => {
+            return Err(invalid(
+                "HASH must be the SHA-1 of USER:PASSWORD in Base64; \
+                 password:USER:FILE:RIGHTS computes it",
+            ));
+        }
+        _ => {
+            let entry = AclEntry { perms: bits.into(), id: Id { scheme, id } };
+            let acl = StoreBuilder::convert_acl(&[entry]).map_err(Failure::usage)?;
+            acl.grants()[0].principal.clone()
+        }
+    };
+    Ok(Grant { principal, rights })
+}
+
+const IN_FLIGHT_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_parsed_and_an_error_does_not_quote_a_password() {
+        let grant = parse("ip:fe80::/64:rc").unwrap();
+        let principal = Principal::Ip { addr: "fe80::".parse().unwrap(), bits: 64 };
+        assert_eq!(grant, Grant { principal, rights: Rights::READ | Rights::CREATE });
+        let hashed = parse("digest:ann:RYbu6l5aZwqon8VWmkcGvezdzfc=:rwcda").unwrap();
+        assert_eq!(
+            hashed.principal,
+            Principal::Digest(DigestId::of_password("ann", "pw").unwrap())
+        );
+        for entry in [
+            "",
+            "world:anyone",
+            "world:ann:r",
+            "digest:ann:hunter2",
+            "digest:ann:hunter2:r",
+            "password:ann:r",
+        ] {
+            let error = parse(entry).unwrap_err().to_string();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+}

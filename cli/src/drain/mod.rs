@@ -1,0 +1,260 @@
+//! The `drain` and `undrain` commands.
+
+mod placement;
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use quorate::{
+    Consistency, OpError, Path,
+    service::operating::{DrainScope, drain_marker},
+};
+use serde_json::json;
+
+use self::placement::{Placement, Target};
+use crate::{
+    cluster::{Cluster, path, time},
+    ended::Failure,
+    fleet::Fleet,
+    format, print, progress,
+    survey::{Claim, Job, Survey, Surveyor},
+};
+
+#[derive(Args)]
+pub(crate) struct Drain {
+    /// Name of the instance, as shown by `quorate jobs`; all instances of that name are drained
+    name: String,
+    /// Drain only the jobs at and below this path
+    #[arg(value_parser = path, default_value = "/")]
+    path: Path,
+    /// Time to wait for the work to move; with 0, do not wait
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "60s")]
+    wait: Duration,
+    /// Proceed even if no instance has this name now, or a job is left without a candidate
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct Undrain {
+    /// Name of the instance
+    name: String,
+    /// End only the drains of this path and of those below it
+    #[arg(value_parser = path, default_value = "/")]
+    path: Path,
+}
+
+impl Drain {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let name = &self.name;
+        open_marker(name)?;
+        let mut fleet = Fleet::new(cluster, cluster.client()?);
+        let mut survey = Survey::settled(&mut fleet, &self.path)?;
+        print::warn_of_unreadable(survey.hidden.count);
+        // Without the names, the command would see neither what to drain nor when that has moved.
+        let movable = survey.jobs.iter().filter(|job| job.can_move());
+        survey.instances.require_readable(movable.flat_map(Job::claims))?;
+        if !self.force {
+            self.check(&survey)?;
+        }
+        let targets = self.targets(&survey)?;
+        let markers = Placement::new(&fleet.client, name, &self.path, &survey).create(&targets)?;
+        let start = Instant::now();
+        let mut surveyor = Surveyor::new(self.path.clone());
+        progress::report(
+            || "waiting for the work to move".to_owned(),
+            || {
+                while !self.held(&survey, true).is_empty() && start.elapsed() < self.wait {
+                    thread::sleep(POLL_INTERVAL);
+                    survey = surveyor.survey(&mut fleet)?;
+                }
+                Ok::<(), Failure>(())
+            },
+        )?;
+        let remaining = self.held(&survey, true);
+        if !remaining.is_empty() && !self.wait.is_zero() {
+            return Err(Failure::failed(format!(
+                "{name} is drained, but still has {} after {:?}: if it hangs, run `quorate evict \
+                 --instance {}`",
+                list(&remaining),
+                self.wait,
+                format::shell_word(name)
+            )));
+        }
+        let locks = self.held(&survey, false);
+        let mut undrain = format!("quorate undrain {}", format::shell_word(name));
+        if !self.path.is_root() {
+            undrain += &format!(" {}", format::shell_word(self.path.as_str()));
+        }
+        let mut text = format!("{name} is drained until `{undrain}`");
+        if survey.hidden.count > 0 {
+            text += ", of the jobs that you may read";
+        }
+        if !locks.is_empty() {
+            text += &format!("; locks do not move, and it holds {}", list(&locks));
+        }
+        let result = json!({
+            "name": name,
+            "drained": true,
+            "markers": markers.iter().map(Path::as_str).collect::<Vec<_>>(),
+            "remaining": remaining,
+            "locks": locks,
+        });
+        print::result(cluster.json, &result, &text)
+    }
+
+    fn check(&self, survey: &Survey) -> Result<(), Failure> {
+        let name = &self.name;
+        let is_known = survey.instances.records().any(|(_, record)| record.name == *name)
+            || survey.markers.iter().any(|marker| marker.name == *name);
+        if !is_known {
+            survey.require_complete()?;
+            return Err(Failure::failed(format!(
+                "no running instance is named {name:?}: `quorate jobs` shows the names. Those of \
+                 release 0.4, ZooKeeper clients and those that may not write to /quorate/sessions \
+                 have none. --force drains an instance that starts later"
+            )));
+        }
+        let is_available = |claim: &Claim, job: &Job| {
+            let record = survey.instances.record_of(claim);
+            !claim.is_placeholder()
+                && record.is_none_or(|record| {
+                    record.name != *name && !job.drained.contains(&record.name)
+                })
+        };
+        let is_abandoned = |job: &&Job| {
+            job.can_move()
+                && !job.drained.contains(name)
+                && job.claims().any(|claim| self.owns(claim, survey))
+                && !job.claims().any(|claim| is_available(claim, job))
+        };
+        let abandoned: Vec<&str> =
+            survey.jobs.iter().filter(is_abandoned).map(|job| job.path.as_str()).collect();
+        if abandoned.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "no other instance can run {}: start one, or pass --force to stop that work",
+            list(&abandoned)
+        )))
+    }
+
+    /// Returns the jobs that need a marker.
+    fn targets<'a>(&'a self, survey: &'a Survey) -> Result<Vec<Target<'a>>, Failure> {
+        let movable = || survey.jobs.iter().filter(|job| job.can_move());
+        let mut targets = Vec::new();
+        for job in movable() {
+            let records = job.claims().filter_map(|claim| survey.instances.record_of(claim));
+            let own: Vec<_> = records.filter(|record| record.name == self.name).collect();
+            if own.iter().any(|record| record.version.starts_with("0.5.")) {
+                self.check_release_0_5(job, survey)?;
+                targets.push(Target::Release05(&job.path));
+            }
+            if own.iter().any(|record| !record.version.starts_with("0.5.")) {
+                targets.push(Target::Current(&job.path));
+            }
+        }
+        if targets.is_empty() {
+            // The instance may start later, and then contend for any job, including a new one.
+            targets.extend(movable().map(|job| Target::Possible(&job.path)));
+            if targets.is_empty() || survey.hidden.count == 0 {
+                targets.push(Target::Possible(&self.path));
+            }
+        }
+        Ok(targets)
+    }
+
+    /// Fails if the only marker that release 0.5 knows would drain more than was asked for.
+    fn check_release_0_5(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
+        if self.force || (self.path.is_root() && survey.hidden.count == 0) {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "{} contends for {} with release 0.5, which can only be drained of all its jobs, \
+             including any that you have not selected or may not read: upgrade it, or pass --force",
+            self.name, job.path
+        )))
+    }
+
+    /// Returns the jobs that the instance holds, of those that can move or of the others. A
+    /// candidate of the first kind counts too, because it may be next.
+    fn held<'a>(&self, survey: &'a Survey, can_move: bool) -> Vec<&'a str> {
+        let is_held = |job: &&Job| {
+            let count = if can_move { usize::MAX } else { job.holders.len() };
+            job.can_move() == can_move
+                && job.claims().take(count).any(|claim| self.owns(claim, survey))
+        };
+        survey.jobs.iter().filter(is_held).map(|job| job.path.as_str()).collect()
+    }
+
+    fn owns(&self, claim: &Claim, survey: &Survey) -> bool {
+        survey.instances.record_of(claim).is_some_and(|record| record.name == self.name)
+    }
+}
+
+impl Undrain {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let name = &self.name;
+        let open_marker = open_marker(name)?;
+        let mut fleet = Fleet::new(cluster, cluster.client()?);
+        let survey = Surveyor::new(self.path.clone()).survey(&mut fleet)?;
+        print::warn_of_unreadable(survey.hidden.count);
+        let markers = survey.markers.iter().filter(|marker| marker.name == *name);
+        let (selected, wider): (Vec<_>, Vec<_>) =
+            markers.partition(|marker| is_within(&marker.scope, &self.path));
+        let mut paths: Vec<&Path> = selected.iter().map(|marker| &marker.path).collect();
+        // An ACL may hide the list of these markers, and still allow deleting one.
+        if self.path.is_root() && !paths.contains(&&open_marker) {
+            let stat = fleet.client.exists(&open_marker, Consistency::Linearizable).wait();
+            if stat != Ok(None) {
+                paths.push(&open_marker);
+            }
+        }
+        let mut was_drained = false;
+        let mut refusal = None;
+        for path in paths {
+            match fleet.client.delete(path, None).wait() {
+                Ok(_) => was_drained = true,
+                Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {}
+                // The marker of another tenant must not keep the caller from removing its own.
+                Err(error) => refusal = Some(error),
+            }
+        }
+        if let Some(error) = refusal {
+            return Err(error.into());
+        }
+        if !was_drained {
+            survey.require_complete()?;
+        }
+        for marker in wider {
+            print::note(format_args!(
+                "warning: {} may still drain it: run the command without a path",
+                print::line(marker.path.as_str())
+            ));
+        }
+        let state = if was_drained { "is no longer" } else { "was not" };
+        let place = if self.path.is_root() { String::new() } else { format!(" in {}", self.path) };
+        let result = json!({ "name": name, "drained": false, "was_drained": was_drained });
+        print::result(cluster.json, &result, &format!("{name} {state} drained{place}"))
+    }
+}
+
+/// Returns whether `scope` has no jobs outside the subtree at `root`.
+fn is_within(scope: &DrainScope, root: &Path) -> bool {
+    scope.znode().map_or(root.is_root(), |znode| root.contains(znode))
+}
+
+/// Returns the marker with the scope [`DrainScope::Open`], and fails if the name is invalid.
+fn open_marker(name: &str) -> Result<Path, Failure> {
+    let marker = drain_marker(name).ok().filter(|marker| marker.name() == name);
+    marker.ok_or_else(|| Failure::usage(format!("{name:?} is not a valid name for an instance")))
+}
+
+fn list(paths: &[&str]) -> String {
+    format::text(&paths.join(", "), 400)
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,0 +1,127 @@
+//! The drain markers, and the claims for which they count.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::{
+    Acl, Client, Consistency, Error, List, Path,
+    service::operating::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force, drain_markers},
+};
+
+use super::{Instances, Job, index};
+use crate::format;
+
+/// A znode that drains the instances with one name.
+pub(crate) struct Marker {
+    pub(crate) name: String,
+    pub(crate) scope: DrainScope,
+    pub(crate) path: Path,
+    /// The number of jobs in its scope that the instance still runs, because it lacks authority.
+    ignored_by: usize,
+}
+
+/// Reads each ACL once.
+pub(crate) struct Acls<'a> {
+    client: &'a Client,
+    known: BTreeMap<Path, Option<Acl>>,
+}
+
+impl Marker {
+    /// Returns its name with its scope. The result is safe on a terminal.
+    pub(crate) fn label(&self) -> String {
+        let mut label = format::text(&self.name, 128);
+        if let Some(path) = self.scope.znode().filter(|path| !path.is_root()) {
+            label += &format!(" in {}", format::text(path.as_str(), 100));
+        }
+        if self.ignored_by > 0 {
+            let jobs = format::count(self.ignored_by, "job");
+            label += &format!(" (except for {jobs} that ACLs protect)");
+        }
+        label
+    }
+}
+
+impl<'a> Acls<'a> {
+    pub(crate) fn new(client: &'a Client) -> Self {
+        Self { client, known: BTreeMap::new() }
+    }
+
+    /// Returns whether the instances of `job` obey a marker with this scope, as far as the ACLs
+    /// that this client may read show that.
+    pub(crate) fn is_obeyed(&mut self, scope: &DrainScope, job: &Path) -> Result<bool, Error> {
+        let Some(job) = self.of(job)? else { return Ok(false) };
+        let Some(znode) = scope.znode() else { return Ok(DrainScope::has_authority(None, &job)) };
+        let Some(scope) = self.of(znode)? else { return Ok(false) };
+        Ok(DrainScope::has_authority(Some(&scope), &job) && DrainScope::is_readable(&scope, &job))
+    }
+
+    fn of(&mut self, path: &Path) -> Result<Option<Acl>, Error> {
+        if let Some(acl) = self.known.get(path) {
+            return Ok(acl.clone());
+        }
+        let acl = match acl_in_force(self.client, path).wait() {
+            Err(error) if index::is_denied(&error) => None,
+            acl => Some(acl?),
+        };
+        self.known.insert(path.clone(), acl.clone());
+        Ok(acl)
+    }
+}
+
+/// Returns the markers that a scan of `root` has `found`, and those for wider scopes, by name.
+pub(super) fn read(client: &Client, root: &Path, found: &[Path]) -> Result<Vec<Marker>, Error> {
+    let mut paths = BTreeSet::from_iter(found.iter().cloned());
+    for scope in DrainScope::all_for(root) {
+        let (parent, prefix) = match scope {
+            DrainScope::Open => (drain_markers(), ""),
+            DrainScope::Subtree(path) if path == *root => continue,
+            DrainScope::Subtree(path) => (path, SCOPED_MARKER_PREFIX),
+        };
+        let list = List::of(parent.clone()).prefix(prefix);
+        for child in index::children(client, list, Consistency::Linearizable)?.unwrap_or_default() {
+            paths.insert(child.path(&parent)?);
+        }
+    }
+    let marker = |path: &Path| {
+        let (scope, name) = DrainScope::parse_marker(path)?;
+        Some(Marker { name: name.to_owned(), scope, path: path.clone(), ignored_by: 0 })
+    };
+    let mut markers: Vec<Marker> = paths.iter().filter_map(marker).collect();
+    markers.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(markers)
+}
+
+/// Flags the claims whose instances are drained of their job. `markers` must be sorted by name.
+pub(super) fn apply(
+    client: &Client,
+    markers: &mut [Marker],
+    jobs: &mut [Job],
+    instances: &Instances,
+) -> Result<(), Error> {
+    if markers.is_empty() {
+        return Ok(());
+    }
+    let mut acls = Acls::new(client);
+    for job in jobs {
+        let scopes = DrainScope::all_for(&job.path);
+        let records = job.claims().filter_map(|claim| instances.record_of(claim));
+        for name in BTreeSet::from_iter(records.map(|record| &record.name)) {
+            let first = markers.partition_point(|marker| marker.name < *name);
+            let of_name = markers[first..].iter_mut().take_while(|marker| marker.name == *name);
+            let mut in_scope: Vec<_> =
+                of_name.filter(|marker| scopes.contains(&marker.scope)).collect();
+            let mut is_drained = false;
+            for marker in &in_scope {
+                // A drain does not affect a lock, so its ACL is not worth a request.
+                is_drained |= !job.can_move() || acls.is_obeyed(&marker.scope, &job.path)?;
+            }
+            if is_drained {
+                job.drained.insert(name.clone());
+            } else {
+                for marker in &mut in_scope {
+                    marker.ignored_by += 1;
+                }
+            }
+        }
+    }
+    Ok(())
+}

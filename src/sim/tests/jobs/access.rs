@@ -1,0 +1,299 @@
+//! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's record.
+
+use super::{operating::path, *};
+use crate::{
+    net::log_capture::LogCapture,
+    op::{Acl, CreateMode, DigestId, Grant, Identities, Identity, Op, Principal, Rights},
+    path::Path,
+    request::{Consistency, SubmitError},
+    service::{
+        Schedule,
+        operating::{DrainScope, SessionRecord, ttl_to_await},
+    },
+};
+
+/// A cluster with the tenants `a` and `b`, whose instances share the first machine and its name.
+struct Tenants {
+    fleet: Fleet,
+    log: LogCapture,
+}
+
+/// An election, a partition and a schedule of one tenant.
+struct Work {
+    terms: [Log<Term>; 3],
+    _calls: [Task<Result<(), Error>>; 3],
+}
+
+impl Tenants {
+    fn new() -> Self {
+        let fleet = Fleet::new();
+        let log = LogCapture::default();
+        fleet.client(0).shared().set_logger(log.logger());
+        fleet.service(0).set_name(NAME).unwrap();
+        Self { fleet, log }
+    }
+
+    fn service(&self, user: &str) -> Service {
+        let identities = match user {
+            "admin" => Identities::superuser(),
+            "anonymous" => Identities::none(),
+            _ => Identities::new([Identity::Digest(digest(user))]).unwrap(),
+        };
+        Service::new(self.fleet.client(0).with_identities(identities))
+    }
+
+    fn start(&mut self, user: &str, root: &str) -> Work {
+        let service = self.service(user);
+        let terms = [Log::new(), Log::new(), Log::new()];
+        let [leads, owns, runs] = terms.clone().map(|terms| {
+            move |term| {
+                terms.push(term);
+                pending::<()>()
+            }
+        });
+        let lead = service.lead(format!("{root}/leader"), leads);
+        let own = service.partitions(format!("{root}/group"), 1, move |_, term| owns(term));
+        let every = Schedule::every(SECOND);
+        let run = service.schedule(format!("{root}/schedule"), every, move |_, term| runs(term));
+        Work {
+            terms,
+            _calls: [self.fleet.spawn(lead), self.fleet.spawn(own), self.fleet.spawn(run)],
+        }
+    }
+
+    fn put(&mut self, user: &str, path: &str) -> Result<(), Error> {
+        self.fleet.wait(self.service(user).put(path, ""))
+    }
+
+    fn set_acl(&mut self, user: &str, at: &str, grants: &[(&str, Rights)]) {
+        let grant = |&(user, rights): &(&str, Rights)| {
+            let principal =
+                if user == "world" { Principal::World } else { Principal::Digest(digest(user)) };
+            Grant { principal, rights }
+        };
+        let acl = Acl::new(grants.iter().map(grant)).unwrap();
+        self.fleet.wait(self.service(user).client().set_acl(&path(at), acl, None)).unwrap();
+    }
+
+    /// Gives each tenant a subtree. As after an upgrade, `/quorate` is open to all.
+    fn protect(&mut self) {
+        self.put("anonymous", "/quorate/sessions").unwrap();
+        for tenant in ["a", "b"] {
+            self.put("admin", &format!("/{tenant}")).unwrap();
+            self.set_acl(
+                "admin",
+                &format!("/{tenant}"),
+                &[(tenant, Rights::ALL), ("world", Rights::READ)],
+            );
+        }
+    }
+
+    fn records(&mut self) -> Vec<String> {
+        self.fleet.wait(self.service("admin").list("/quorate/sessions")).unwrap()
+    }
+
+    fn await_record(&mut self) -> Path {
+        self.fleet.run_for(7 * SECOND);
+        let [name] = &self.records()[..] else { panic!("there must be one record") };
+        path(&format!("/quorate/sessions/{name}"))
+    }
+
+    fn count(&self, text: &str) -> usize {
+        self.log.text().matches(text).count()
+    }
+}
+
+impl Work {
+    fn held(&self) -> usize {
+        self.terms.iter().filter(|terms| terms.entries().last().is_some_and(Term::is_held)).count()
+    }
+
+    fn was_never_disturbed(&self) -> bool {
+        let is_undisturbed = |terms: &Log<Term>| terms.len() == 1 && !terms.last().is_stopping();
+        self.held() == 3 && self.terms.iter().all(is_undisturbed)
+    }
+}
+
+fn digest(user: &str) -> DigestId {
+    DigestId::new(user, "hash").unwrap()
+}
+
+fn marker(scope: &str) -> String {
+    DrainScope::Subtree(path(scope)).marker(NAME).unwrap().to_string()
+}
+
+#[test]
+fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
+    let mut test = Tenants::new();
+    test.protect();
+    let protected = test.start("b", "/b");
+    let open = test.start("b", "/open");
+    test.fleet.until(|| protected.held() + open.held() == 6);
+
+    test.put("anonymous", OPEN_MARKER).unwrap();
+    test.put("a", &marker("/")).unwrap();
+    assert!(test.put("a", &marker("/b")).is_err() && test.put("a", &marker("/b/leader")).is_err());
+    // The ACLs now look as if an administrator had granted drains to the other tenant.
+    for at in ["/quorate/drained", "/quorate"] {
+        test.set_acl("a", at, &[("a", Rights::ALL), ("world", Rights::READ)]);
+    }
+    test.fleet.run_for(12 * SECOND);
+    assert!(protected.was_never_disturbed());
+    assert_eq!(open.held(), 0);
+    assert_eq!(test.count("ignores a drain marker"), 2 * 3, "{}", test.log.text());
+}
+
+#[test]
+fn a_tenant_drains_its_own_jobs_and_a_superuser_all_including_later_ones() {
+    let mut test = Tenants::new();
+    test.protect();
+    test.set_acl("admin", "/", &[("world", Rights::READ)]);
+    let of_a = test.start("a", "/a");
+    let of_b = test.start("b", "/b");
+    test.fleet.until(|| of_a.held() + of_b.held() == 6);
+
+    test.put("a", &marker("/a")).unwrap();
+    test.fleet.until(|| of_a.held() == 0);
+    assert!(test.fleet.wait(test.service("b").delete(marker("/a"))).is_err());
+    let later = test.start("a", "/a/later");
+    test.fleet.run_for(3 * SECOND);
+    assert!(of_b.was_never_disturbed() && later.terms.iter().all(|terms| terms.len() == 0));
+
+    test.put("admin", &marker("/")).unwrap();
+    test.fleet.wait(test.service("a").delete(marker("/a"))).unwrap();
+    test.fleet.until(|| of_b.held() == 0);
+    assert_eq!(of_a.held() + later.held(), 0);
+    test.fleet.wait(test.service("admin").delete(marker("/"))).unwrap();
+    test.fleet.until(|| of_a.held() + of_b.held() + later.held() == 9);
+    assert_eq!(test.count("ignores a drain marker") + test.count("may not"), 0);
+}
+
+#[test]
+fn securing_a_job_ends_a_drain_that_anyone_can_have_begun() {
+    let mut test = Tenants::new();
+    test.put("anonymous", OPEN_MARKER).unwrap();
+    let work = test.start("a", "/a");
+    test.fleet.run_for(2 * SECOND);
+    assert_eq!(work.held(), 0);
+    for at in ["/a", "/a/schedule"] {
+        test.set_acl("admin", at, &[("a", Rights::ALL)]);
+    }
+    test.fleet.expect(Duration::ZERO..=7 * SECOND, || work.held() == 3);
+}
+
+#[test]
+fn an_instance_warns_once_of_a_marker_that_it_may_not_read() {
+    let mut test = Tenants::new();
+    let work = test.start("a", "/a");
+    test.fleet.run_for(2 * SECOND);
+    assert_eq!(test.count("may not read its drain marker"), 0);
+    test.put("admin", "/quorate/drained").unwrap();
+    test.set_acl("admin", "/quorate/drained", &[("b", Rights::ALL)]);
+    test.put("b", OPEN_MARKER).unwrap();
+    test.fleet.run_for(22 * SECOND);
+    assert!(work.was_never_disturbed());
+    assert_eq!(test.count("may not read its drain marker"), 1, "{}", test.log.text());
+}
+
+#[test]
+fn only_its_session_changes_a_record_and_the_member_tells_the_ttl() {
+    let mut test = Tenants::new();
+    let _work = test.start("b", "/b");
+    let record = test.await_record();
+    let other = test.service("a");
+    let session = test.fleet.wait(other.client().open_session(Service::TTL)).unwrap();
+    let data = bytes::Bytes::from("quorate:session\nname forged\nttl 1\n");
+    for op in [
+        Op::Set { path: record.clone(), data: data.clone(), version: None },
+        Op::Put { path: record.clone(), data: data.clone() },
+        Op::PutLeased { path: record.clone(), data: data.clone(), lease: None },
+        Op::PutWithTtl { path: record.clone(), data, ttl: SECOND },
+    ] {
+        for write in [other.txn(op.clone().into()), session.txn(op.into())] {
+            let error = test.fleet.wait(write).unwrap_err();
+            assert!(matches!(error, Error::Submit(SubmitError::Reserved { .. })), "{error}");
+        }
+    }
+    let (_, stat) = test.fleet.wait(other.client().get(&record, Consistency::Local)).unwrap();
+    let ttl = ttl_to_await(other.client(), stat.owner.unwrap());
+    assert_eq!(test.fleet.wait(ttl), Ok(Some(Service::TTL)));
+
+    let ended = session.id().lease();
+    test.fleet.wait(session.close()).unwrap();
+    assert_eq!(test.fleet.wait(ttl_to_await(other.client(), ended)), Ok(Some(Duration::ZERO)));
+}
+
+#[test]
+fn an_eviction_awaits_the_promise_from_before_a_session_was_shortened() {
+    let mut fleet = Fleet::of(Fleet::members().config(|config| config.fast_takeover(500 * MS)));
+    let terms = Log::new();
+    let _call = fleet.lead(&fleet.service(0), "/job", &terms);
+    fleet.until(|| terms.len() == 1 && terms.last().ttl() == 500 * MS);
+    let term = terms.last();
+    let claim = fleet.wait(fleet.client(0).exists(&term.fence().path, Consistency::Local));
+    let lease = claim.unwrap().unwrap().owner.unwrap();
+    let ttl = fleet.wait(ttl_to_await(&fleet.client(1), lease)).unwrap().unwrap();
+    let crate::client::LeaseState::Held { until } = term.state() else { panic!("it is held") };
+    let promised = until - fleet.client(0).now();
+    assert!(promised > SECOND && ttl >= promised, "{ttl:?} does not cover {promised:?}");
+    fleet.run_for(3 * SECOND);
+    assert_eq!(fleet.wait(ttl_to_await(&fleet.client(1), lease)), Ok(Some(500 * MS)));
+}
+
+#[test]
+fn a_record_that_was_refused_or_deleted_is_written_again() {
+    let mut test = Tenants::new();
+    test.put("admin", "/quorate/sessions").unwrap();
+    test.set_acl("admin", "/quorate/sessions", &[("world", Rights::READ)]);
+    let terms = Log::new();
+    let _call = test.fleet.lead(&test.service("a"), "/job", &terms);
+    test.fleet.run_for(7 * SECOND);
+    assert!(test.records().is_empty());
+    // Without the permission to read, no watch would report the deletion.
+    test.set_acl("admin", "/quorate/sessions", &[("a", Rights::CREATE | Rights::WRITE)]);
+    let record = test.await_record();
+    test.fleet.wait(test.service("admin").delete(&record)).unwrap();
+    assert_eq!(test.await_record(), record);
+    test.fleet.wait(test.service("admin").delete_tree("/quorate")).unwrap();
+    assert_eq!(test.await_record(), record);
+    let data = test.fleet.wait(test.service("admin").get(&record)).unwrap().unwrap();
+    assert_eq!(SessionRecord::parse(&data).unwrap().name, NAME);
+    assert_eq!((terms.len(), test.count("cannot name this instance")), (1, 1));
+}
+
+#[test]
+fn an_instance_warns_if_another_client_has_taken_the_place_of_its_record() {
+    let mut test = Tenants::new();
+    let _call = test.fleet.lead(&test.service("a"), "/job", &Log::new());
+    let record = test.await_record();
+    let delete = Op::Delete { path: record.clone(), version: None };
+    let create = Op::Create {
+        path: record.into(),
+        data: "".into(),
+        mode: CreateMode::Persistent,
+        acl: None,
+    };
+    test.fleet.wait(test.service("b").txn(crate::Txn::all([delete, create]))).unwrap();
+    test.fleet.run_for(8 * SECOND);
+    assert_eq!(test.count("another client has created a znode in its place"), 1);
+}
+
+#[test]
+fn a_program_can_delete_each_child_of_the_root_after_a_job() {
+    for is_remote in [false, true] {
+        let mut fleet = Fleet::of(Fleet::members().outside(is_remote));
+        let service = fleet.service(0);
+        let hold = service.sleep(2 * SECOND);
+        fleet.wait(service.with_lock("/app/lock", |_| hold)).unwrap().unwrap();
+        let names = fleet.wait(service.list("/")).unwrap();
+        assert_eq!(names, ["app", "quorate"]);
+        for name in names {
+            fleet.wait(service.delete_tree(format!("/{name}"))).unwrap();
+        }
+        fleet.run_for(7 * SECOND);
+        assert_eq!(fleet.wait(service.list("/")), Ok(Vec::new()));
+    }
+}
+
+const NAME: &str = "host";
+const OPEN_MARKER: &str = "/quorate/drained/host";
