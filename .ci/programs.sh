@@ -64,7 +64,7 @@ create_workspace() {
 # sources stay, because some tests include or read them.
 adapt_manifests() {
     local features package
-    features=$(toml_list metrics serde sim tls tracing zookeeper)
+    features=$(toml_list cron metrics serde sim tls tracing zookeeper)
     rm src/lib.rs
     edit 's/^name = "quorate"$/name = "programs"/' Cargo.toml
     edit "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml

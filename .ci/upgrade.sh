@@ -3,7 +3,7 @@
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
 # then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
-# clients of both releases against them.
+# clients of both releases against them. For 0.5, instances of both releases also share a schedule.
 #
 # It uses the debug build of this tree, and compiles the library of the release without optimization.
 set -euo pipefail
@@ -32,6 +32,12 @@ if [ "$release" != 0.1 ]; then
     programs+=(service examples/upgrade_client)
 fi
 
+if [ "$release" = 0.5 ]; then
+    cp tests/upgrade/scheduler.rs "$work/source/examples/upgrade_scheduler.rs"
+    targets+=(--example upgrade_scheduler)
+    programs+=(examples/upgrade_scheduler)
+fi
+
 # build WORKSPACE OUTPUT: both builds write to the same paths, so the programs are copied.
 build() {
     local program
@@ -44,9 +50,17 @@ build() {
 }
 
 build "$work/source" "$work/old"
+if [ "$release" = 0.5 ]; then
+    # Only the command line of this tree shows the outcomes of a schedule.
+    targets+=(--bin quorate)
+    programs+=(quorate)
+fi
 build "$tree" "$work/new"
 
 python3 tests/upgrade/roll_members.py "$work/old/examples/member" "$work/new/examples/member"
 if [ "$release" != 0.1 ]; then
     python3 tests/upgrade/roll_services.py "$release" "$newest_rules" "$work/old" "$work/new"
+fi
+if [ "$release" = 0.5 ]; then
+    python3 -B tests/upgrade/share_schedule.py "$work/old" "$work/new"
 fi

@@ -41,6 +41,11 @@ pub mod service {}
 #[doc = link_script!()]
 pub mod jobs {}
 
+#[cfg(any(not(doctest), all(feature = "cron", feature = "sim")))]
+#[doc = include_str!("../docs/schedules.md")]
+#[doc = link_script!()]
+pub mod schedules {}
+
 #[doc = include_str!("../docs/on-call.md")]
 #[doc = link_script!()]
 pub mod on_call {}

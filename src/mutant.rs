@@ -191,6 +191,7 @@ mutants! {
     EvictsAtOnce, "evicts-at-once", "recipes", "an eviction does not wait for the lease";
     RepeatsRequest, "repeats-request", "recipes", "a requested run stays requested";
     RecordsBeforeRun, "records-before-run", "recipes", "an at-least-once run is recorded first";
+    DropsOutcome, "drops-outcome", "schedules", "a time that is missed gets no outcome";
     RunsShareTerm, "runs-share-term", "recipes", "all scheduled runs of a leader share one term";
     TrustsRestarts, "trusts-restarts", "recipes", "a crashed instance gets its share again at once";
     // Services.

@@ -23,6 +23,57 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
+/// A wall-clock time as a date and a time of day in UTC. It is displayed as in RFC 3339.
+#[cfg(feature = "driver")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct UtcTime {
+    pub(crate) year: u64,
+    /// From 1 to 12.
+    pub(crate) month: u64,
+    pub(crate) day: u64,
+    pub(crate) hour: u64,
+    pub(crate) minute: u64,
+    pub(crate) second: u64,
+    millisecond: u64,
+}
+
+#[cfg(feature = "driver")]
+impl UtcTime {
+    /// Converts milliseconds since the Unix epoch.
+    pub(crate) fn new(unix_ms: u64) -> Self {
+        let seconds = unix_ms / 1000;
+        // Years begin in March here, so that a leap day is the last one (Hinnant,
+        // `civil_from_days`).
+        let days = unix_ms / 86_400_000 + 719_468;
+        let era = days / 146_097;
+        let of_era = days % 146_097;
+        let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
+        let of_year = of_era - (365 * year + year / 4 - year / 100);
+        let month = (5 * of_year + 2) / 153;
+        Self {
+            year: era * 400 + year + u64::from(month >= 10),
+            month: (month + 2) % 12 + 1,
+            day: of_year - (153 * month + 2) / 5 + 1,
+            hour: seconds / 3600 % 24,
+            minute: seconds / 60 % 60,
+            second: seconds % 60,
+            millisecond: unix_ms % 1000,
+        }
+    }
+}
+
+#[cfg(feature = "driver")]
+impl std::fmt::Display for UtcTime {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { year, month, day, hour, minute, second, millisecond } = self;
+        write!(f, "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")?;
+        if *millisecond > 0 {
+            write!(f, ".{millisecond:03}")?;
+        }
+        f.write_str("Z")
+    }
+}
+
 /// Converts a duration to microseconds, saturating at about 584,000 years.
 pub(crate) fn as_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)

@@ -16,13 +16,17 @@ generated() {
 # Checks that the library has no warnings with no features, and with each useful set of them.
 features() {
     local alone=(--package quorate --no-default-features) set
-    for set in "" wal driver tcp zookeeper sim serde driver,metrics tcp,metrics tracing \
+    for set in "" wal driver tcp zookeeper sim serde cron driver,metrics tcp,metrics tracing \
         tcp,metrics,tracing tls tls-no-provider tls-no-provider,zookeeper; do
         echo "features: ${set:-none}"
         cargo rustc --lib --profile check "${alone[@]}" --features "$set" -- -D warnings
     done
     cargo check "${alone[@]}" --features wal --example embed
     cargo check --all-targets
+    if cargo tree --package quorate --edges normal --prefix none | grep -E '^(croner|jiff) '; then
+        echo "the default features must not depend on the libraries of the feature cron" >&2
+        return 1
+    fi
     local without=("${alone[@]}" --features tls-no-provider) tree
     tree=$(cargo tree "${without[@]}" --edges normal --prefix none)
     grep '^rustls ' <<<"$tree"

@@ -30,7 +30,7 @@ pub(crate) enum Command {
     Drain(drain::Drain),
     /// Let a drained instance work again
     Undrain(drain::Undrain),
-    /// Show the recent runs of a schedule, pause it, resume it or run it now
+    /// Show the outcomes of a schedule, pause it, resume it or request a run
     Schedule(schedule::Schedule),
     /// List, add, promote or remove members
     Members(members::Members),

@@ -6,7 +6,11 @@ use crate::print;
 
 /// Returns the time of this machine, in milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
-    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    unix_ms(SystemTime::now())
+}
+
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 pub(crate) fn millis(duration: Duration) -> u64 {
@@ -30,6 +34,15 @@ pub(crate) fn time(unix_ms: u64) -> String {
         return "an unknown time".to_owned();
     }
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
+}
+
+/// Like [`time`], with the milliseconds if there are any, so that a command can name the same time.
+pub(crate) fn exact_time(moment: SystemTime) -> String {
+    let unix_ms = unix_ms(moment);
+    if unix_ms % 1_000 == 0 || unix_ms >= YEAR_10000_MS {
+        return time(unix_ms);
+    }
+    humantime::format_rfc3339_millis(moment).to_string()
 }
 
 /// Formats a time by its distance from `now_ms`.

@@ -1,10 +1,9 @@
 //! The `schedule` command.
 
+use std::time::SystemTime;
+
 use clap::{Args, Subcommand};
-use quorate::{
-    Client, Consistency, CreateMode, Error, OpError, Path,
-    service::operating::{RESUME, SchedulePaths},
-};
+use quorate::{CreateMode, Error, OpError, Path, Service, service::operating::SchedulePaths};
 use serde_json::json;
 
 use crate::{
@@ -12,13 +11,13 @@ use crate::{
     ended::Failure,
     fleet::Fleet,
     jobs, print,
-    survey::{Job, Kind, Survey},
+    survey::{Job, Kind, ScheduleState, Survey},
 };
 
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
 pub(crate) struct Schedule {
-    /// Path of the schedule whose recent runs to show
+    /// Path of the schedule whose outcomes and recent runs to show
     #[arg(value_parser = path, required = true)]
     path: Option<Path>,
     #[command(subcommand)]
@@ -39,7 +38,13 @@ enum Action {
         catch_up: bool,
     },
     /// Run the job once, as soon as no other run is in progress, even during a pause
-    Run(Target),
+    Run {
+        #[command(flatten)]
+        target: Target,
+        /// Run it for this past time in UTC, such as 2026-01-15T01:30:00Z, instead of for now
+        #[arg(long, value_name = "TIME", value_parser = time)]
+        due: Option<SystemTime>,
+    },
 }
 
 #[derive(Args)]
@@ -55,25 +60,28 @@ struct Target {
 impl Schedule {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let path = match (&self.action, &self.path) {
-            (Some(Action::Pause(target) | Action::Run(target)), None) => &target.path,
+            (Some(Action::Pause(target) | Action::Run { target, .. }), None) => &target.path,
             (Some(Action::Resume { path, .. }), None) | (None, Some(path)) => path,
             _ => return Err(Failure::usage("the path must follow `pause`, `resume` or `run`")),
         };
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let survey = Survey::settled(&mut fleet, path)?;
         let job = survey.require_job(path)?;
-        if !matches!(job.kind, Kind::Schedule(_)) {
+        let Kind::Schedule(state) = &job.kind else {
             return Err(Failure::failed(format!(
                 "{path} is not a schedule: its kind is {}",
                 job.kind.name()
             )));
-        }
+        };
         let Some(action) = &self.action else { return show(job, &survey, cluster) };
-        if let Action::Pause(target) | Action::Run(target) = action {
+        if let Action::Pause(target) | Action::Run { target, .. } = action {
             target.check(job, &survey)?;
         }
-        let paths = SchedulePaths::of(path).map_err(Failure::usage)?;
-        let (has_changed, text) = action.apply(&fleet.client, &paths)?;
+        let service = Service::new(fleet.client.clone());
+        let applied = action.apply(&service, path, state);
+        // A session that cannot be closed expires, and holds nothing.
+        let _ = service.close().wait();
+        let (has_changed, text) = applied?;
         let result = json!({ "path": path.as_str(), "changed": has_changed });
         print::result(cluster.json, &result, &format!("{path} {text}"))
     }
@@ -117,44 +125,58 @@ impl Target {
 
 impl Action {
     /// Returns whether anything has changed, and the end of a sentence about the schedule.
-    fn apply(&self, client: &Client, paths: &SchedulePaths) -> Result<(bool, &'static str), Error> {
-        let create = |path: &Path| client.create(path, "", CreateMode::Persistent).wait().map(drop);
-        let (result, done, needless) = match self {
+    fn apply(
+        &self,
+        service: &Service,
+        path: &Path,
+        state: &ScheduleState,
+    ) -> Result<(bool, &'static str), Error> {
+        let control = service.schedule_control(path);
+        let client = service.client();
+        let paths = SchedulePaths::of(path)?;
+        let was_paused = state.paused_ms.is_some();
+        let (has_changed, done, needless) = match self {
             Self::Pause(_) => {
-                let created = create(&paths.paused);
-                if created.as_ref().is_err_and(is_needless) {
-                    // The instances would not see a marker that its ACL hides.
-                    client.get(&paths.paused, Consistency::Linearizable).wait()?;
-                    // The leader may not have seen an earlier `resume` yet.
-                    let put = quorate::Op::Put { path: paths.paused.clone(), data: "".into() };
-                    client.txn(put.into()).wait()?;
-                }
-                (created, "is paused; a run that has started finishes", "was already paused")
+                control.pause().wait()?;
+                (!was_paused, "is paused; a run that has started finishes", "was already paused")
             }
-            Self::Resume { catch_up: true, .. } => (
-                client.delete(&paths.paused, None).wait().map(drop),
-                "resumes, and runs the times of the pause",
-                "was not paused",
-            ),
-            Self::Resume { catch_up: false, .. } => (
-                client.set(&paths.paused, RESUME, None).wait().map(drop),
-                "resumes, and skips the times of the pause",
-                "was not paused",
-            ),
-            Self::Run(_) => (
-                create(&paths.request),
-                "runs as soon as it can; `quorate schedule` with its path shows the outcome",
-                "already has a request that has not started",
-            ),
+            Self::Resume { catch_up: false, .. } => {
+                control.resume().wait()?;
+                (was_paused, "resumes, and skips the times of the pause", "was not paused")
+            }
+            Self::Resume { catch_up: true, .. } => {
+                let deleted = has_effect(client.delete(&paths.paused, None).wait())?;
+                (deleted, "resumes, and runs the times of the pause", "was not paused")
+            }
+            Self::Run { due: Some(due), .. } => {
+                control.run(*due).wait()?;
+                (true, RUNS, ALREADY_REQUESTED)
+            }
+            // This request takes its time from the cluster, so it does not depend on the clock of
+            // the operator's machine. Instances of release 0.5 obey it too.
+            Self::Run { due: None, .. } => {
+                let created = client.create(&paths.request, "", CreateMode::Persistent).wait();
+                (has_effect(created)?, RUNS, ALREADY_REQUESTED)
+            }
         };
-        match result {
-            Ok(()) => Ok((true, done)),
-            Err(error) if is_needless(&error) => Ok((false, needless)),
-            Err(error) => Err(error),
-        }
+        Ok((has_changed, if has_changed { done } else { needless }))
     }
 }
 
-fn is_needless(error: &Error) -> bool {
-    matches!(error.op(), Some(OpError::NodeExists { .. } | OpError::NoNode { .. }))
+/// Returns whether a creation or a deletion has changed anything.
+fn has_effect<T>(result: Result<T, Error>) -> Result<bool, Error> {
+    let Err(error) = result else { return Ok(true) };
+    match error.op() {
+        Some(OpError::NodeExists { .. } | OpError::NoNode { .. }) => Ok(false),
+        _ => Err(error),
+    }
 }
+
+/// Parses a time as the command shows it. One without a zone could be meant as a local time.
+fn time(text: &str) -> Result<SystemTime, String> {
+    humantime::parse_rfc3339(text)
+        .map_err(|error| format!("{error}: must be in UTC, such as 2026-01-15T01:30:00Z"))
+}
+
+const RUNS: &str = "runs as soon as it can; `quorate schedule` with its path shows the outcome";
+const ALREADY_REQUESTED: &str = "already has a request that has not started";

@@ -15,7 +15,8 @@ x-orders: &orders
     ADMIN_PASSWORD_FILE: /run/secrets/admin
   secrets: [orders, clients, admin]
   restart: unless-stopped
-  # Longer than a shutdown (docs/jobs.md, "The time of a shutdown").
+  # Longer than a shutdown (docs/jobs.md, "The time of a shutdown"). Add the longest
+  # `Schedule::notice`: with 10 minutes, this must be 645s.
   stop_grace_period: 45s
   healthcheck:
     test: [CMD, curl, -sf, "http://127.0.0.1:8080/ready"]

@@ -55,7 +55,8 @@ spec:
     metadata:
       labels: { app: orders, service: orders }
     spec:
-      # The hook below, and then a shutdown (docs/jobs.md, "The time of a shutdown").
+      # The hook below, and then a shutdown (docs/jobs.md, "The time of a shutdown"). Add the
+      # longest `Schedule::notice` once for each founder: with 10 minutes, this must be 1920.
       terminationGracePeriodSeconds: 120
       affinity:
         # Two voters on one machine would fail together. A topology spread constraint would allow
@@ -101,7 +102,8 @@ spec:
           lifecycle:
             # Waits until the cluster has a quorum without this pod. A hook cannot refuse, so the
             # pod stops after 75 s in any case. If the image lacks curl, call may_stop in the
-            # SIGTERM handler.
+            # SIGTERM handler. Add the longest `Schedule::notice` to both numbers, once for each
+            # other founder: with 10 minutes, they must be 1275.
             preStop:
               exec:
                 command: [curl, -sf, --retry, "75", --retry-delay, "1", --retry-max-time, "75",

@@ -13,6 +13,7 @@ spec:
       labels: { app: orders-web, service: orders }
     spec:
       # The patience of `leave`, and a shutdown (docs/jobs.md, "The time of a shutdown").
+      # Add the longest `Schedule::notice`: with 10 minutes, this must be 675.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true

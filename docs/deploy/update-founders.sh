@@ -4,7 +4,7 @@
 # Replaces the outdated pods of founders.yaml one at a time, each only while all others are ready.
 # It evicts them, so the PodDisruptionBudget also orders it with node drains and other updates.
 # It keeps no state, and can be interrupted and repeated. It fails if a pod takes over
-# TIMEOUT_SECONDS (600 by default).
+# TIMEOUT_SECONDS (600 by default). Add the longest `Schedule::notice` to that.
 set -euo pipefail
 
 name=${1:?usage: $0 STATEFULSET [KUBECTL_OPTION...]}

@@ -130,6 +130,16 @@ tests:
         exp_samples: [{ labels: '{path="/bad"}', value: 1 }]
   - interval: 1m
     input_series:
+      - { series: 'quorate_schedule_losses_total{path="/bad",outcome="missed"}', values: 0x24 1x15 }
+      - { series: 'quorate_schedule_losses_total{path="/new",outcome="unknown"}', values: _x25 1x15 }
+      - { series: 'quorate_schedule_losses_total{path="/old",outcome="missed"}', values: 1x40 }
+      - { series: 'quorate_schedule_losses_total{path="/good",outcome="paused"}', values: 0+1x40 }
+    promql_expr_test:
+      - expr: count by (path) (ALERTS{alertname="QuorateScheduledRunLost",alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{path="/bad"}', value: 1 }, { labels: '{path="/new"}', value: 1 }]
+  - interval: 1m
+    input_series:
       - { series: 'quorate_recipe_losses_total{instance="bad"}', values: 0x4 1x15 }
       - { series: 'quorate_recipe_losses_total{instance="good"}', values: 3x20 }
     promql_expr_test:

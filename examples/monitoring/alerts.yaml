@@ -81,6 +81,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A run has failed. Run `quorate schedule {{ $labels.path }}`."
+      # After an outage, a process reports its loss before its first scrape, which `increase` misses.
+      - alert: QuorateScheduledRunLost
+        expr: >-
+          sum by (job, path, outcome) (
+            increase(quorate_schedule_losses_total{outcome!="paused"}[15m]) > 0
+            or (quorate_schedule_losses_total{outcome!="paused"} > 0
+              unless quorate_schedule_losses_total offset 15m)
+          )
+        labels: { severity: critical }
+        annotations:
+          summary: "A due time is {{ $labels.outcome }}. Run `quorate schedule {{ $labels.path }}`."
       - alert: QuorateClaimLost
         expr: increase(quorate_recipe_losses_total[15m]) > 0
         labels: { severity: warning }

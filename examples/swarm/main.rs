@@ -2,8 +2,9 @@
 //!
 //! `cargo run --profile checked --features sim --example swarm -- --seeds 2000`
 //!
-//! Each seed runs the swarm, a simulation of whole instances, and one of numbered servers.
-//! `--instances` and `--numbered` run only one of the latter, or with a value only that seed of it.
+//! Each seed runs the swarm, a simulation of whole instances, one of numbered servers, and one of
+//! schedules. `--instances`, `--numbered` and `--schedules` run only one of the latter, or with a
+//! value only that seed of it.
 //! `--offender` does the same for a client that overloads the cluster, which runs only on request.
 //! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL.
 //!
@@ -35,6 +36,7 @@ mod obstacles;
 mod offender;
 mod options;
 mod reproduce;
+mod schedules;
 mod totals;
 mod unsurvivable;
 
@@ -66,6 +68,7 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let only_numbered = take_flag(&mut arguments, "--numbered");
     let only_offender = take_flag(&mut arguments, "--offender");
     let only_obstacles = take_flag(&mut arguments, "--obstacles");
+    let only_schedules = take_flag(&mut arguments, "--schedules");
     let options = Options::parse(&arguments, &OPTIONS)?;
     let batch = Batch::from_options(&options, 1000)?;
     let selected = |name, is_flag: bool| match options.get(name) {
@@ -76,7 +79,9 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let numbered = selected("--numbered", only_numbered)?;
     let offender = selected("--offender", only_offender)?;
     let obstacles = selected("--obstacles", only_obstacles)?;
-    if instances.is_some() || numbered.is_some() || offender.is_some() || obstacles.is_some() {
+    let schedules = selected("--schedules", only_schedules)?;
+    if [&instances, &numbered, &offender, &obstacles, &schedules].into_iter().any(Option::is_some) {
+        schedules.iter().try_for_each(schedules::table)?;
         obstacles.iter().try_for_each(obstacles::table)?;
         offender.iter().try_for_each(offender::table)?;
         instances.iter().try_for_each(instances::table)?;
@@ -102,6 +107,7 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     }
     instances::table(&batch)?;
     numbered::table(&batch)?;
+    schedules::table(&batch)?;
     unsurvivable::table(batch.count() / SEEDS_PER_UNSURVIVABLE_RUN + 1)
 }
 
@@ -153,7 +159,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 19] = [
+const OPTIONS: [&str; 20] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -173,4 +179,5 @@ const OPTIONS: [&str; 19] = [
     "--numbered",
     "--offender",
     "--obstacles",
+    "--schedules",
 ];

@@ -37,6 +37,9 @@ mod zookeeper_client;
 
 pub use readers::{READERS, Reader, Reading};
 
+#[cfg(all(any(test, fuzzing), feature = "driver"))]
+use crate::service::schedule_fuzzing;
+
 /// A fuzz target.
 #[cfg(any(test, fuzzing))]
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +71,8 @@ pub const TARGETS: &[Target] = &[
     target("peer_message", peers::peer_message, peers::seeds, (400, 600)),
     #[cfg(feature = "driver")]
     target("remote", remote::remote, remote::seeds, (4_000, 200)),
+    #[cfg(feature = "driver")]
+    target("schedule", schedule_fuzzing::run, schedule_fuzzing::seeds, (2_000, 100)),
     target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
     // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
     #[cfg(all(test, feature = "sim"))]
@@ -112,7 +117,7 @@ mod tests {
     takes_mutated_inputs! { frame entry snapshot path log manifest open peer_message model }
 
     #[cfg(feature = "driver")]
-    takes_mutated_inputs! { remote }
+    takes_mutated_inputs! { remote schedule }
 
     #[cfg(feature = "sim")]
     takes_mutated_inputs! { cluster }

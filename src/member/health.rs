@@ -66,7 +66,8 @@ impl Member {
     /// Checks that the cluster keeps its quorum without this instance. For a pre-stop probe.
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
-    /// when the instance has restarted and is ready. Learners may always stop.
+    /// when the instance has restarted and is ready. A shutdown that begins within that minute
+    /// keeps it until the instance has stopped, however long that takes. Learners may always stop.
     ///
     /// A voter whose disk has hung for half of the request timeout may stop if the others are a
     /// quorum. It then takes no part for a minute, even if its disk recovers.

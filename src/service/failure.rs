@@ -21,8 +21,8 @@ use crate::{client::Error, path::Path, task::guarded};
 /// [`Service::with_failure_policy`].
 ///
 /// A job fails if it panics or calls [`Term::fail`](super::Term::fail). That of a partition also
-/// fails if it returns without notice. The delay doubles from 100 ms to 30 s with each
-/// [consecutive failure](JobFailure::failures).
+/// fails if it returns without notice. The delay doubles with each
+/// [consecutive failure](JobFailure::failures), by default [from 100 ms to 30 s](Self::delays).
 ///
 /// ```
 /// use std::time::Duration;
@@ -38,6 +38,8 @@ pub struct FailurePolicy {
     report: Arc<dyn Fn(&JobFailure) + Send + Sync>,
     pub(super) run_timeout: Option<Duration>,
     pub(super) run_attempts: u32,
+    first_delay: Duration,
+    longest_delay: Duration,
 }
 
 /// The report of a job that has failed.
@@ -81,8 +83,9 @@ pub enum FailureCause {
     },
     /// A scheduled run has exceeded its [timeout](FailurePolicy::run_timeout).
     TimedOut,
-    /// A due time has had all its [attempts](FailurePolicy::run_attempts), and is skipped. This
-    /// follows the report of the last one, unless its instance has crashed.
+    /// A due time or a requested run has had an attempt, and gets no more. Usually its
+    /// [attempts](FailurePolicy::run_attempts) are used up, and this follows the report of the last
+    /// one. It is reported whenever the outcome is [`GivenUp`](super::ScheduleOutcome::GivenUp).
     GivenUp,
 }
 
@@ -123,7 +126,32 @@ impl FailurePolicy {
     ///
     /// Failures are also logged, and counted in `quorate_job_failures_total`.
     pub fn restart(report: impl Fn(&JobFailure) + Send + Sync + 'static) -> Self {
-        Self { report: Arc::new(report), run_timeout: None, run_attempts: 10 }
+        Self {
+            report: Arc::new(report),
+            run_timeout: None,
+            run_attempts: 10,
+            first_delay: DELAY_MIN,
+            longest_delay: DELAY_MAX,
+        }
+    }
+
+    /// Sets the delay after the `first` failure, which doubles with each further one up to
+    /// `longest`. Default: 100 ms and 30 s. `first` is raised to 1 ms, and `longest` to `first`.
+    ///
+    /// This applies to every kind of job. For a schedule the delay holds in the whole cluster, so a
+    /// deployment does not use up the [attempts](Self::run_attempts). Later due times wait for the
+    /// one that is failing, but a pause or a requested run does not.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use quorate::service::FailurePolicy;
+    /// let minute = Duration::from_secs(60);
+    /// // The ten attempts of a scheduled run span 151 minutes.
+    /// let patient = FailurePolicy::restart(|why| eprintln!("{why}")).delays(minute, 30 * minute);
+    /// ```
+    pub fn delays(self, first: Duration, longest: Duration) -> Self {
+        let first_delay = first.max(Duration::from_millis(1));
+        Self { first_delay, longest_delay: longest.max(first_delay), ..self }
     }
 
     /// Limits the time of each attempt of a [scheduled run](Service::schedule). By default there is
@@ -139,7 +167,7 @@ impl FailurePolicy {
 
     /// Sets the number of attempts in the whole cluster after which a due time of a
     /// [schedule](Service::schedule) is [given up](FailureCause::GivenUp). It must be at least 1.
-    /// Default: 10, whose delays add up to 51 s.
+    /// Default: 10, whose default [delays](Self::delays) add up to 51 s.
     ///
     /// An attempt counts when it starts, which costs a write. So it also counts if its process
     /// crashes or loses its lease. It does not count if a shutdown or a drain ends the run, or if
@@ -148,6 +176,11 @@ impl FailurePolicy {
     pub fn run_attempts(self, attempts: u32) -> Self {
         Self { run_attempts: attempts, ..self }
     }
+
+    /// Returns the delay after this many consecutive failures.
+    pub(super) fn delay(&self, failures: u32) -> Duration {
+        doubled(self.first_delay, failures).min(self.longest_delay)
+    }
 }
 
 impl fmt::Debug for FailurePolicy {
@@ -155,6 +188,8 @@ impl fmt::Debug for FailurePolicy {
         f.debug_struct("FailurePolicy")
             .field("run_timeout", &self.run_timeout)
             .field("run_attempts", &self.run_attempts)
+            .field("first_delay", &self.first_delay)
+            .field("longest_delay", &self.longest_delay)
             .finish_non_exhaustive()
     }
 }
@@ -246,7 +281,7 @@ impl Supervisor {
         ran_for: Duration,
     ) -> Duration {
         streak.0 = if ran_for >= RECOVERY { 1 } else { streak.0.saturating_add(1) };
-        let delay = delay(streak.0);
+        let delay = self.policy.delay(streak.0);
         self.report(subject, cause, streak.0, delay);
         delay
     }
@@ -275,10 +310,14 @@ impl Supervisor {
     }
 }
 
-/// Returns the delay after this many consecutive failures.
+/// Returns the default delay after this many consecutive failures.
 pub(super) fn delay(failures: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
-    DELAY_MIN.saturating_mul(factor).min(DELAY_MAX)
+    doubled(DELAY_MIN, failures).min(DELAY_MAX)
+}
+
+/// Doubles `first` for each of the `failures` after the first one.
+fn doubled(first: Duration, failures: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)))
 }
 
 pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
@@ -290,7 +329,7 @@ pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
 const FAILURES: Metric =
     Metric::new("quorate_job_failures_total", "jobs that have failed under a failure policy");
 const GIVEN_UP: Metric =
-    Metric::new("quorate_schedule_given_up_total", "due times that have had all their attempts");
+    Metric::new("quorate_schedule_given_up_total", "due times that get no further attempt");
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(30);

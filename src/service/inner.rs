@@ -13,7 +13,7 @@ use super::{
     recovery::Waits,
     registry::Registry,
     releases::Releases,
-    reporter::Reporter,
+    reporter::{Reporter, Role},
     session::{SessionSlot, Ttl},
     turns::LocalQueue,
     writes::Writes,
@@ -111,6 +111,22 @@ impl Inner {
         self.job_ended.notify_all();
     }
 
+    /// Ends the jobs that have had their time in a shutdown, which still waits for a scheduled run.
+    fn end_ordinary_jobs(&self) {
+        for (role, term) in self.reporter.terms() {
+            let must_end = match role {
+                // A lock within such a run ends with the run, and does not delay a shutdown itself.
+                Role::Lock(_) => term.delays_shutdown(),
+                Role::Leadership | Role::Membership | Role::Partition => true,
+                // A run ends after its own notice, and its leader then resigns.
+                Role::Scheduler | Role::Run => false,
+            };
+            if must_end {
+                term.end();
+            }
+        }
+    }
+
     fn is_idle(&self) -> bool {
         *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
     }
@@ -140,13 +156,23 @@ impl Shutdown for Inner {
                 self.closing.set(reason.clone());
             }
             let inner = Arc::clone(&self);
+            let began_at = self.client.now();
+            self.client.shared().services.begin_shutdown();
             self.client.spawn(async move {
                 inner.drain.wait(&inner.client, reason.clone()).await;
+                if inner.drain.longest_limit().is_some() {
+                    inner.end_ordinary_jobs();
+                    inner.drain.wait_for_long_runs(&inner.client, began_at).await;
+                }
                 inner.closing.set(reason);
                 inner.closed.set(inner.close().await);
+                inner.client.shared().services.end_shutdown();
             });
         }
-        let jobs_timeout = if self.closing.get().is_some() { JOB_GRACE } else { 3 * JOB_GRACE };
+        let mut jobs_timeout = JOB_GRACE;
+        if self.closing.get().is_none() {
+            jobs_timeout += self.drain.longest_limit().unwrap_or(2 * JOB_GRACE);
+        }
         let inner = Arc::clone(&self);
         let jobs = self.client.run_cancellable(async move {
             inner.jobs_awaited.wait().await;

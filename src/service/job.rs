@@ -282,7 +282,16 @@ impl Call {
 async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
     let Some(outer) = Term::running() else { return acquire_until_shutdown(request).await };
     let refused = outer.refuses_locks().map(|()| None);
-    if let Some(acquired) = or(refused, acquire_until_shutdown(request).map(Some)).await {
+    let acquire = async {
+        if !outer.has_long_notice_in(&request.service.inner) {
+            return acquire_until_shutdown(request).await;
+        }
+        // A shutdown waits for the outer job, which needs its locks for as long.
+        let guard = request.acquire().await?;
+        outer.share_notice_with(&guard.term);
+        Ok(guard)
+    };
+    if let Some(acquired) = or(refused, acquire.map(Some)).await {
         if let Err(error) = &acquired {
             outer.delay_refusal(error).await;
         }

@@ -92,8 +92,11 @@ pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
 pub use operation::Operation;
+#[cfg(any(test, fuzzing))]
+pub(crate) use recipes::schedule_fuzzing;
 pub use recipes::{
-    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule, partition_of,
+    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule,
+    ScheduleControl, ScheduleEntry, ScheduleOutcome, ScheduleStatus, partition_of,
 };
 pub use registration::Registration;
 pub use term::Term;
@@ -301,7 +304,8 @@ impl Service {
     ///
     /// Every job first gets [notice](Term::stopping), and time to return while the service works as
     /// usual. The exception is a job of [`lead`](Self::lead) that has never looked at its notice,
-    /// whose term ends as soon as it holds no lock. A [`Candidate`] steps down at once, and a
+    /// whose term ends as soon as it holds no lock. A scheduled run can have a
+    /// [longer time](Schedule::notice) than the others. A [`Candidate`] steps down at once, and a
     /// [`HeldLock`] counts as a blocking job that returns when it is dropped. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock

@@ -1,13 +1,17 @@
 //! Configuration of a simulated cluster.
 
-use std::{fmt, num::NonZeroU64, time::Duration};
+use std::{
+    fmt,
+    num::NonZeroU64,
+    time::{Duration, SystemTime},
+};
 
 use crate::{
     config::{Config, ConfigBuilder, ConfigError},
     id::{ClusterId, NodeId},
     sim::{
         Application, Cluster, Faults, Plan, Rng, application::Idle, clients::ClientKind,
-        links::Links,
+        clock::WALL_MS, links::Links,
     },
 };
 
@@ -24,6 +28,7 @@ pub struct Builder {
     pub(super) has_costs: bool,
     pub(super) links: Links,
     pub(super) commit_latency: Duration,
+    pub(super) start_ms: i64,
     pub(super) has_hashed_ids: bool,
     pub(super) learner_interval: Option<Duration>,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
@@ -72,6 +77,7 @@ impl Builder {
             has_costs: false,
             links: Links::new(),
             commit_latency: Duration::ZERO,
+            start_ms: WALL_MS,
             has_hashed_ids: false,
             learner_interval: None,
             configure: Box::new(|config| config),
@@ -91,6 +97,17 @@ impl Builder {
     /// [`search()`]: crate::sim::search()
     pub fn plan(mut self, plan: &Plan) -> Self {
         self.plan = plan.clone();
+        self
+    }
+
+    /// Sets the wall-clock time at which the simulation starts, in whole milliseconds from 1970 to
+    /// the year 9999. Default: 2023-11-14T22:13:20Z.
+    ///
+    /// To [test a nightly job](crate::manual::schedules), start a minute before it is due.
+    pub fn start_time(mut self, time: SystemTime) -> Self {
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let start_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
+        self.start_ms = start_ms.min(START_MAX_MS);
         self
     }
 
@@ -305,4 +322,6 @@ pub(super) fn member_id(seed: u64, position: u64, is_hashed: bool) -> NodeId {
 
 pub(super) const CLUSTER: &str = "simulated";
 const HOUR: Duration = Duration::from_secs(3_600);
+/// The start of the year 9999.
+const START_MAX_MS: i64 = 253_370_764_800_000;
 const IDS: u64 = 0x54 << 32;

@@ -20,6 +20,8 @@ pub(super) struct LocalClock {
     set_at: Duration,
     set_to: Duration,
     drift_ppm: i64,
+    /// The true wall-clock time at the virtual time zero.
+    start_ms: i64,
     wall_skew_ms: i64,
 }
 
@@ -33,6 +35,7 @@ impl LocalClock {
             set_at: now,
             set_to: Duration::ZERO,
             drift_ppm: 0,
+            start_ms: WALL_MS,
             wall_skew_ms: 0,
         }
     }
@@ -55,7 +58,7 @@ impl LocalClock {
     pub(super) fn advance(&self, now: Duration) -> Duration {
         let mono = self.at(now);
         self.shown.store(mono.as_nanos() as u64, Ordering::Relaxed);
-        let wall = WALL_MS + now.as_millis() as i64 + self.wall_skew_ms;
+        let wall = self.start_ms + now.as_millis() as i64 + self.wall_skew_ms;
         self.shown_wall_ms.store(wall.max(0) as u64, Ordering::Relaxed);
         mono
     }
@@ -102,10 +105,16 @@ impl LocalClock {
         self.set_at = now;
     }
 
+    /// Sets the wall-clock time at which the simulation has started.
+    pub(super) fn set_start(&mut self, unix_ms: i64) {
+        self.start_ms = unix_ms;
+        self.shown_wall_ms.store(unix_ms.unsigned_abs(), Ordering::Relaxed);
+    }
+
     pub(super) fn set_wall_skew(&mut self, ms: i64) {
         self.wall_skew_ms = ms;
     }
 }
 
-/// The wall-clock time at the start of a simulation.
+/// The default wall-clock time at the start of a simulation.
 pub(super) const WALL_MS: i64 = 1_700_000_000_000;

@@ -85,6 +85,8 @@ pub struct Cluster {
     pub(super) learners: Option<Learners>,
     pub(super) load: Option<Load>,
     commit_latency: Duration,
+    /// The wall-clock time at the start, in milliseconds since the Unix epoch.
+    start_ms: i64,
     pub(super) has_hashed_ids: bool,
     disk_thread: bool,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
@@ -139,6 +141,7 @@ impl Cluster {
             learners,
             load: None,
             commit_latency: builder.commit_latency,
+            start_ms: builder.start_ms,
             has_hashed_ids: builder.has_hashed_ids,
             disk_thread: builder.disk_thread,
             configure: builder.configure,
@@ -173,6 +176,7 @@ impl Cluster {
         let disk = Disk::new().with_commit_latency(self.commit_latency);
         let mut machine = Machine::new(setup, config, self.rng.next(), disk);
         machine.disk_thread = self.disk_thread;
+        machine.clock.set_start(self.start_ms);
         machine.state = State::Down(self.now);
         self.network.add_machine(machine.id);
         self.machines.push(machine);

@@ -126,6 +126,7 @@ class Page(BrowserTest):
             ("instances", {}, "drained"),
             ("job", {"path": "/report"}, "waits 2"),
             ("job", {"path": "/invoices"}, "quorate schedule pause /invoices"),
+            ("job", {"path": "/invoices"}, "done"),
             ("job", {"path": "/ingest"}, "member"),
             ("tree", {}, "cache"),
             ("tree", {"path": "/config/price", "value": ""}, '"cents": 1200'),

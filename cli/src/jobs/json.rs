@@ -1,6 +1,9 @@
 //! Jobs as JSON. Ids and tokens are strings, because many parsers round large numbers.
 
-use quorate::service::operating::Run;
+use quorate::service::{
+    ScheduleEntry,
+    operating::{Run, outcome_name},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -35,6 +38,7 @@ pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
             line["requested"] = json!(schedule.is_requested);
             line["next_due_ms"] = json!(schedule.upcoming.first());
             line["runs"] = schedule.runs.iter().map(run).collect();
+            line["outcomes"] = schedule.entries.iter().map(entry).collect();
         }
     }
     line
@@ -60,6 +64,15 @@ fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
         "running_ms": claim.running.map(format::millis),
         "stalled_ms": claim.stalled.map(format::millis),
         "evicted": claim.is_placeholder(),
+    })
+}
+
+fn entry(entry: &ScheduleEntry) -> Value {
+    json!({
+        "first_ms": format::unix_ms(*entry.times.start()),
+        "last_ms": format::unix_ms(*entry.times.end()),
+        "outcome": outcome_name(entry.outcome),
+        "requested": entry.is_requested,
     })
 }
 

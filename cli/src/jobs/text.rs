@@ -1,6 +1,9 @@
 //! Jobs as tables.
 
-use quorate::service::operating::Run;
+use quorate::service::{
+    ScheduleEntry,
+    operating::{Run, outcome_name},
+};
 
 use crate::{
     ended::Failure,
@@ -82,7 +85,7 @@ fn mode(claim: &Claim) -> &'static str {
     if contender.is_some_and(|contender| contender.is_reader) { "read" } else { "write" }
 }
 
-/// Prints the queue or the members of a job, and its recent runs.
+/// Prints the queue or the members of a job, and its recent outcomes and runs.
 pub(crate) fn details(job: &Job, survey: &Survey) -> Result<(), Failure> {
     let queue = queue(job, survey);
     if !queue.is_empty() {
@@ -90,6 +93,11 @@ pub(crate) fn details(job: &Job, survey: &Survey) -> Result<(), Failure> {
         print::table(&QUEUE_HEADS, &queue)?;
     }
     let Kind::Schedule(schedule) = &job.kind else { return Ok(()) };
+    if !schedule.entries.is_empty() {
+        let rows: Vec<_> = schedule.entries.iter().rev().map(outcome_cells).collect();
+        print::say("")?;
+        print::table(&OUTCOME_HEADS, &rows)?;
+    }
     print::say("")?;
     if schedule.runs.is_empty() {
         return print::say("no run is recorded yet");
@@ -122,6 +130,17 @@ pub(crate) fn queue(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
         .collect()
 }
 
+pub(crate) fn outcome_cells(entry: &ScheduleEntry) -> Vec<String> {
+    let mut times = format::exact_time(*entry.times.start());
+    if entry.times.start() != entry.times.end() {
+        times = format!("{times} to {}", format::exact_time(*entry.times.end()));
+    }
+    if entry.is_requested {
+        times.push_str(" (requested)");
+    }
+    vec![times, outcome_name(entry.outcome).replace('_', " ")]
+}
+
 pub(crate) fn run_cells(run: &Run) -> Vec<String> {
     vec![
         format::time(run.due_ms) + if run.is_requested { " (requested)" } else { "" },
@@ -134,6 +153,7 @@ pub(crate) fn run_cells(run: &Run) -> Vec<String> {
 }
 
 pub(crate) const QUEUE_HEADS: [&str; 4] = ["STATE", "INSTANCE", "FOR", "SESSION"];
+pub(crate) const OUTCOME_HEADS: [&str; 2] = ["DUE", "OUTCOME"];
 pub(crate) const RUN_HEADS: [&str; 6] = ["DUE", "STARTED", "TOOK", "INSTANCE", "OUTCOME", "ERROR"];
 const HOLDERS_MAX: usize = 16;
 const PATH_CHARS: usize = 100;

@@ -7,7 +7,7 @@ use quorate::{
     client::Completion,
     service::operating::{
         Contender, Part, QueueKind, RESUME, Recipe, Run, SchedulePaths, is_group_member,
-        partition_count, upcoming_times,
+        partition_count, schedule_entries, upcoming_times,
     },
 };
 
@@ -130,15 +130,17 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
 }
 
 fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Error> {
-    let SchedulePaths { last, notes, runs, paused, request, .. } = paths;
-    let znodes = read_all(client, &[last, notes, runs, paused, request])?;
+    let SchedulePaths { last, notes, runs, paused, request, rerun, outcomes, .. } = paths;
+    let znodes = read_all(client, &[last, notes, runs, paused, request, rerun, outcomes])?;
     let data = |index: usize| znodes[index].as_ref().map_or(&[][..], |(data, _)| data);
     let pause = znodes[3].as_ref().filter(|(data, _)| data != RESUME);
+    let runs = Run::parse_all(data(2));
     Ok(ScheduleState {
         upcoming: upcoming_times(data(0), data(1)),
-        runs: Run::parse_all(data(2)),
+        entries: schedule_entries(data(6), &runs),
+        runs,
         paused_ms: pause.map(|(_, stat)| stat.mtime_ms),
-        is_requested: znodes[4].is_some(),
+        is_requested: znodes[4].is_some() || znodes[5].is_some(),
     })
 }
 

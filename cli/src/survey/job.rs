@@ -7,7 +7,10 @@ use std::{
 
 use quorate::{
     Path, SessionId, Stat, Zxid,
-    service::operating::{Run, is_placeholder},
+    service::{
+        ScheduleEntry,
+        operating::{Run, is_placeholder},
+    },
 };
 
 use super::{Problem, index::kazoo_mutex};
@@ -49,6 +52,8 @@ pub(crate) struct ScheduleState {
     pub(crate) upcoming: Vec<u64>,
     /// Oldest first.
     pub(crate) runs: Vec<Run>,
+    /// The recent outcomes, oldest first.
+    pub(crate) entries: Vec<ScheduleEntry>,
     /// The time at which it was paused.
     pub(crate) paused_ms: Option<u64>,
     pub(crate) is_requested: bool,

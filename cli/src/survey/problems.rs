@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::service::operating::{RecentFailure, RunOutcome};
+use quorate::service::{
+    ScheduleOutcome,
+    operating::{RecentFailure, RunOutcome},
+};
 
 use super::{Claim, Instances, Job, Kind, RECORD_DELAY, ScheduleState, instances::Failures};
 use crate::format;
@@ -19,6 +22,7 @@ pub(crate) enum ProblemKind {
     Vacant,
     Stalled,
     Overdue,
+    Lost,
     Failed,
     /// A candidate may run a schedule that is paused.
     Unpausable,
@@ -26,14 +30,22 @@ pub(crate) enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Vacant, Self::Stalled, Self::Overdue, Self::Failed, Self::Unpausable, Self::Paused];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Vacant,
+        Self::Stalled,
+        Self::Overdue,
+        Self::Lost,
+        Self::Failed,
+        Self::Unpausable,
+        Self::Paused,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Vacant => "vacant",
             Self::Stalled => "stalled",
             Self::Overdue => "overdue",
+            Self::Lost => "lost",
             Self::Failed => "failed",
             Self::Unpausable => "unpausable",
             Self::Paused => "paused",
@@ -54,6 +66,7 @@ pub(super) fn find(
         vacancy(job),
         stall(job, instances),
         schedule.and_then(|schedule| delay(schedule, running, now_ms)),
+        schedule.and_then(loss),
         schedule.map_or_else(
             || restarts(job, instances, failures),
             |schedule| failed_run(schedule, now_ms),
@@ -116,6 +129,21 @@ fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String
     ))
 }
 
+/// Describes the newest loss, other than a pause, after which neither a later time nor a repetition
+/// has succeeded.
+fn loss(schedule: &ScheduleState) -> Option<String> {
+    let mut latest_success = None;
+    for entry in schedule.entries.iter().rev() {
+        match entry.outcome {
+            ScheduleOutcome::Done => latest_success = latest_success.max(Some(entry.times.end())),
+            ScheduleOutcome::Paused => {}
+            _ if latest_success < Some(entry.times.start()) => return Some(entry.to_string()),
+            _ => {}
+        }
+    }
+    None
+}
+
 fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<String> {
     let runs = schedule.runs.iter().rev();
     let mut failed = runs
@@ -164,6 +192,7 @@ mod tests {
         ScheduleState {
             upcoming: vec![60_000, 120_000],
             runs,
+            entries: Vec::new(),
             paused_ms: None,
             is_requested: false,
         }

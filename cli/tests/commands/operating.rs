@@ -1,6 +1,11 @@
 //! The commands for jobs, on holders without a name and under ACLs. tests/operating plays the rest.
 
-use std::{process::Output, thread, time::Duration};
+use std::{
+    process::Output,
+    sync::mpsc,
+    thread,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use fixtures::cluster::Founders;
 use quorate::{
@@ -166,6 +171,50 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
         let output = cluster.run(&[command]);
         assert!(!String::from_utf8_lossy(&output.stdout).contains("/job"), "{output:?}");
         assert_exit(&output, 0, "ACLs hide the contents of 2 znodes");
+    }
+}
+
+#[test]
+fn a_lost_time_is_a_problem_until_it_is_run_again() {
+    let cluster = Operated::start();
+    // The schedule has been without an instance since before its only due time.
+    let due = UNIX_EPOCH + Duration::from_secs(1_768_440_600);
+    cluster.member.put("/job", "quorate:schedule").wait().expect("it is open");
+    for last in [0, 1_768_440_000_000_u64] {
+        cluster.member.put("/job/last", last.to_be_bytes().to_vec()).wait().expect("it is open");
+    }
+    let once = Schedule::from_fn(move |after| if after < due { Some(due) } else { None });
+    let schedule = once.max_delay(Duration::from_secs(60));
+    let service = cluster.member.service().clone();
+    let (ran, runs) = mpsc::channel();
+    thread::spawn(move || service.schedule_blocking("/job", schedule, |due, _| _ = ran.send(due)));
+    let problems = || cluster.json(&["jobs", "/job"])[0]["problems"].clone();
+    wait::until("the loss", || problems()[0]["problem"] == "lost");
+    assert_eq!(problems()[0]["detail"], "the run for 2026-01-15T01:30:00Z was missed");
+    let table = String::from_utf8(cluster.run(&["schedule", "/job"]).stdout).expect("it is text");
+    assert!(table.contains("2026-01-15T01:30:00Z  missed"), "{table}");
+
+    let run = |due| cluster.run(&["schedule", "run", "/job", "--force", "--due", due]);
+    assert_exit(&run("2026-01-15 01:30:00"), 2, "must be in UTC");
+    assert_exit(&run("2999-01-15T01:30:00Z"), 1, "not after now");
+    let outcomes = || cluster.json(&["schedule", "/job"])[0]["outcomes"].clone();
+    // The success of an earlier time does not make up for the loss.
+    assert!(run("2026-01-14T01:30:00Z").status.success());
+    wait::until("the first run", || outcomes()[1]["outcome"] == "done");
+    assert_eq!(problems()[0]["problem"], "lost");
+    assert!(run("2026-01-15T01:30:00Z").status.success());
+    wait::until("the second run", || outcomes()[2]["outcome"] == "done");
+    assert_eq!(runs.try_iter().last(), Some(due));
+    assert_eq!(problems(), Value::Array(Vec::new()));
+    assert_eq!(outcomes()[0]["outcome"], "missed");
+
+    for (command, is_paused) in [("pause", true), ("resume", false)] {
+        for has_changed in [true, false] {
+            let mut arguments = vec!["schedule", command, "/job"];
+            arguments.extend(is_paused.then_some("--force"));
+            assert_eq!(cluster.json(&arguments)[0]["changed"], has_changed);
+            assert_eq!(cluster.json(&["schedule", "/job"])[0]["paused"], is_paused);
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use quorate::{
     mutant::Mutant,
     sim::{
         Cluster, FaultKind, Faults, Plan, Violation, run_deployment, run_instances, run_numbered,
-        swarm::{MachineKind, Swarm, run_offender},
+        swarm::{MachineKind, Swarm, run_offender, run_schedules},
     },
 };
 
@@ -28,6 +28,7 @@ pub(super) enum Scenario {
     Numbered,
     Deployments,
     Offender,
+    Schedules,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -80,6 +81,7 @@ impl Scenario {
             | Mutant::OnePermitAtATime
             | Mutant::TrustsRestarts => return Self::Instances,
             _ if mutant.source() == "flow-control" => return Self::Offender,
+            _ if mutant.source() == "schedules" => return Self::Schedules,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
             Mutant::ReadyWhileBehind | Mutant::CountsOneTick => Setup::Progress,
@@ -113,6 +115,10 @@ impl Scenario {
             }
             Self::Offender => {
                 let violation = run_offender(seed).err()?;
+                Some(failed(&violation.check, violation.why.into()))
+            }
+            Self::Schedules => {
+                let violation = run_schedules(seed).err()?;
                 Some(failed(&violation.check, violation.why.into()))
             }
             Self::Instances => Some(failed("instances", run_instances(seed).err()?)),

@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -34,6 +37,8 @@ pub(crate) struct Services {
     pub(in crate::client) open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
     /// Held while the services are closed, so that a concurrent stop waits for that.
     pub(in crate::client) closing: Mutex<()>,
+    /// The number of shutdowns in progress. That of the host itself never ends.
+    shutdowns: AtomicUsize,
 }
 
 impl Services {
@@ -43,6 +48,19 @@ impl Services {
 
     pub(crate) fn remove(&self, id: u64) {
         self.open.lock().remove(&id);
+    }
+
+    pub(crate) fn begin_shutdown(&self) {
+        self.shutdowns.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn end_shutdown(&self) {
+        self.shutdowns.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Returns whether a service is closing, or the host is about to stop.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutdowns.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn is_empty(&self) -> bool {

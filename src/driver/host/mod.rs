@@ -118,6 +118,7 @@ pub struct Host {
     probes: OnceLock<Probes>,
     permission: Arc<Permission>,
     next_release: Duration,
+    next_renewal: Duration,
     manual: Option<Manual>,
 }
 

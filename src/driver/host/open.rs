@@ -149,6 +149,7 @@ impl Host {
             probes: OnceLock::new(),
             permission: Arc::clone(permission),
             next_release: Duration::ZERO,
+            next_renewal: Duration::ZERO,
             manual: None,
         })
     }

@@ -16,6 +16,15 @@ impl Host {
         }
     }
 
+    /// Keeps the permission from expiring during a shutdown, which may wait minutes for a scheduled
+    /// run. Another voter could otherwise get it, and stop at the same time as this one.
+    pub(super) fn renew_permission(&mut self, now: Duration) {
+        if now >= self.next_renewal && self.shared.services.is_shutting_down() {
+            self.next_renewal = now.saturating_add(RENEWAL_INTERVAL);
+            self.permission.renew(&self.client(), &self.node.view(), self.id);
+        }
+    }
+
     /// Tells the probes whether the disk hangs, and keeps a member that may stop for that reason
     /// from taking part again.
     pub(super) fn follow_permission(&mut self, now: Duration) {
@@ -29,3 +38,5 @@ impl Host {
 
 /// The time after which a release that has failed is repeated.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+/// A fraction of the minute that a permission lasts.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);

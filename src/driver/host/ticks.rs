@@ -81,6 +81,7 @@ impl Host {
         }
         self.probe_names(now.mono);
         self.release_stale_permission(now.mono);
+        self.renew_permission(now.mono);
     }
 
     /// Lets the transport probe the names that are due, and passes its findings to the node.

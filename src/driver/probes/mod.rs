@@ -105,8 +105,9 @@ impl Probes {
     /// Checks that the cluster keeps its quorum without this member. For a pre-stop probe.
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
-    /// when the member has restarted and is ready. Learners may always stop, except those that
-    /// self-healing will promote. Voters of releases before 0.4 count as down.
+    /// when the member has restarted and is ready. It does not end while the member is stopping, or
+    /// one of its services is closing. Learners may always stop, except those that self-healing
+    /// will promote. Voters of releases before 0.4 count as down.
     ///
     /// A voter whose disk has hung for half of the request timeout may stop if the others are a
     /// quorum. It then takes no part for a minute, even if its disk recovers.

@@ -81,6 +81,20 @@ impl Permission {
         });
     }
 
+    /// Renews the permission, if this process was granted it and `view` shows that the member `id`
+    /// still has it.
+    pub(crate) fn renew(&self, client: &Client, view: &View, id: NodeId) {
+        let Ok((holder, stat)) = view.read(&STOPPING) else { return };
+        let is_granted = self.state.lock().is_granted;
+        if is_granted && is_holder(&holder, id) {
+            // A copy that arrives late must not overwrite the permission of another member.
+            let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
+            let renew = Op::Set { path: STOPPING.clone(), data: holder, version: None };
+            // If this fails, the next renewal comes long before the permission expires.
+            drop(ReservedZnodes::new(client).txn(Txn::new(renew).guard(unchanged)));
+        }
+    }
+
     /// Waits until no release is in flight.
     pub(crate) async fn released(&self) {
         self.release_ended.wait_for(|| (!self.state.lock().is_releasing).then_some(())).await;

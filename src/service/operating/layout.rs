@@ -72,8 +72,12 @@ pub struct SchedulePaths {
     pub election: Path,
     /// Exists while the schedule is paused.
     pub paused: Path,
-    /// Exists while a run is requested.
+    /// Exists while a run is requested, which gets the time of the request.
     pub request: Path,
+    /// Exists while a run of a given time is requested.
+    pub rerun: Path,
+    /// The recent [outcomes](super::schedule_entries).
+    pub outcomes: Path,
     /// The recent [runs](super::Run).
     pub runs: Path,
 }
@@ -143,6 +147,8 @@ impl SchedulePaths {
             election: path.join(Part::Leader.name())?,
             paused: path.join("quorate-paused")?,
             request: path.join("quorate-run")?,
+            rerun: path.join("quorate-rerun")?,
+            outcomes: path.join("quorate-outcomes")?,
             runs: path.join("quorate-runs")?,
         })
     }
@@ -176,7 +182,12 @@ pub fn is_reserved(path: &Path) -> bool {
 /// name of its own, and differs from a claim in having been written twice.
 pub fn is_placeholder(path: &Path, stat: &Stat) -> bool {
     let is_partition = || path.parent().is_some_and(|parent| parent.name() == Part::Owners.name());
-    path.name().contains(PLACEHOLDER) || (stat.version > 0 && is_partition())
+    is_placeholder_name(path.name()) || (stat.version > 0 && is_partition())
+}
+
+/// Returns whether `name` is that of a znode that stands in for a contender or a permit.
+pub(in crate::service) fn is_placeholder_name(name: &str) -> bool {
+    name.contains(PLACEHOLDER)
 }
 
 /// Returns the name of the znode that stands in for a contender or a permit. It has the same

@@ -10,7 +10,9 @@ mod session_record;
 
 pub use drain_scope::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force};
 pub use evict::{Eviction, evict, ttl_to_await};
-pub(super) use layout::{BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER};
+pub(super) use layout::{
+    BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER, is_placeholder_name,
+};
 pub use layout::{
     Contender, Part, QueueKind, Recipe, SchedulePaths, drain_marker, drain_markers, is_placeholder,
     is_reserved, session_records,
@@ -18,7 +20,9 @@ pub use layout::{
 pub use runs::{Run, RunOutcome};
 pub use session_record::{RecentFailure, SessionRecord};
 
-pub use super::recipes::{is_group_member, partition_count, upcoming_times};
+pub use super::recipes::{
+    is_group_member, outcome_name, partition_count, schedule_entries, upcoming_times,
+};
 
 /// The data with which the znode of a pause ends it, and skips the times that it has covered.
 pub const RESUME: &[u8] = b"resume";

@@ -28,6 +28,8 @@ use std::{convert::identity, pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::schedule::fuzzing as schedule_fuzzing;
 use self::timeout::Timeout;
 pub use self::{
     counter::Counter,
@@ -37,7 +39,10 @@ pub use self::{
         Assignment, Group, PartitionFailure, Partitioning, is_group_member, partition_count,
         partition_of,
     },
-    schedule::{Schedule, upcoming_times},
+    schedule::{
+        Schedule, ScheduleControl, ScheduleEntry, ScheduleOutcome, ScheduleStatus, outcome_name,
+        schedule_entries, upcoming_times,
+    },
 };
 pub(super) use self::{definition::Size, partitions::Groups, semaphore::Monitor};
 use super::{

@@ -33,8 +33,8 @@ pub(in crate::service) enum Role {
 }
 
 pub(super) struct RunningJob {
-    term: Term,
-    role: Role,
+    pub(super) term: Term,
+    pub(super) role: Role,
     began: Duration,
     /// Whether its znode is noticeably older than the job.
     has_waited: bool,

@@ -43,6 +43,11 @@ impl Reporter {
         job.expect("a job ends once").end(service);
     }
 
+    /// Returns the terms of all running jobs.
+    pub(super) fn terms(&self) -> Vec<(Role, Term)> {
+        self.jobs.lock().values().map(|job| (job.role, job.term.clone())).collect()
+    }
+
     /// Records the failure of a leader's or a partition's job.
     pub(super) fn failed(&self, path: &Path, partition: Option<u32>, count: u32, now: Duration) {
         let checksum = RecentFailure::checksum_of(path);

@@ -1,7 +1,12 @@
 //! The time that a shutdown gives one term (docs/design/service.md, "Shutdown").
 
+use std::time::Duration;
+
 use super::{Term, inner_lock::InnerLocks};
-use crate::service::drain::DrainGuard;
+use crate::{
+    client::state::services::JOB_GRACE,
+    service::{drain::DrainGuard, inner::Inner},
+};
 
 #[derive(Default)]
 pub(super) struct Shutdown {
@@ -14,6 +19,8 @@ pub(super) struct Shutdown {
     /// Whether a shutdown has ended the term in that way.
     is_cut_off: bool,
     pub(super) locks: InnerLocks,
+    /// Whether this is a scheduled run with a longer notice than other jobs, or a lock within one.
+    has_long_notice: bool,
 }
 
 impl Shutdown {
@@ -32,6 +39,27 @@ impl Term {
     /// Makes a shutdown wait until the term has ended.
     pub(in crate::service) fn delay_shutdown(&self, guard: DrainGuard) {
         self.0.shutdown.lock().drain = Some(guard);
+    }
+
+    /// Returns whether a shutdown waits for this term itself.
+    pub(in crate::service) fn delays_shutdown(&self) -> bool {
+        self.0.shutdown.lock().drain.is_some()
+    }
+
+    /// Records that a shutdown gives this term, and the locks within it, `notice` to end.
+    pub(in crate::service) fn set_notice(&self, notice: Duration) {
+        self.0.shutdown.lock().has_long_notice = notice > JOB_GRACE;
+    }
+
+    /// Gives the `lock` that this job has taken as much time in a shutdown as the job has.
+    pub(in crate::service) fn share_notice_with(&self, lock: &Self) {
+        let has_long_notice = self.0.shutdown.lock().has_long_notice;
+        lock.0.shutdown.lock().has_long_notice = has_long_notice;
+    }
+
+    /// Returns whether a shutdown of `service` waits longer for this term than for other jobs.
+    pub(in crate::service) fn has_long_notice_in(&self, service: &Inner) -> bool {
+        std::ptr::eq(self.0.service.as_ptr(), service) && self.0.shutdown.lock().has_long_notice
     }
 
     /// Makes a shutdown end the term at once, unless the job has looked at its notice by then.

@@ -18,6 +18,8 @@ mod recovery;
 mod report;
 mod responsiveness;
 mod scans;
+#[cfg(feature = "tcp")]
+mod schedules;
 pub(super) mod services;
 mod single_faults;
 mod slow_turns;
@@ -48,6 +50,8 @@ use progress::{Bounds, Progress};
 use records::Records;
 use recovery::Recovery;
 pub use report::{Coverage, Report};
+#[cfg(feature = "tcp")]
+pub use schedules::run_schedules;
 use services::Workload;
 use worker::Worker;
 use zookeeper::ZooKeeperClient;

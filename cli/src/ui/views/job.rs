@@ -1,12 +1,15 @@
 //! One job, with its queue, its partitions or its runs.
 
 use maud::{Markup, html};
-use quorate::Path;
+use quorate::{
+    Path,
+    service::{ScheduleEntry, ScheduleOutcome},
+};
 
 use super::{badge, charts, command, paginate, table};
 use crate::{
     format,
-    jobs::text::{QUEUE_HEADS, RUN_HEADS, queue, run_cells},
+    jobs::text::{OUTCOME_HEADS, QUEUE_HEADS, RUN_HEADS, outcome_cells, queue, run_cells},
     survey::{Job, Kind, Survey},
     ui::page::{Query, View},
 };
@@ -34,6 +37,10 @@ pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
                 }
             }
             Kind::Schedule(schedule) => {
+                section #outcomes {
+                    h2 { "Outcomes" }
+                    (table(&OUTCOME_HEADS, schedule.entries.iter().rev().map(outcome_cells)))
+                }
                 section {
                     h2 { "Runs" }
                     (charts::timeline(job, schedule, survey.now_ms))
@@ -65,6 +72,13 @@ fn commands(job: &Job) -> Markup {
                 li { span { "Pause it" } (command(&["schedule", "pause", path])) }
             }
             li { span { "Run it now" } (command(&["schedule", "run", path])) }
+            @if let Some(loss) = schedule.entries.iter().rfind(|entry| is_loss(entry)) {
+                @let due = format::exact_time(*loss.times.end());
+                li {
+                    span { "Repeat the last time that was lost" }
+                    (command(&["schedule", "run", path, "--due", &due]))
+                }
+            }
         }
         @if let Some(session) = holder.and_then(|claim| claim.session) {
             li {
@@ -74,4 +88,9 @@ fn commands(job: &Job) -> Markup {
         }
         li { span { "Follow it in a terminal" } (command(&["jobs", path, "--watch"])) }
     }
+}
+
+/// Returns whether the times of `entry` were lost, other than by an operator's choice.
+fn is_loss(entry: &ScheduleEntry) -> bool {
+    !matches!(entry.outcome, ScheduleOutcome::Done | ScheduleOutcome::Paused)
 }

@@ -1,4 +1,4 @@
-//! The attempts at a due time under a failure policy (docs/design/recipes.md, "Schedule").
+//! The attempts at a due time under a failure policy (docs/design/schedules.md).
 
 use std::{str, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     mutant::Mutant,
     service::{
         FailureCause, Term,
-        failure::{self, Subject, Supervisor},
+        failure::{Subject, Supervisor},
         inner::Inner,
         job::JobGuard,
     },
@@ -65,19 +65,11 @@ impl Attempt {
     /// Reports a failure after which the next attempt waits for at least `least_delay`. Returns
     /// that wait.
     pub(super) fn report(&self, cause: FailureCause, least_delay: Duration) -> Duration {
-        let delay = failure::delay(self.count.started).max(least_delay);
+        let Count { due, started } = self.count;
+        let delay = self.supervisor.policy.delay(started).max(least_delay);
         let delay = if self.is_last() { Duration::ZERO } else { delay };
-        self.supervisor.report(self.subject(), cause, self.count.started, delay);
-        // Any other time is given up by the leader that finds its attempts used up.
-        if self.is_at_most_once {
-            self.give_up();
-        }
-        delay.max(least_delay)
-    }
-
-    pub(super) fn give_up(&self) {
-        let started = self.count.started;
-        self.supervisor.report(self.subject(), FailureCause::GivenUp, started, Duration::ZERO);
+        self.supervisor.report(Subject::Run(system_time(due)), cause, started, delay);
+        delay
     }
 
     /// Ends the term `run` at its timeout, and then gives up the `leadership`.
@@ -111,8 +103,10 @@ impl Attempt {
                 LeaseState::Held { until } if !Mutant::TimeoutBreaksLease.active() => until,
                 _ => Duration::ZERO,
             };
-            let delay = attempt.report(cause, promised.saturating_sub(host.now()));
-            let delay = host.sleep(delay);
+            let remaining = promised.saturating_sub(host.now());
+            attempt.report(cause, remaining);
+            // The next leader waits for the rest of the policy's delay, and can be paused then.
+            let delay = host.sleep(remaining);
             // The guard keeps the claim, even if the call is dropped or its service is closed.
             host.spawn(async move {
                 delay.await;
@@ -126,10 +120,6 @@ impl Attempt {
                 }
             });
         }))
-    }
-
-    fn subject(&self) -> Subject {
-        Subject::Run(system_time(self.count.due))
     }
 }
 

@@ -1,9 +1,9 @@
-//! The candidates for a schedule, which tell its leader the time (docs/design/recipes.md,
-//! "Schedule").
+//! The candidates for a schedule, which tell its leader the time (docs/design/schedules.md).
 //!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
 //! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
-//! On a member, `<id>` ends with `@<member>`, so that its clock is asked only once.
+//! On a member, `<id>` ends with `@<member>`, so that its clock is asked only once. From release
+//! 0.6 on it begins with `v6-`. Earlier releases only compare ids, so they accept that.
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
@@ -15,7 +15,9 @@ use crate::{
     op::Op,
     path::Path,
     recipes::layout::sequence,
-    service::{Followed, Service, snapshots::Znodes, writes::Origin},
+    service::{
+        Followed, Service, operating::is_placeholder_name, snapshots::Znodes, writes::Origin,
+    },
 };
 
 /// One candidate's view of the election.
@@ -44,7 +46,11 @@ pub(super) struct Successor {
 impl Candidates {
     pub(super) async fn load(service: &Service, election: &Path) -> Result<Self, Error> {
         let session = service.inner.session().await?;
-        let mut id = format!("{:x}-{:x}", session.id().as_u64(), service.client().next_id());
+        let session = session.id().as_u64();
+        let mut id = format!("{ID_PREFIX}{session:x}-{:x}", service.client().next_id());
+        if std::env::var("I91_OLD").is_ok() {
+            id = id[3..].to_owned();
+        }
         if !service.client().is_remote() {
             id = format!("{id}@{}", service.client().status().await?.id);
         }
@@ -126,6 +132,13 @@ impl<'a> Note<'a> {
     }
 }
 
+/// Returns whether the znode with this `name` and `data` is a candidate of a release that does not
+/// know the request for a run of a given time.
+pub(super) fn ignores_reruns(name: &str, data: &[u8]) -> bool {
+    let is_candidate = sequence(name).is_some() && !is_placeholder_name(name);
+    is_candidate && Note::parse(data).is_none_or(|note| !note.id.starts_with(ID_PREFIX))
+}
+
 /// Returns the candidates in the order in which they lead.
 fn queue(znodes: &Znodes) -> Vec<(&Path, Option<Note<'_>>)> {
     let candidates = znodes.iter().filter(|(path, _)| sequence(path.name()).is_some());
@@ -147,5 +160,6 @@ fn witnesses(znodes: &Znodes) -> Vec<(&Path, Note<'_>)> {
 }
 
 const MARKER: &str = "quorate:scheduler ";
+const ID_PREFIX: &str = "v6-";
 /// Enough for two answers that agree, beside a wrong clock and a candidate that has crashed.
 const WITNESSES_MAX: usize = 4;

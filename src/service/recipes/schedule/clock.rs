@@ -1,4 +1,4 @@
-//! The time by which a schedule runs (docs/design/recipes.md, "Schedule").
+//! The time by which a schedule runs (docs/design/schedules.md).
 //!
 //! Clocks are compared by their *offset*: the wall-clock time minus this instance's monotonic time,
 //! in milliseconds. It stays the same while a clock runs normally.

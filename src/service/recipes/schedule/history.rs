@@ -38,12 +38,12 @@ pub(super) struct RunReport {
 }
 
 impl History {
-    /// Continues the list that is `stored` at `path`.
-    pub(super) fn new(path: Path, stored: &[u8], leadership: Term, meter: Meter) -> Arc<Self> {
+    /// Continues the list of `runs` that is stored at `path`.
+    pub(super) fn new(path: Path, runs: Vec<Run>, leadership: Term, meter: Meter) -> Arc<Self> {
         for outcome in RunOutcome::ALL {
             meter.add(&RUNS, Some(("outcome", outcome.name())), 0);
         }
-        Arc::new(Self { path, leadership, meter, runs: Mutex::new(Run::parse_all(stored)) })
+        Arc::new(Self { path, leadership, meter, runs: Mutex::new(runs) })
     }
 
     pub(super) fn begin(

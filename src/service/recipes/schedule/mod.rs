@@ -2,32 +2,47 @@
 //!
 //! The leader of an election runs the job, and records each due time in a znode. Its successor
 //! continues from that record, so a time that falls into an election is run late, not skipped.
+//! docs/design/schedules.md has the rules.
 
 mod attempts;
+mod calendar;
 mod candidates;
 mod clock;
+mod control;
+#[cfg(feature = "cron")]
+mod cron;
+mod entry;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 mod history;
 mod leader;
+mod losses;
+mod outcomes;
 mod record;
 
 use std::{
-    fmt,
     future::ready,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
+use futures_lite::future::or;
+use futures_util::{FutureExt, future::try_join};
+use parking_lot::Mutex;
 
-pub use self::record::upcoming_times;
+pub use self::{
+    calendar::Schedule,
+    control::{ScheduleControl, ScheduleStatus},
+    entry::{ScheduleEntry, ScheduleOutcome, outcome_name},
+    outcomes::schedule_entries,
+    record::upcoming_times,
+};
 use self::{
     candidates::Candidates,
     clock::Clock,
     leader::{Controls, Leader},
 };
-use futures_lite::future::or;
-use futures_util::{FutureExt, future::try_join};
-
 use super::{check_range, definition::Definition};
 use crate::{
     client::Error,
@@ -43,7 +58,7 @@ use crate::{
         recovery::Recovery,
         reporter::Role,
     },
-    task::{guarded, unless},
+    task::unless,
 };
 
 /// # Scheduled jobs
@@ -53,6 +68,10 @@ impl Service {
     /// Runs never overlap, and follow the order of their due times. A time that passes during an
     /// election, an outage or a long run is run late. The schedule starts with the first call in
     /// the cluster.
+    ///
+    /// Every due time gets one recorded [outcome](ScheduleOutcome). One that is not run to its end
+    /// is logged, counted and [passed to the application](Schedule::on_loss). The
+    /// [manual](crate::manual::schedules) has a complete nightly job.
     ///
     /// The job gets its due time, which identifies the run to other systems, and a [`Term`] that
     /// ends with the run. It is cloned for each run, and is dropped as in [`lead`](Self::lead) if
@@ -64,16 +83,18 @@ impl Service {
     /// limit the time of a run.
     ///
     /// A [shutdown](Self::close) starts no new run, and gives the current one
-    /// [notice](Term::stopping) and 5 s. So does an instance that cannot write. A job that has seen
-    /// its notice counts as interrupted, even if it then finishes its work.
+    /// [notice](Term::stopping) and 5 s, or the [time that the schedule sets](Schedule::notice). So
+    /// does an instance that is drained or cannot write. A job that has seen its notice counts as
+    /// interrupted, even if it then finishes its work.
     ///
-    /// An operator can [pause the schedule or request a run](crate::manual::on_call#schedules).
-    /// Such a run has the time of the request, and gets one attempt.
+    /// [`schedule_control`](Self::schedule_control) and the
+    /// [command line](crate::manual::on_call#schedules) show the outcomes, pause the schedule, and
+    /// request a run.
     ///
     /// # Changing the times
     ///
     /// New times apply from the moment at which an instance that has them takes over. Times of the
-    /// old schedule that are overdue then are still run, up to 16 of them.
+    /// old schedule that are overdue then are still run, up to 16 of them. The rest are missed.
     ///
     /// # Wrong clocks
     ///
@@ -139,111 +160,22 @@ impl Service {
         });
         self.client().block_on(run)
     }
-}
 
-/// The due times of a [periodic job](Service::schedule), and the handling of interrupted runs.
-///
-/// By default each time is run at least once, however late. Times are in whole milliseconds of
-/// wall-clock time.
-///
-/// ```
-/// use std::time::Duration;
-/// use quorate::service::Schedule;
-/// let minute = Duration::from_secs(60);
-/// let reminders = Schedule::every(minute).at_most_once().max_delay(5 * minute);
-/// ```
-#[derive(Clone)]
-#[must_use]
-pub struct Schedule {
-    times: Times,
-    is_at_most_once: bool,
-    max_delay: Duration,
-}
-
-#[derive(Clone)]
-enum Times {
-    Every(Duration),
-    Custom(Arc<dyn Fn(SystemTime) -> SystemTime + Send + Sync>),
-}
-
-impl Schedule {
-    /// Creates a schedule of the multiples of `interval` since the Unix epoch. An interval of one
-    /// hour is thus due on the hour, and one of a day at midnight UTC.
-    pub fn every(interval: Duration) -> Self {
-        Self::of(Times::Every(interval))
-    }
-
-    /// Creates a schedule from a function that returns the first due time after its argument, such
-    /// as that of a cron library.
+    /// Returns a handle that shows and controls the schedule at `path`. This instance need not run
+    /// that schedule.
     ///
-    /// It is called several times for each run, also for later times. If its answers change, the
-    /// time that is being waited for remains, and the new ones follow it.
-    pub fn new(next: impl Fn(SystemTime) -> SystemTime + Send + Sync + 'static) -> Self {
-        Self::of(Times::Custom(Arc::new(next)))
-    }
-
-    /// Records each run after it has returned, so that an interrupted run is repeated. This is the
-    /// default.
-    pub fn at_least_once(self) -> Self {
-        Self { is_at_most_once: false, ..self }
-    }
-
-    /// Records each run before it starts, so that an interrupted run is not repeated. If the leader
-    /// fails between the two, that time is not run at all.
-    ///
-    /// A restore or a rescue may lose records. The schedule then skips all times up to the moment
-    /// at which an instance continues it, and logs a warning.
-    pub fn at_most_once(self) -> Self {
-        Self { is_at_most_once: true, ..self }
-    }
-
-    /// Skips the times that are overdue by more than `delay`, instead of catching up with all of
-    /// them after a long outage. A run can start later than that by a second, plus the time of
-    /// two writes.
-    pub fn max_delay(self, delay: Duration) -> Self {
-        Self { max_delay: delay, ..self }
-    }
-
-    fn of(times: Times) -> Self {
-        Self { times, is_at_most_once: false, max_delay: Duration::MAX }
-    }
-
-    /// Returns the first due time after `after`. Both are in milliseconds since the Unix epoch.
-    fn next(&self, after: u64) -> Result<u64, Error> {
-        match &self.times {
-            Times::Every(interval) => {
-                let ms = as_millis(*interval);
-                let invalid =
-                    || Error::invalid("interval", format!("{interval:?}"), "at least 1 ms");
-                Ok((after.checked_div(ms).ok_or_else(invalid)? + 1).saturating_mul(ms))
-            }
-            Times::Custom(next) => match unix_ms(next(system_time(after))) {
-                due if due > after => Ok(due),
-                due => Err(Error::invalid(
-                    "due time",
-                    due,
-                    format!("later than {after}, in ms since the Unix epoch"),
-                )),
-            },
-        }
-    }
-
-    /// Like [`next`](Self::next), for a time that is not about to run. A schedule with a last time
-    /// may fail or panic after it.
-    fn peek(&self, after: u64) -> Option<u64> {
-        let mut due = None;
-        guarded(|| due = self.next(after).ok());
-        due
-    }
-}
-
-impl fmt::Debug for Schedule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut debug = f.debug_struct("Schedule");
-        if let Times::Every(interval) = &self.times {
-            debug.field("every", interval);
-        }
-        debug.field("at_most_once", &self.is_at_most_once).finish_non_exhaustive()
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// # async fn migrate_the_database() {}
+    /// let invoices = service.schedule_control("/invoices");
+    /// invoices.pause().await?;
+    /// migrate_the_database().await;
+    /// invoices.resume().await
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn schedule_control(&self, path: impl AsRef<str>) -> ScheduleControl {
+        ScheduleControl::new(self, path)
     }
 }
 
@@ -259,6 +191,8 @@ struct Scheduler {
     /// `None` if a job that fails ends the call.
     supervisor: Option<Supervisor>,
     recovery: Recovery,
+    /// The time before which a leader does not try again to create the znode of the outcomes.
+    next_creation: Mutex<Duration>,
 }
 
 impl Scheduler {
@@ -277,6 +211,7 @@ impl Scheduler {
         Ok(Self {
             supervisor,
             recovery: Recovery::new(service, Role::Scheduler, &paths.election),
+            next_creation: Mutex::default(),
             latest_attempt: attempts.join("latest")?,
             attempts,
             service: service.clone(),
@@ -293,6 +228,7 @@ impl Scheduler {
     ) -> Result<(), Error> {
         let inner = &self.service.inner;
         let mut clock = Clock::new(&self.service);
+        self.prepare_loss_metrics();
         loop {
             inner.drain.begun.get().map_or(Ok(()), Err)?;
             let mut released = None;
@@ -374,6 +310,10 @@ fn as_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+fn millis_rounded_up(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
 fn unix_ms(time: SystemTime) -> u64 {
     as_millis(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
@@ -381,3 +321,7 @@ fn unix_ms(time: SystemTime) -> u64 {
 fn system_time(unix_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
+
+/// The last millisecond of the year 9999. No later time is due, so that no number in a znode can
+/// overflow a `SystemTime`.
+const TIME_MAX: u64 = 253_402_300_799_999;

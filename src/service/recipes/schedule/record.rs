@@ -1,20 +1,30 @@
-//! The record of a schedule, and the choice of the next due time (docs/design/recipes.md,
-//! "Schedule").
+//! The record of a schedule, and the choice of the next due time (docs/design/schedules.md).
 //!
-//! All times are in milliseconds since the Unix epoch.
+//! **Only [`Record::advance`] moves a schedule forward, and it enters an outcome for each due time
+//! that it passes.** All times are in milliseconds since the Unix epoch.
 
-use std::{collections::VecDeque, ops::Range, str};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::{Range, RangeInclusive},
+    str,
+};
 
 use bytes::Bytes;
 
-use super::{Schedule, clock::Step};
-use crate::{client::Error, op::Stat, task::guarded};
+use super::{
+    Schedule, ScheduleOutcome, TIME_MAX,
+    attempts::Count,
+    clock::Step,
+    outcomes::{OpenRun, Outcomes, outcome_of_last_attempt},
+};
+use crate::{client::Error, mutant::Mutant, op::Stat, service::operating::Run, task::guarded};
 
-/// The progress of a schedule. Release 0.3 knows only `last`; the other fields are its *notes*.
+/// The progress of a schedule. Release 0.3 knows only `last`. The `outcomes` have a znode of their
+/// own, and the other fields are the record's *notes*.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
     /// No time up to this one remains to be run.
-    pub(super) last: u64,
+    last: u64,
     /// The times after `last`, by the schedule of the leader that wrote the record.
     upcoming: VecDeque<u64>,
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
@@ -27,6 +37,18 @@ pub(super) struct Record {
     changed_at: Option<u64>,
     /// The creation time of the record, unless an operator or release 0.3 has written it since.
     created: Option<u64>,
+    /// Invariant: complete up to `last`, once the record is [reconciled](Self::reconcile).
+    pub(super) outcomes: Outcomes,
+}
+
+/// The outcome of the due times that a record passes.
+#[derive(Clone, Copy)]
+enum Fate {
+    Decided(ScheduleOutcome),
+    /// A single time, which is about to get its only attempt. Its run decides the outcome.
+    Open {
+        since: u64,
+    },
 }
 
 /// The position of a schedule before it went back to an earlier time.
@@ -38,8 +60,8 @@ struct Rewind {
 }
 
 impl Record {
-    /// Creates a record from its two znodes. Notes that belong to another `last` are ignored.
-    pub(super) fn new(last: u64, stat: &Stat, notes: &[u8]) -> Self {
+    /// Creates a record from its znodes. Notes that belong to another `last` are ignored.
+    pub(super) fn new(last: u64, stat: &Stat, notes: &[u8], outcomes: Option<Outcomes>) -> Self {
         let is_new = stat.version == 0;
         let mut record = Self {
             last,
@@ -48,6 +70,7 @@ impl Record {
             rewinds: Vec::new(),
             changed_at: None,
             created: is_new.then_some(stat.ctime_ms),
+            outcomes: outcomes.unwrap_or(Outcomes::new(last)),
         };
         if let Some(notes) = Notes::parse(notes).filter(|notes| notes.last == last) {
             record.upcoming = notes.upcoming;
@@ -59,6 +82,37 @@ impl Record {
         record
     }
 
+    /// Brings the outcomes in line with `last`, after a crash, an operator's edit, or a leader of a
+    /// release that enters none. The recent `runs` supply the results that they have.
+    pub(super) fn reconcile(&mut self, schedule: &Schedule, runs: &[Run]) {
+        let outcomes = &mut self.outcomes;
+        outcomes.close(outcomes.result_of_open_run(runs).unwrap_or(ScheduleOutcome::Unknown));
+        let last = self.last.min(TIME_MAX);
+        if outcomes.until > last {
+            outcomes.set_back(last);
+        }
+        // The last attempt at each time replaces the earlier ones.
+        let mut results = BTreeMap::new();
+        for run in runs {
+            if !run.is_requested && outcomes.until < run.due_ms && run.due_ms <= last {
+                results.insert(run.due_ms, outcome_of_last_attempt(run));
+            }
+        }
+        for (due, outcome) in results {
+            if let Some(times) = schedule.times_between(outcomes.until, due - 1) {
+                outcomes.enter(times, ScheduleOutcome::Unknown);
+            }
+            outcomes.enter(due..=due, outcome);
+            outcomes.until = due;
+        }
+        if outcomes.until < last {
+            if let Some(times) = schedule.times_between(outcomes.until, last) {
+                outcomes.enter(times, ScheduleOutcome::Unknown);
+            }
+            outcomes.until = last;
+        }
+    }
+
     /// Makes `schedule` apply. If the record has the times of another one, those that are due at
     /// `now` remain, and the new ones follow `now`.
     pub(super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
@@ -68,8 +122,16 @@ impl Record {
             pairs.all(|(previous, due)| self.look_ahead(schedule, previous) == Some(*due));
         // A change that an earlier leader has begun keeps its time.
         if !is_same && self.changed_at.is_none() {
-            self.upcoming.retain(|due| *due <= now);
+            let overdue = self.upcoming.iter().filter(|due| **due <= now).count();
+            self.outcomes.has_unlisted_times = overdue == UPCOMING_MAX;
             self.changed_at = Some(now);
+        }
+        if let Some(changed_at) = &mut self.changed_at {
+            // A change that a wrong clock has dated would skip all times until then.
+            if *changed_at > now.saturating_add(LEAP_MS) {
+                *changed_at = now;
+            }
+            self.upcoming.retain(|due| *due <= *changed_at);
         }
         self.plan(schedule);
     }
@@ -94,7 +156,12 @@ impl Record {
             self.go_back(schedule.is_at_most_once, now, is_confirmed);
         } else if self.is_overdue(schedule, now) {
             if let Some(floor) = self.floor(schedule, now, step, is_confirmed) {
-                self.skip_to(floor);
+                // An at-least-once schedule ran these times before it was set back.
+                let has_run = !schedule.is_at_most_once
+                    && self.rewinds.iter().any(|rewind| rewind.high > self.last);
+                let outcome =
+                    if has_run { ScheduleOutcome::Unknown } else { ScheduleOutcome::Missed };
+                self.skip_to(schedule, floor, outcome);
                 self.upcoming.clear();
                 return true;
             }
@@ -131,39 +198,84 @@ impl Record {
         shifted.into_iter().chain(is_trusted.then_some(created)).find(|floor| leaps.contains(floor))
     }
 
-    /// Returns the first due time after `oldest`, and skips the earlier ones.
-    pub(super) fn next_due(&mut self, schedule: &Schedule, oldest: u64) -> Result<u64, Error> {
+    /// Returns the first due time after `oldest`, and skips the earlier ones. Returns `None` if the
+    /// times have ended.
+    pub(super) fn next_due(
+        &mut self,
+        schedule: &Schedule,
+        oldest: u64,
+    ) -> Result<Option<u64>, Error> {
         self.plan(schedule);
         if oldest > self.last && self.upcoming.front().is_none_or(|due| *due <= oldest) {
-            self.skip_to(oldest);
+            self.skip_to(schedule, oldest, ScheduleOutcome::Missed);
             self.plan(schedule);
         }
-        match self.upcoming.front() {
-            Some(due) => Ok(*due),
-            None => self.following(schedule, self.last),
+        if self.upcoming.is_empty() {
+            // Unlike the look ahead, this lets an invalid function end the call.
+            self.upcoming.extend(self.following(schedule, self.last)?);
+        }
+        Ok(self.upcoming.front().copied())
+    }
+
+    /// Continues after a restore, which may have lost the record of any run up to `now`. An
+    /// at-most-once schedule skips those times for good.
+    pub(super) fn note_restore(&mut self, schedule: &Schedule, now: u64) {
+        self.outcomes.restored_at = now;
+        if schedule.is_at_most_once {
+            self.advance(schedule, now, Fate::Decided(ScheduleOutcome::Unknown));
+            self.upcoming.clear();
+            self.gap = 0..0;
+            self.changed_at = None;
         }
     }
 
-    /// Skips the times up to `now` for good, because any of them may have been run.
-    pub(super) fn forget_until(&mut self, now: u64) {
-        self.last = self.last.max(now);
-        self.upcoming.clear();
-        self.gap = 0..0;
-        self.changed_at = None;
-    }
-
-    /// Skips the times up to `time`, which an operator has paused.
-    pub(super) fn skip_until(&mut self, schedule: &Schedule, time: u64) {
-        self.skip_to(time);
+    /// Skips the times of a pause that has ended at `time`.
+    pub(super) fn skip_pause(&mut self, schedule: &Schedule, time: u64) {
+        self.skip_to(schedule, time, ScheduleOutcome::Paused);
         self.plan(schedule);
     }
 
-    /// Marks the time `due` as done.
-    pub(super) fn complete(&mut self, schedule: &Schedule, due: u64) {
-        assert!(due > self.last, "due times only advance");
-        self.last = due;
-        self.upcoming.retain(|time| *time > due);
-        self.plan(schedule);
+    /// Passes the [next due time](Self::next_due), which has this `outcome`.
+    pub(super) fn complete(&mut self, schedule: &Schedule, due: u64, outcome: ScheduleOutcome) {
+        self.pass(schedule, due, Fate::Decided(outcome));
+    }
+
+    /// Passes the [next due time](Self::next_due) before its only attempt, which becomes the open
+    /// run of the outcomes.
+    pub(super) fn open(&mut self, schedule: &Schedule, due: u64, now: u64) {
+        self.pass(schedule, due, Fate::Open { since: now });
+    }
+
+    /// Notes the attempts that earlier leaders have counted, because one of release 0.5 does not
+    /// note them in the outcomes. Returns whether they are those of a time that remains to be run.
+    pub(super) fn inherit_attempts(&mut self, count: Count) -> bool {
+        let is_pending = count.started > 0 && count.due > self.last;
+        if is_pending {
+            self.outcomes.attempted = count;
+        }
+        is_pending
+    }
+
+    /// Returns whether `due` is still the [next due time](Self::next_due).
+    pub(super) fn is_next(&self, due: u64) -> bool {
+        self.upcoming.front() == Some(&due)
+    }
+
+    /// Returns the time up to which nothing remains to be run.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Returns the distance by which the record is ahead of `now`, if that is too long to wait.
+    pub(super) fn excessive_lead(&self, now: u64) -> Option<u64> {
+        self.last.checked_sub(now).filter(|lead| *lead > WAIT_MAX_MS)
+    }
+
+    /// Returns whether the record keeps the schedule from running some of its coming times, so that
+    /// the `next` run is later than it should be. The clocks of two leaders may differ a little.
+    pub(super) fn holds_back(schedule: &Schedule, next: Option<u64>, now: u64) -> bool {
+        let expected = schedule.peek(now.saturating_add(LEAP_MS));
+        expected.is_some_and(|expected| next.is_none_or(|next| next > expected))
     }
 
     pub(super) fn notes(&self) -> Bytes {
@@ -198,19 +310,106 @@ impl Record {
         }
         self.gap = if is_in_gap { self.gap.start..now } else { 0..0 };
         self.last = now;
+        self.outcomes.set_back(now);
         self.upcoming.clear();
         self.changed_at = None;
     }
 
-    fn skip_to(&mut self, time: u64) {
+    fn pass(&mut self, schedule: &Schedule, due: u64, fate: Fate) {
+        assert!(self.is_next(due), "due times are run in order");
+        self.advance(schedule, due, fate);
+        self.plan(schedule);
+    }
+
+    fn skip_to(&mut self, schedule: &Schedule, time: u64, outcome: ScheduleOutcome) {
         if self.gap.end == self.last {
             // Nothing has run since the last leap.
             self.gap.end = self.last.max(time);
         } else if time.saturating_sub(self.last) >= LEAP_MS {
             self.gap = self.last..time;
         }
-        self.last = self.last.max(time);
-        self.upcoming.retain(|due| *due > time);
+        self.advance(schedule, time, Fate::Decided(outcome));
+    }
+
+    /// Moves the record forward to `time`, and enters the outcome of each due time on the way.
+    fn advance(&mut self, schedule: &Schedule, time: u64, fate: Fate) {
+        // All due times between two of these limits have the same outcome.
+        let Outcomes { attempted, restored_at, .. } = self.outcomes;
+        let mut limits = vec![time, attempted.due.saturating_sub(1), attempted.due, restored_at];
+        limits.extend(self.changed_at);
+        limits.extend(self.rewinds.iter().flat_map(|rewind| [rewind.limit, rewind.high]));
+        limits.sort_unstable();
+        for limit in limits {
+            if self.last < limit && limit <= time {
+                self.enter_until(schedule, limit, fate);
+                self.last = limit;
+                self.outcomes.until = limit;
+                self.upcoming.retain(|due| *due > limit);
+            }
+        }
+        if attempted.due <= self.last {
+            self.outcomes.attempted = Count::default();
+        }
+    }
+
+    /// Enters the outcome of the due times after `last` and up to `limit`, which all share it.
+    fn enter_until(&mut self, schedule: &Schedule, limit: u64, fate: Fate) {
+        let has_listed_times = self.upcoming.front().is_some_and(|due| *due <= limit);
+        if !has_listed_times && self.rewinds.iter().any(|rewind| rewind.omits(limit)) {
+            // These times ran early, and setting the record back has removed their outcomes.
+            if let Some(times) = schedule.times_between(self.last, limit) {
+                self.outcomes.enter(times, ScheduleOutcome::Unknown);
+            }
+            return;
+        }
+        let Some(times) = self.due_until(schedule, limit) else { return };
+        let outcome = match fate {
+            Fate::Open { since } => {
+                self.outcomes.open = Some(OpenRun { due: limit, is_requested: false, since });
+                return;
+            }
+            Fate::Decided(ScheduleOutcome::Missed)
+                if Mutant::DropsOutcome.active() || std::env::var("I91_MUTANT").is_ok() =>
+            {
+                return;
+            }
+            // These two outcomes claim that the job has not run, which may be untrue.
+            Fate::Decided(skipped @ (ScheduleOutcome::Missed | ScheduleOutcome::Paused)) => {
+                if limit <= self.outcomes.restored_at {
+                    ScheduleOutcome::Unknown
+                } else if self.outcomes.attempted.of(limit).started > 0 {
+                    ScheduleOutcome::GivenUp
+                } else {
+                    skipped
+                }
+            }
+            Fate::Decided(outcome) => outcome,
+        };
+        self.outcomes.enter(times, outcome);
+    }
+
+    /// Returns the first and the last due time after `last` and up to `limit`. The times of the
+    /// schedule must not change in between.
+    fn due_until(&self, schedule: &Schedule, limit: u64) -> Option<RangeInclusive<u64>> {
+        let mut listed = self.upcoming.iter().copied().filter(|due| *due <= limit);
+        let first = listed.next();
+        let last = listed.next_back().or(first);
+        let listed_until = last.unwrap_or(self.last);
+        let is_before_change = self.changed_at.is_some_and(|changed_at| limit <= changed_at);
+        let unlisted = if self.upcoming.back().is_some_and(|due| *due >= limit) {
+            None
+        } else if !is_before_change {
+            schedule.times_between(listed_until, limit)
+        } else if self.outcomes.has_unlisted_times {
+            // This instance does not have the old schedule, so it can only name the period.
+            Some(listed_until + 1..=limit)
+        } else {
+            None
+        };
+        match unlisted {
+            Some(unlisted) => Some(first.unwrap_or(*unlisted.start())..=*unlisted.end()),
+            None => Some(first?..=last?),
+        }
     }
 
     /// Lists the upcoming times anew, once those of an earlier schedule are done. The function of
@@ -220,8 +419,9 @@ impl Record {
             if !self.upcoming.is_empty() {
                 return;
             }
-            self.skip_to(changed_at);
+            self.skip_to(schedule, changed_at, ScheduleOutcome::Missed);
             self.changed_at = None;
+            self.outcomes.has_unlisted_times = false;
         }
         self.upcoming.clear();
         while self.upcoming.len() < UPCOMING_MAX {
@@ -237,16 +437,19 @@ impl Record {
     /// A schedule with a last time may fail or panic after it, which must not prevent that run.
     fn look_ahead(&self, schedule: &Schedule, after: u64) -> Option<u64> {
         let mut due = None;
-        guarded(|| due = self.following(schedule, after).ok());
+        guarded(|| due = self.following(schedule, after).ok().flatten());
         due
     }
 
-    fn following(&self, schedule: &Schedule, after: u64) -> Result<u64, Error> {
-        let mut due = schedule.next(after)?;
-        while let Some(rewind) = self.rewinds.iter().find(|rewind| rewind.omits(due)) {
-            due = schedule.next(rewind.high)?;
+    fn following(&self, schedule: &Schedule, mut after: u64) -> Result<Option<u64>, Error> {
+        // Each round passes one more of the rewinds.
+        while let Some(due) = schedule.next(after)? {
+            match self.rewinds.iter().find(|rewind| rewind.omits(due)) {
+                Some(rewind) => after = rewind.high,
+                None => return Ok(Some(due)),
+            }
         }
-        Ok(due)
+        Ok(None)
     }
 
     fn is_ahead(&self, now: u64) -> bool {
@@ -314,6 +517,8 @@ const LEAP_MS: u64 = 60_000;
 const RECENT_MS: u64 = 3_600_000;
 /// A longer step of the clock is not the suspension of a machine.
 const SUSPENSION_MAX_MS: u64 = 366 * DAY_MS;
+/// A record that cannot be corrected only delays the next run if it is ahead by less than this.
+const WAIT_MAX_MS: u64 = 3_600_000;
 /// A record that is further ahead did not come from a clock.
 const AHEAD_MAX_MS: u64 = 1_000 * 366 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;

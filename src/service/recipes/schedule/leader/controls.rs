@@ -1,26 +1,46 @@
-//! An operator's pause of a schedule, and request for a run (docs/design/operating.md).
+//! A leader's handling of a pause, and of requests for a run (docs/design/schedules.md, "Control").
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use futures_util::future::try_join;
+use futures_util::future::try_join3;
 use slog::{info, warn};
 
-use super::{Attempt, Count, Ended, Leader, Occasion, Scheduler};
+use super::{
+    Attempt, Count, Leader, OpenRun, ScheduleOutcome, Scheduler, parse_request, runs::Occasion,
+};
 use crate::{
     client::Error,
     mutant::Mutant,
     namespace::may_have_been_restored,
-    op::{Op, OpError, Stat, Txn},
+    op::{OpError, Stat},
     path::Path,
-    service::{Followed, Term, failure::Failure, operating::RESUME, writes::unchanged},
+    service::{Followed, Term, operating::RESUME},
 };
 
 /// The znodes that an operator writes.
 pub(in crate::service::recipes::schedule) struct Controls {
     paused: Followed<Option<Bytes>>,
     request: Followed<Option<Bytes>>,
+    rerun: Followed<Option<Bytes>>,
+}
+
+/// A request for a run.
+pub(super) struct Request {
+    path: Path,
+    stat: Stat,
+    /// `None` if its data is invalid.
+    due: Option<u64>,
+}
+
+/// The result of the latest read of the znode that pauses the schedule.
+#[derive(Clone, Copy)]
+pub(super) struct PauseCheck {
+    is_paused: bool,
+    /// The version of the followed value that has caused the read.
+    version: u64,
+    expires_at: Duration,
 }
 
 impl Controls {
@@ -29,112 +49,140 @@ impl Controls {
     ) -> Result<Self, Error> {
         let load = |path: &Path| Followed::value(scheduler.service.client(), path.clone()).loaded();
         let paths = &scheduler.paths;
-        let (paused, request) = try_join(load(&paths.paused), load(&paths.request)).await?;
-        Ok(Self { paused, request })
+        let loads = try_join3(load(&paths.paused), load(&paths.request), load(&paths.rerun));
+        let (paused, request, rerun) = loads.await?;
+        Ok(Self { paused, request, rerun })
     }
 
     pub(super) async fn changed(&self) -> Result<(), Error> {
-        or(self.paused.changed(), self.request.changed()).await.map(drop)
+        or(self.paused.changed(), or(self.request.changed(), self.rerun.changed())).await.map(drop)
     }
 }
 
 impl Leader<'_> {
-    /// Returns the stat of the request for a run, if there is one.
-    pub(super) async fn find_request(&self) -> Result<Option<Stat>, Error> {
-        if self.controls.request.get().is_none() {
-            return Ok(None);
+    /// Returns a request for a run, if there is one.
+    pub(super) async fn find_request(&mut self) -> Result<Option<Request>, Error> {
+        let Scheduler { service, paths, .. } = self.scheduler;
+        let Controls { request, rerun, .. } = self.controls;
+        for (followed, path) in [(request, &paths.request), (rerun, &paths.rerun)] {
+            if followed.get().is_none() {
+                continue;
+            }
+            let Some((data, stat)) = service.inner.read(path.clone()).await? else { continue };
+            if self.kept_commands.get(path) == Some(&stat.mzxid) {
+                continue;
+            }
+            let is_for_now = *path == paths.request;
+            let due = if is_for_now { Some(self.time_of(&stat)) } else { parse_request(&data) };
+            return Ok(Some(Request { path: path.clone(), stat, due }));
         }
-        let request = self.read_control(&self.scheduler.paths.request).await?;
-        Ok(request.map(|(_, stat)| stat).filter(|stat| self.kept_request != Some(stat.mzxid)))
+        Ok(None)
     }
 
     /// Returns whether the schedule is paused, after ending a pause that is over.
+    ///
+    /// No event reports the change or the deletion of a znode that has become unreadable. While the
+    /// followed value shows a pause, the znode is therefore also read from time to time.
     pub(super) async fn check_pause(&mut self) -> Result<bool, Error> {
-        let Scheduler { path, paths, schedule, .. } = self.scheduler;
-        let Some(data) = self.controls.paused.get() else { return Ok(false) };
-        if data != RESUME {
-            return Ok(true);
-        }
-        let marker = self.read_control(&paths.paused).await?;
-        let Some((_, stat)) = marker.filter(|(data, _)| *data == RESUME) else { return Ok(true) };
-        if self.kept_resume == Some(stat.mzxid) {
+        let service = &self.scheduler.service;
+        if self.controls.paused.get().is_none() {
             return Ok(false);
         }
-        let until = self.time_of(&stat);
-        self.record.skip_until(schedule, until);
-        let saved = self.save_with(Some((&paths.paused, &stat))).await;
-        let is_kept = self.is_deletion_refused(saved)?;
-        if is_kept {
-            self.save().await?;
-            self.kept_resume = Some(stat.mzxid);
+        let (_, version) = self.controls.paused.read();
+        if let Some(check) = self.pause_check {
+            if check.version == version && service.now() < check.expires_at {
+                return Ok(check.is_paused);
+            }
         }
-        info!(self.guard.term().logger(), "a schedule resumes, and skips the times of its pause";
-            "path" => %path, "until_ms" => until);
-        // The deletion of the znode ends the wait.
-        Ok(!is_kept)
+        let is_paused = self.read_pause().await?;
+        let expires_at = service.now() + PAUSE_CHECK_INTERVAL;
+        self.pause_check = Some(PauseCheck { is_paused, version, expires_at });
+        Ok(is_paused)
     }
 
     /// Gives a requested run its one attempt. Returns whether this instance can go on.
     pub(super) async fn run_requested<J: Future<Output = ()>>(
         &mut self,
-        request: Stat,
+        request: Request,
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
-        let Scheduler { service, path, paths, supervisor, .. } = self.scheduler;
-        let _running = service.inner.drain.delay()?;
-        let txn = Txn::all([self.set_own_data(self.candidates.data())]);
-        if !Mutant::RepeatsRequest.active() {
-            let written = self.write(consume(txn, &paths.request, &request)).await;
-            if self.is_deletion_refused(written.map(drop))? {
-                // Each later leader would run it again.
-                self.kept_request = Some(request.mzxid);
-                return Ok(true);
-            }
+        let Scheduler { service, schedule, path, supervisor, .. } = self.scheduler;
+        let _running = service.inner.drain.delay_for_run(schedule.notice)?;
+        self.save_losses().await?;
+        let before = self.record.clone();
+        let now = self.clock.now();
+        let outcomes = &mut self.record.outcomes;
+        outcomes.open = request.due.map(|due| OpenRun { due, is_requested: true, since: now });
+        if may_have_been_restored(request.stat.mzxid, self.guard.term().token()) {
+            // It may have run after the backup was taken.
+            outcomes.close(ScheduleOutcome::Unknown);
+        } else if request.due.is_some_and(|due| due > now.saturating_add(REQUEST_AHEAD_MAX_MS)) {
+            // The clock of the caller is wrong.
+            outcomes.close(ScheduleOutcome::Missed);
         }
-        // It may have run after the backup was taken.
-        if may_have_been_restored(request.mzxid, self.guard.term().token()) {
+        if Mutant::RepeatsRequest.active() {
+            self.save().await?;
+        } else if !self.save_and_delete(&request.path, &request.stat).await? {
+            // Each later leader would run it again.
+            self.record = before;
             return Ok(true);
         }
-        let due = self.time_of(&request);
-        info!(self.guard.term().logger(), "starting a requested run"; "path" => %path);
+        if request.due.is_none() {
+            warn!(self.guard.term().logger(), "a schedule has deleted a request for a run that \
+                names no time: use `quorate schedule run`"; "path" => %path);
+        }
+        let Some(OpenRun { due, .. }) = self.record.outcomes.open else { return Ok(true) };
+        info!(self.guard.term().logger(), "starting a requested run";
+            "path" => %path, "due_ms" => due);
         let count = Count { due, started: 1 };
         let attempt = supervisor.clone().map(|supervisor| Attempt {
             supervisor,
             count,
             is_at_most_once: true,
         });
-        match (self.run_job(Occasion::Requested(due), attempt.as_ref(), job).await?, attempt) {
-            (Ended::Complete, _) => self.end_fence(),
-            (Ended::Interrupted, _) | (Ended::Failed(Failure::Timeout), Some(_)) => {
-                return Ok(false);
-            }
-            (Ended::Failed(failure), None) => return Err(failure.raise(service, path)),
-            (Ended::Failed(failure), Some(attempt)) => {
-                let cause = failure.cause();
-                return self.back_off(&attempt, cause).await;
-            }
-        }
-        Ok(true)
+        self.attempt(Occasion::Requested(due), attempt, job).await
     }
 
-    /// Returns whether an ACL has refused a write that consumes a znode of the operator. That must
-    /// not end the schedule.
-    fn is_deletion_refused(&self, written: Result<(), Error>) -> Result<bool, Error> {
-        match written {
+    /// Returns whether the znode of the pause still pauses the schedule, and obeys a resumption.
+    async fn read_pause(&mut self) -> Result<bool, Error> {
+        let Scheduler { service, path, paths, schedule, recovery, .. } = self.scheduler;
+        let (data, stat) = match service.inner.read(paths.paused.clone()).await {
+            Ok(Some(znode)) => znode,
+            Ok(None) => return Ok(false),
+            // The pause may be over, but running the job during a pause could do more harm.
             Err(error) if matches!(error.op_cause(), Some(OpError::NoAuth { .. })) => {
-                warn!(self.guard.term().logger(), "a schedule cannot delete an operator's command, \
-                    and ignores requests for a run: give its instances DELETE on its path";
-                    "path" => %self.scheduler.path, "why" => %error);
-                Ok(true)
+                recovery.report(&error);
+                return Ok(true);
             }
-            result => result.map(|()| false),
+            Err(error) => return Err(error),
+        };
+        if data != RESUME {
+            return Ok(true);
         }
+        if self.kept_commands.get(&paths.paused) != Some(&stat.mzxid) {
+            let until = self.time_of(&stat);
+            self.record.skip_pause(schedule, until);
+            if !self.save_and_delete(&paths.paused, &stat).await? {
+                self.save().await?;
+            }
+            info!(self.guard.term().logger(), "a schedule resumes";
+                "path" => %path, "until_ms" => until);
+        }
+        Ok(false)
     }
 
-    /// Reads a znode of the operator. One with children could not be deleted, and is ignored.
-    async fn read_control(&self, path: &Path) -> Result<Option<(Bytes, Stat)>, Error> {
-        let znode = self.scheduler.service.inner.read(path.clone()).await?;
-        Ok(znode.filter(|(_, stat)| stat.children == 0))
+    /// Saves the record, and deletes the command at `path`. Returns `false`, and has saved nothing,
+    /// if an ACL or a child prevents the deletion. That must not end the schedule.
+    async fn save_and_delete(&mut self, path: &Path, stat: &Stat) -> Result<bool, Error> {
+        let Err(error) = self.save_with(Some((path, stat))).await else { return Ok(true) };
+        if !matches!(error.op_cause(), Some(OpError::NoAuth { .. } | OpError::NotEmpty { .. })) {
+            return Err(error);
+        }
+        warn!(self.guard.term().logger(), "a schedule cannot delete an operator's command, \
+            and ignores requests for a run: give its instances DELETE on its path";
+            "path" => %self.scheduler.path, "why" => %error);
+        self.kept_commands.insert(path.clone(), stat.mzxid);
+        Ok(false)
     }
 
     /// Returns the time at which a znode was written. The cluster's clock may be ahead, or missing.
@@ -144,8 +192,7 @@ impl Leader<'_> {
     }
 }
 
-/// Adds the deletion of an operator's znode, which must not have changed since it was read.
-pub(super) fn consume(txn: Txn, path: &Path, stat: &Stat) -> Txn {
-    let delete = Op::Delete { path: path.clone(), version: None };
-    txn.then(delete).guard(unchanged(path, Some(stat.mzxid)))
-}
+/// The interval at which a paused leader reads the znode of its pause.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A requested time may be this far ahead of the leader's clock, because the clocks differ.
+const REQUEST_AHEAD_MAX_MS: u64 = 60_000;

@@ -1,7 +1,9 @@
-//! One period in which an instance leads a schedule (docs/design/recipes.md, "Schedule").
+//! One period in which an instance leads a schedule (docs/design/schedules.md).
 
 mod controls;
 mod retries;
+mod runs;
+mod storage;
 mod turns;
 
 use std::{
@@ -12,32 +14,35 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::try_join4;
+use futures_util::future::try_join5;
+use slog::warn;
 
 pub(super) use self::controls::Controls;
-use self::retries::Refund;
+use self::{
+    controls::{PauseCheck, Request},
+    retries::Backoff,
+};
 use super::{
-    Scheduler, as_millis,
+    ScheduleOutcome, Scheduler, as_millis,
     attempts::{Attempt, Count},
     candidates::Candidates,
     clock::{self, Clock, Readings},
+    control::parse_request,
     encode,
     history::History,
     is_outdated,
+    outcomes::{OpenRun, Outcomes},
     record::Record,
     system_time,
 };
 use crate::{
-    client::{Error, state::services::JOB_GRACE},
+    client::Error,
     id::Zxid,
     mutant::Mutant,
     namespace::may_have_been_restored,
-    op::{Check, CreateMode, Field, Guard, Op, Outcome, Relation, Stat, Txn},
+    op::Txn,
     path::Path,
-    service::{
-        FailureCause, Term, failure::Failure, job::JobGuard, meter::Metric,
-        operating::SchedulePaths, recipes::definition::conflict, writes::Origin,
-    },
+    service::{Term, job::JobGuard, meter::Metric, operating::Run, recipes::definition::conflict},
     task::unless,
 };
 
@@ -52,6 +57,7 @@ pub(super) struct Leader<'a> {
     /// The values of the record's znodes.
     stored_last: u64,
     stored_notes: Option<Bytes>,
+    stored_outcomes: Option<Bytes>,
     stored_attempts: Option<Count>,
     has_latest_attempt: bool,
     /// Whether the record may lack runs, because it is from before a restore or a rescue.
@@ -66,33 +72,25 @@ pub(super) struct Leader<'a> {
     /// The time at which this leader began, or last looked for a successor.
     tenure_from: Duration,
     /// The mzxids of an operator's commands that this leader has seen, and may not delete.
-    kept_request: Option<Zxid>,
-    kept_resume: Option<Zxid>,
+    kept_commands: BTreeMap<Path, Zxid>,
+    pause_check: Option<PauseCheck>,
+    /// The latest known time of the last attempt that an earlier leader has made, if it counts.
+    inherited_attempt_at: Option<u64>,
+    backoff: Option<Backoff>,
+    /// Whether the record kept the schedule from running its times at the last look.
+    is_held_back: bool,
 }
 
 /// The next thing to do.
 enum Next {
     Due(u64),
-    /// An operator has requested a run, with this znode.
-    Requested(Stat),
-}
-
-/// The reason for a run, with its time.
-#[derive(Clone, Copy)]
-enum Occasion {
-    Due(u64),
-    Requested(u64),
-}
-
-/// The end of one attempt.
-enum Ended {
-    Complete,
-    Interrupted,
-    Failed(Failure),
+    Requested(Request),
+    /// Another instance should make the next attempt.
+    Handover,
 }
 
 impl<'a> Leader<'a> {
-    /// Reads the record.
+    /// Reads the record, and reports the losses that the last leader has not.
     pub(super) async fn new(
         scheduler: &'a Scheduler,
         clock: &'a mut Clock,
@@ -104,12 +102,19 @@ impl<'a> Leader<'a> {
         let read = |path: &Path| inner.read(path.clone());
         let paths = &scheduler.paths;
         let runs = read(&paths.runs);
-        // The list is only for the operator, so its ACL must not stop the schedule.
-        let runs =
-            async { Ok(runs.await.ok().flatten().map(|(data, _)| data).unwrap_or_default()) };
-        let reads =
-            try_join4(read(&paths.last), read(&paths.notes), read(&scheduler.attempts), runs);
-        let (last, notes, attempts, runs) = reads.await?;
+        // The schedule can do without the list, so its ACL must not stop the schedule.
+        let runs = async {
+            let data = runs.await.ok().flatten().map(|(data, _)| data).unwrap_or_default();
+            Ok(Run::parse_all(&data))
+        };
+        let reads = try_join5(
+            read(&paths.last),
+            read(&paths.notes),
+            read(&paths.outcomes),
+            read(&scheduler.attempts),
+            runs,
+        );
+        let (last, notes, outcomes, attempts, runs) = reads.await?;
         let leadership = guard.term().clone();
         let (data, stat) = last.ok_or(Error::PlaceLost)?;
         let bytes = data[..].try_into();
@@ -118,28 +123,49 @@ impl<'a> Leader<'a> {
         clock.has_begun_record |= stat.version == 0;
         let has_latest_attempt = attempts.as_ref().is_some_and(|(_, stat)| stat.children > 0);
         let stored_notes = notes.map(|(notes, _)| notes);
-        Ok(Self {
+        let stored_outcomes = outcomes.map(|(outcomes, _)| outcomes);
+        let outcomes = stored_outcomes.as_deref().and_then(Outcomes::parse);
+        if stored_outcomes.is_some() && outcomes.is_none() {
+            warn!(leadership.logger(), "the outcomes of a schedule are invalid, and start anew";
+                "path" => %scheduler.path);
+        }
+        let notes = stored_notes.as_deref().unwrap_or_default();
+        let meter = scheduler.meter.clone();
+        let mut leader = Self {
             scheduler,
             clock,
             candidates,
             controls,
             guard,
-            history: History::new(paths.runs.clone(), &runs, leadership, scheduler.meter.clone()),
-            record: Record::new(stored_last, &stat, stored_notes.as_deref().unwrap_or_default()),
+            history: History::new(paths.runs.clone(), runs.clone(), leadership, meter),
+            record: Record::new(stored_last, &stat, notes, outcomes),
             stored_last,
             stored_notes,
-            stored_attempts: attempts.map(|(data, _)| Count::parse(&data, has_latest_attempt)),
+            stored_outcomes,
+            stored_attempts: attempts
+                .as_ref()
+                .map(|(data, _)| Count::parse(data, has_latest_attempt)),
             has_latest_attempt,
             is_restored: may_have_been_restored(stat.mzxid, guard.term().token())
                 && !Mutant::RepeatsAfterRestore.active(),
             tenure_from: scheduler.service.now(),
             renewed: guard.term().token(),
             token: None,
-            kept_request: None,
-            kept_resume: None,
+            kept_commands: BTreeMap::new(),
+            pause_check: None,
+            inherited_attempt_at: None,
+            backoff: None,
+            is_held_back: false,
             compared_at: Duration::ZERO,
             asked: Vec::new(),
-        })
+        };
+        // The last leader may have failed between storing a loss and reporting it.
+        leader.report_losses();
+        leader.record.reconcile(&scheduler.schedule, &runs);
+        if let Some((_, stat)) = attempts {
+            leader.inherit_attempts(stat.mtime_ms, &runs);
+        }
+        Ok(leader)
     }
 
     /// Runs the due times. Returns when this instance should resign.
@@ -154,6 +180,7 @@ impl<'a> Leader<'a> {
             return Ok(());
         }
         unless(scheduler.must_resign(), self.set_clock(true)).await.unwrap_or(Ok(()))?;
+        self.resume_backoff();
         while self.token.is_some() {
             let Ok(next) = unless(scheduler.must_resign(), self.wait_until_due()).await else {
                 break;
@@ -161,6 +188,7 @@ impl<'a> Leader<'a> {
             let goes_on = match next? {
                 Next::Due(due) => self.run(due, job).await?,
                 Next::Requested(request) => self.run_requested(request, job).await?,
+                Next::Handover => false,
             };
             if !goes_on {
                 break;
@@ -190,14 +218,50 @@ impl<'a> Leader<'a> {
             }
             let now = self.clock.now();
             let oldest = now.saturating_sub(as_millis(schedule.max_delay));
-            let next = due.map_or_else(|| self.record.next_due(schedule, oldest), Ok)?;
-            if next <= now {
-                return Ok(Next::Due(next));
+            let next = match due {
+                // The end of a pause may have skipped the time that was being waited for.
+                Some(due) if self.record.is_next(due) => Some(due),
+                Some(_) | None => self.choose_next_due(oldest, now)?,
+            };
+            let wait = match next {
+                Some(next) if next <= now => {
+                    let remaining = self.remaining_backoff(next);
+                    if remaining.is_zero() {
+                        let moves = self.gives_attempt_away(next).await?;
+                        return Ok(if moves { Next::Handover } else { Next::Due(next) });
+                    }
+                    // The time may pass its `max_delay` during the wait, so it is chosen again.
+                    due = None;
+                    remaining
+                }
+                Some(next) => {
+                    due = Some(next);
+                    Duration::from_millis(next - now)
+                }
+                None => SLEEP_MAX,
+            };
+            if self.record.outcomes.has_unreported() {
+                self.save().await?;
+                continue;
             }
-            due = Some(next);
             // The wall clock may be adjusted during a long sleep.
-            self.sleep(Duration::from_millis(next - now).min(SLEEP_MAX)).await?;
+            self.sleep(wait.min(SLEEP_MAX)).await?;
         }
+    }
+
+    /// Returns the first due time after `oldest`. Warns if the record makes that later than the
+    /// schedule alone would, because the job then does not run for no visible reason.
+    fn choose_next_due(&mut self, oldest: u64, now: u64) -> Result<Option<u64>, Error> {
+        let Scheduler { schedule, path, .. } = self.scheduler;
+        let next = self.record.next_due(schedule, oldest)?;
+        let is_held_back = Record::holds_back(schedule, next, now);
+        if is_held_back && !self.is_held_back {
+            warn!(self.guard.term().logger(), "a schedule omits its next times, because its record \
+                says that they have run: check the clocks of its instances";
+                "path" => %path, "now_ms" => now, "next_due_ms" => ?next);
+        }
+        self.is_held_back = is_held_back;
+        Ok(next)
     }
 
     /// Sleeps, unless an operator intervenes.
@@ -205,134 +269,6 @@ impl<'a> Leader<'a> {
         let (Ok(result) | Err(result)) =
             unless(self.controls.changed(), self.scheduler.service.sleep(duration)).await;
         result
-    }
-
-    /// Runs and records one time. Returns whether this instance can go on.
-    async fn run<J: Future<Output = ()>>(
-        &mut self,
-        due: u64,
-        job: &mut impl FnMut(SystemTime, Term) -> J,
-    ) -> Result<bool, Error> {
-        let Scheduler { service, schedule, .. } = self.scheduler;
-        let _running = service.inner.drain.delay()?;
-        if service.inner.fitness.is_lost(&self.scheduler.path) {
-            return Ok(false);
-        }
-        let records_first = if schedule.is_at_most_once {
-            !Mutant::RecordsAfterRun.active()
-        } else {
-            Mutant::RecordsBeforeRun.active()
-        };
-        // Read before the record, whose delay in an outage must not extend the limit.
-        let slack = SLACK + service.client().shared().write_latency.allowance(1);
-        if records_first {
-            let before = self.record.clone();
-            self.record.complete(schedule, due);
-            self.save().await?;
-            if service.inner.drain.begun.get().is_some() {
-                // The run has not begun, so the next leader can have it.
-                self.record = before;
-                return self.save().await.map(|()| false);
-            }
-        }
-        let attempt = match self.next_attempt(due) {
-            Some(used) if used.count.started > 0 && used.is_last() => {
-                // In this order, a crash repeats the report instead of losing it.
-                used.give_up();
-                self.history.begin(due, self.clock.now(), false).fail(FailureCause::GivenUp);
-                return self.complete(due).await.map(|()| true);
-            }
-            Some(previous) => Some(self.begin_attempt(previous).await?),
-            None => None,
-        };
-        let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
-        if lateness <= schedule.max_delay.saturating_add(slack) {
-            self.scheduler.meter.record(&LATENESS, lateness);
-            match (self.run_job(Occasion::Due(due), attempt.as_ref(), job).await?, attempt) {
-                (Ended::Complete, _) => {}
-                (Ended::Interrupted, _) => return Ok(false),
-                (Ended::Failed(failure), None) => {
-                    return Err(failure.raise(service, &self.scheduler.path));
-                }
-                // The host has reported it, and keeps the claim for as long as the job may rely on
-                // it.
-                (Ended::Failed(Failure::Timeout), Some(_)) => return Ok(false),
-                (Ended::Failed(failure), Some(attempt)) => {
-                    let cause = failure.cause();
-                    return self.back_off(&attempt, cause).await;
-                }
-            }
-        }
-        if records_first {
-            self.end_fence();
-        } else {
-            self.complete(due).await?;
-        }
-        Ok(true)
-    }
-
-    async fn complete(&mut self, due: u64) -> Result<(), Error> {
-        self.record.complete(&self.scheduler.schedule, due);
-        // If this leader resigned at a full quota, each of its successors would repeat the run.
-        loop {
-            match self.save().await {
-                Err(error) if error.op().is_some() && !is_outdated(&error) => {
-                    self.retry(error).await?;
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Ends the fence of the last run. If that fails, the next write does it.
-    fn end_fence(&self) {
-        let session = Origin::Session(self.guard.term().session().clone());
-        let set = self.set_own_data(self.candidates.data());
-        drop(self.scheduler.service.inner.txn(session, set.into()));
-    }
-
-    /// Runs the job in a term of its own.
-    async fn run_job<J: Future<Output = ()>>(
-        &mut self,
-        occasion: Occasion,
-        attempt: Option<&Attempt>,
-        job: &mut impl FnMut(SystemTime, Term) -> J,
-    ) -> Result<Ended, Error> {
-        let service = &self.scheduler.service;
-        let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
-        let is_requested = matches!(occasion, Occasion::Requested(_));
-        // A request or an at-most-once time is recorded already, so no other leader would run it.
-        let is_recorded = is_requested || self.scheduler.schedule.is_at_most_once;
-        let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
-        if !is_recorded && service.inner.drain.begun.get().is_some() {
-            return Ok(Ended::Interrupted);
-        }
-        let to = self.renewed.as_u64();
-        let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
-        let fence = Guard { check, ..self.guard.term().fence() };
-        let token = self.token.expect("a leader without a token resigns");
-        let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
-        refund.set_run(run.term());
-        run.stop_on(self.scheduler.must_resign(), JOB_GRACE);
-        let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
-        let report = Arc::new(self.history.begin(due, self.clock.now(), is_requested));
-        let _timeout = attempt.and_then(|attempt| {
-            attempt.enforce_timeout(&service.inner, self.guard, run.term().clone(), &report)
-        });
-        let output = run.run(|| job(system_time(due), term.clone())).await;
-        Ok(match (run.term().take_failure(), output) {
-            (Some(failure), _) => {
-                refund.cancel();
-                report.fail(failure.cause());
-                Ended::Failed(failure)
-            }
-            (None, Some(())) => {
-                refund.cancel();
-                report.complete();
-                Ended::Complete
-            }
-            (None, None) => Ended::Interrupted,
-        })
     }
 
     fn must_compare_clocks(&self) -> bool {
@@ -350,7 +286,7 @@ impl<'a> Leader<'a> {
         let mut has_lasted = false;
         let (readings, verdict) = loop {
             let readings = self.read_clocks().await?;
-            let verdict = readings.verdict(clock::offset_of(service, self.record.last));
+            let verdict = readings.verdict(clock::offset_of(service, self.record.last()));
             let now = clock::time_of(service, verdict.offset);
             let is_news =
                 is_new_leader || !clock::agree(verdict.offset, self.clock.verdict().offset);
@@ -361,18 +297,20 @@ impl<'a> Leader<'a> {
         };
         let step = self.clock.set(&readings, verdict);
         let now = self.clock.now();
-        let is_restored = mem::take(&mut self.is_restored) && schedule.is_at_most_once;
+        let is_restored = mem::take(&mut self.is_restored);
         if is_restored {
-            slog::warn!(service.client().shared().logger(),
-                "an at-most-once schedule skips the times that may have run before a restore";
-                "path" => %self.scheduler.path, "after_ms" => self.record.last, "until_ms" => now);
-            self.record.forget_until(now);
+            if schedule.is_at_most_once {
+                warn!(service.client().shared().logger(),
+                    "an at-most-once schedule skips the times that may have run before a restore";
+                    "path" => %self.scheduler.path,
+                    "after_ms" => self.record.last(), "until_ms" => now);
+            }
+            self.record.note_restore(schedule, now);
         }
         if self.record.correct(schedule, now, step, verdict.is_confirmed) {
             self.scheduler.meter.increment(&SKIPS);
         }
-        if let Some(ahead) = self.record.last.checked_sub(now).filter(|ahead| *ahead > AHEAD_MAX_MS)
-        {
+        if let Some(ahead) = self.record.excessive_lead(now) {
             return Err(Error::Conflict {
                 path: self.scheduler.paths.last.clone(),
                 found: format!("a last run {} s in the future", ahead / 1_000),
@@ -382,10 +320,8 @@ impl<'a> Leader<'a> {
         if is_new_leader {
             self.record.adopt(schedule, now);
         }
-        if is_restored || self.stored_notes != Some(self.record.notes()) {
-            self.save().await?;
-        }
-        Ok(())
+        // Without a write, each later leader would take the record to be from before the restore.
+        if is_restored { self.save().await } else { self.save_changes().await }
     }
 
     /// Returns whether this machine's clock keeps its offset for long enough to be no glitch.
@@ -438,88 +374,13 @@ impl<'a> Leader<'a> {
         self.compared_at = service.now();
         Ok(readings)
     }
-
-    /// Stores the record, unless an operator has changed it.
-    async fn save(&mut self) -> Result<(), Error> {
-        self.save_with(None).await
-    }
-
-    /// Like [`save`](Self::save), and deletes a znode of the operator that has this stat.
-    async fn save_with(&mut self, consumed: Option<(&Path, &Stat)>) -> Result<(), Error> {
-        let SchedulePaths { last, notes, .. } = &self.scheduler.paths;
-        let data = self.record.notes();
-        let write_notes = put(notes, data.clone(), self.stored_notes.is_some());
-        let write_last =
-            Op::Set { path: last.clone(), data: encode(self.record.last), version: None };
-        let check = Check::Value { is: Relation::Equal, to: encode(self.stored_last) };
-        let txn = Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
-        // An operator who sets the record back gives its times new attempts.
-        let is_done = |count: &Count| count.started > 0 && count.due <= self.record.last;
-        let attempts = self.stored_attempts.filter(is_done).map(|_| Count::default());
-        let reset = attempts.map(|count| put(&self.scheduler.attempts, count.encode(), true));
-        let txn = reset.into_iter().fold(txn, Txn::then);
-        let txn =
-            consumed.into_iter().fold(txn, |txn, (path, stat)| controls::consume(txn, path, stat));
-        self.write(txn.guard(Guard { path: last.clone(), check })).await?;
-        self.stored_attempts = attempts.or(self.stored_attempts);
-        self.stored_last = self.record.last;
-        self.stored_notes = Some(data);
-        Ok(())
-    }
-
-    /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
-    /// That ends the fence of the last run, and yields the fence and the token of the next.
-    async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
-        let _wait = self.scheduler.recovery.wait();
-        let written = loop {
-            match self.guard.term().txn(txn.clone()).await {
-                // A full disk must not make the job run again and again.
-                Err(error) if error.is_retryable() => self.retry(error).await?,
-                result => break result?,
-            }
-        };
-        let Outcome::Txn { results, .. } = written.outcome else { return Err(Error::PlaceLost) };
-        let Some(Outcome::Set { stat }) = results.first() else { return Err(Error::PlaceLost) };
-        self.renewed = stat.mzxid;
-        if !self.candidates.has_old_release() {
-            self.token = Some(stat.mzxid);
-        }
-        Ok(*stat)
-    }
-
-    /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
-    async fn retry(&self, error: Error) -> Result<(), Error> {
-        let Scheduler { service, recovery, .. } = self.scheduler;
-        unless(service.inner.fitness.lost(&self.scheduler.path), recovery.retry(error.clone()))
-            .await
-            .unwrap_or(Err(error))
-    }
-
-    fn set_own_data(&self, data: Bytes) -> Op {
-        Op::Set { path: self.guard.term().fence().path, data, version: None }
-    }
 }
 
-/// Returns the write of a part of the record. It must work under the rules of every release.
-fn put(path: &Path, data: Bytes, exists: bool) -> Op {
-    if exists {
-        Op::Set { path: path.clone(), data, version: None }
-    } else {
-        Op::Create { path: path.clone().into(), data, mode: CreateMode::Persistent, acl: None }
-    }
-}
-
-const LATENESS: Metric = Metric::new(
-    "quorate_schedule_lateness_seconds",
-    "time from a due time to the start of its run",
-);
 const SKIPS: Metric = Metric::new(
     "quorate_schedule_clock_skips_total",
     "periods that a schedule has skipped because of a wrong clock",
 );
 
-/// The time allowed between choosing a due time and starting its run, beyond that for a write.
-const SLACK: Duration = Duration::from_secs(1);
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The time allowed for the answer of a candidate, beyond that for a write.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -527,5 +388,3 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const GLITCH_MAX: Duration = Duration::from_secs(4);
 /// The interval at which a leader whose clock was outvoted asks again.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
-/// A record that cannot be corrected only delays the next run if it is ahead by less than this.
-const AHEAD_MAX_MS: u64 = 3_600_000;

@@ -1,16 +1,25 @@
-//! A leader's account of the attempts at a due time (docs/design/recipes.md, "Schedule").
+//! A leader's account of the attempts at a due time (docs/design/schedules.md).
 
 use std::{thread, time::Duration};
 
 use bytes::Bytes;
 
-use super::{ANSWER_MAX, Attempt, Leader, Scheduler, put};
+use super::{ANSWER_MAX, Attempt, Count, Leader, Scheduler, as_millis, storage::put};
 use crate::{
     client::Error,
     op::{Op, Txn},
-    service::{FailureCause, Term},
-    task::unless,
+    service::{Term, operating::Run, writes::Origin},
 };
+
+/// The wait before the next attempt at a due time.
+#[derive(Clone, Copy)]
+pub(super) struct Backoff {
+    due: u64,
+    /// The end of the wait, on the monotonic clock.
+    until: Duration,
+    /// Whether the last attempt was made on this instance.
+    has_failed_here: bool,
+}
 
 /// Takes back the attempt of a run that has made way for a shutdown or another instance, when this
 /// is dropped. A shutdown drops the whole leader of a run that outlasts its notice, so no later
@@ -31,40 +40,95 @@ impl Leader<'_> {
         Some(Attempt { supervisor: self.scheduler.supervisor.clone()?, count, is_at_most_once })
     }
 
-    /// Counts an attempt before it starts, because its process may not survive it.
-    pub(super) async fn begin_attempt(&mut self, mut attempt: Attempt) -> Result<Attempt, Error> {
-        attempt.count.started += 1;
-        if attempt.is_at_most_once {
+    /// Records an attempt at `due` before it starts, because its process may not survive it.
+    /// `previous` has the attempts so far, if there is a failure policy.
+    pub(super) async fn begin_attempt(
+        &mut self,
+        due: u64,
+        previous: Option<Attempt>,
+    ) -> Result<Option<Attempt>, Error> {
+        let Scheduler { schedule, attempts, latest_attempt, .. } = self.scheduler;
+        let started = previous.as_ref().map_or(0, |attempt| attempt.count.started) + 1;
+        let count = Count { due, started };
+        let attempt = previous.map(|previous| Attempt { count, ..previous });
+        if schedule.is_at_most_once {
             return Ok(attempt);
         }
-        let Scheduler { attempts, latest_attempt, .. } = self.scheduler;
-        let count = put(attempts, attempt.count.encode(), self.stored_attempts.is_some());
-        let latest = (!self.has_latest_attempt).then(|| put(latest_attempt, Bytes::new(), false));
-        let ops = [self.set_own_data(self.candidates.data()), count].into_iter().chain(latest);
-        self.write(Txn::all(ops)).await?;
-        self.stored_attempts = Some(attempt.count);
-        self.has_latest_attempt = true;
+        self.record.outcomes.attempted = count;
+        let mut txn = Txn::all([self.set_own_data(self.candidates.data())]);
+        if attempt.is_some() {
+            txn = txn.then(put(attempts, count.encode(), self.stored_attempts.is_some()));
+            if !self.has_latest_attempt {
+                txn = txn.then(put(latest_attempt, Bytes::new(), false));
+            }
+            self.write_with_outcomes(txn).await?;
+            self.stored_attempts = Some(count);
+            self.has_latest_attempt = true;
+        } else if schedule.max_delay < Duration::MAX {
+            // A successor that skips the time must not report that it never started.
+            self.write_with_outcomes(txn).await?;
+        } else {
+            // Only a pause can skip this time, which is not worth a delay of every run.
+            self.write_outcomes_in_background();
+        }
         Ok(attempt)
     }
 
-    /// Reports a failed attempt, and waits for the next. Returns whether this instance goes on.
-    pub(super) async fn back_off(
-        &mut self,
-        attempt: &Attempt,
-        cause: FailureCause,
-    ) -> Result<bool, Error> {
-        let scheduler = self.scheduler;
-        self.end_fence();
-        let delay = attempt.report(cause, Duration::ZERO);
-        if attempt.is_last() {
-            return Ok(true);
+    /// Takes over the attempts of earlier leaders, of which the last has begun at `began_at`.
+    pub(super) fn inherit_attempts(&mut self, began_at: u64, runs: &[Run]) {
+        let Some(count) = self.stored_attempts else { return };
+        // An attempt that was taken back has already had its delay.
+        if self.record.inherit_attempts(count) && self.has_latest_attempt {
+            let listed = runs.iter().rfind(|run| run.due_ms == count.due && !run.is_requested);
+            let ended_at = listed.map(|run| run.started_ms.saturating_add(as_millis(run.duration)));
+            self.inherited_attempt_at = Some(began_at.max(ended_at.unwrap_or(0)));
         }
-        let stays = async {
-            scheduler.service.sleep(delay).await?;
-            // The cause may be local, so another instance gets the next attempt.
-            Ok(!self.has_successor(ANSWER_MAX, Duration::MAX).await?)
-        };
-        unless(scheduler.must_resign(), stays).await.unwrap_or(Ok(false))
+    }
+
+    /// Waits for the rest of an earlier leader's delay, or a deployment would use up the attempts.
+    /// Call this once the time is agreed.
+    pub(super) fn resume_backoff(&mut self) {
+        let Some(attempt_at) = self.inherited_attempt_at else { return };
+        let due = self.stored_attempts.unwrap_or_default().due;
+        let Some(attempt) = self.next_attempt(due) else { return };
+        if attempt.count.started == 0 || attempt.is_last() {
+            return;
+        }
+        let elapsed = Duration::from_millis(self.clock.now().saturating_sub(attempt_at));
+        let delay = attempt.supervisor.policy.delay(attempt.count.started);
+        let until = self.scheduler.service.now().saturating_add(delay.saturating_sub(elapsed));
+        self.backoff = Some(Backoff { due, until, has_failed_here: false });
+    }
+
+    /// Ends the fence of an attempt that has failed, and makes the next one wait for `delay`.
+    pub(super) fn back_off(&mut self, due: u64, delay: Duration) {
+        let service = &self.scheduler.service;
+        let session = Origin::Session(self.guard.term().session().clone());
+        // If this fails, the next write ends the fence.
+        drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
+        let until = service.now().saturating_add(delay);
+        self.backoff = Some(Backoff { due, until, has_failed_here: true });
+    }
+
+    /// Returns the time for which the next attempt at `due` must still wait.
+    pub(super) fn remaining_backoff(&self, due: u64) -> Duration {
+        match self.backoff {
+            Some(backoff) if backoff.due == due => {
+                backoff.until.saturating_sub(self.scheduler.service.now())
+            }
+            Some(_) | None => Duration::ZERO,
+        }
+    }
+
+    /// Ends the backoff, and returns whether another instance should make the next attempt at
+    /// `due`. The cause of a failure may be local.
+    pub(super) async fn gives_attempt_away(&mut self, due: u64) -> Result<bool, Error> {
+        match self.backoff.take() {
+            Some(backoff) if backoff.due == due && backoff.has_failed_here => {
+                self.has_successor(ANSWER_MAX, Duration::MAX).await
+            }
+            Some(_) | None => Ok(false),
+        }
     }
 }
 

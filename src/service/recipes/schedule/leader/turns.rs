@@ -1,4 +1,4 @@
-//! The handover of a schedule to the next instance (docs/design/recipes.md, "Schedule").
+//! The handover of a schedule to the next instance (docs/design/schedules.md).
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ impl Leader<'_> {
         if tenure < TENURE || self.record.is_surprising(schedule, now) {
             return Ok(false);
         }
-        let next_due = schedule.peek(self.record.last).unwrap_or(0);
+        let next_due = schedule.peek(self.record.last()).unwrap_or(0);
         let idle = Duration::from_millis(next_due.saturating_sub(now));
         let latency = &service.client().shared().write_latency;
         let handover = latency.allowance(HANDOVER_WRITES / 2).max(RETRY_DELAY);
@@ -48,11 +48,12 @@ impl Leader<'_> {
         loop {
             if let Some(successor) = self.candidates.successor(&question) {
                 let offset = clock::offset_of(service, successor.time);
-                let next_due = successor.next_due;
+                // A candidate whose times have ended answers 0.
+                let next_due = schedule.peek(successor.time).unwrap_or(0);
                 let own = self.clock.verdict().offset;
                 return Ok(clock::agree(offset, own)
                     && offset - own <= i128::from(as_millis(ahead_max))
-                    && next_due.is_some_and(|due| schedule.peek(successor.time) == Some(due)));
+                    && successor.next_due == Some(next_due));
             }
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
             let Ok(changed) = unless(expiry, self.candidates.changed()).await else {

@@ -18,7 +18,8 @@ use crate::{
     id::NodeId,
     recipes::Layout,
     service::{
-        FailureCause, FailurePolicy, Ids, JobFailure, Lock, Partitioning, Schedule, Service, Term,
+        FailureCause, FailurePolicy, Ids, JobFailure, Lock, Partitioning, Schedule,
+        ScheduleOutcome, Service, Term,
     },
     sim::Rng,
 };
@@ -157,12 +158,14 @@ impl Call {
         let model = Arc::clone(&self.model);
         let timed_out = Arc::downgrade(&self.timed_out);
         let (service, may_fail) = self.with_any_policy(move |failure| {
-            match (&failure.cause, failure.due, timed_out.upgrade()) {
-                (FailureCause::TimedOut, _, Some(kept)) => *kept.lock() = reported.lock().upgrade(),
-                (FailureCause::GivenUp, Some(due), _) if !is_at_most_once => {
-                    model.lock().end_run(due + INTERVAL);
-                }
-                _ => {}
+            if let (FailureCause::TimedOut, Some(kept)) = (&failure.cause, timed_out.upgrade()) {
+                *kept.lock() = reported.lock().upgrade();
+            }
+        });
+        // After a crash, the report falls to a leader that may have no policy.
+        let schedule = schedule.on_loss(move |entry| {
+            if entry.outcome == ScheduleOutcome::GivenUp && !is_at_most_once {
+                model.lock().end_run(*entry.times.end() + INTERVAL);
             }
         });
         let running = &running;

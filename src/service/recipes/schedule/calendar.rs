@@ -1,0 +1,325 @@
+//! The due times of a schedule, and its options.
+//!
+//! Plain numbers are times in milliseconds since the Unix epoch.
+
+use std::{
+    fmt,
+    ops::RangeInclusive,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use super::{ScheduleEntry, TIME_MAX, as_millis, millis_rounded_up, system_time, unix_ms};
+use crate::{
+    client::{Error, state::services::JOB_GRACE},
+    task::guarded,
+};
+
+/// The due times of a [periodic job](crate::Service::schedule), and the handling of runs that are
+/// late or interrupted.
+///
+/// By default each time is run at least once, however late. Times are wall-clock times, rounded up
+/// to whole milliseconds. The [manual](crate::manual::schedules) has a complete nightly job.
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate::service::Schedule;
+/// let minute = Duration::from_secs(60);
+/// let reminders = Schedule::every(minute)
+///     .at_most_once()
+///     .max_delay(5 * minute)
+///     .on_loss(|entry| eprintln!("no reminders: {entry}"));
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct Schedule {
+    times: Times,
+    offset_ms: u64,
+    pub(super) is_at_most_once: bool,
+    pub(super) max_delay: Duration,
+    pub(super) notice: Duration,
+    pub(super) on_loss: Option<Arc<LossReport>>,
+}
+
+#[derive(Clone)]
+enum Times {
+    Every(Duration),
+    Custom(Arc<dyn Fn(SystemTime) -> Option<SystemTime> + Send + Sync>),
+}
+
+type LossReport = dyn Fn(&ScheduleEntry) + Send + Sync;
+
+/// # Choosing the times
+impl Schedule {
+    /// Creates a schedule of the multiples of `interval` since the Unix epoch. An interval of one
+    /// hour is thus due on the hour, and one of a day at midnight UTC.
+    pub fn every(interval: Duration) -> Self {
+        Self::of(Times::Every(interval))
+    }
+
+    /// Creates a schedule from a function that returns the first due time after its argument. For
+    /// times that end, use [`from_fn`](Self::from_fn).
+    ///
+    /// The function is called several times for each run, also for earlier and later times. If its
+    /// answers change, the time that is being waited for remains, and the new ones follow it.
+    ///
+    /// Some calendar libraries return a past time during the hour that occurs twice in autumn. If
+    /// an answer is not after its argument, the function is therefore asked again, with arguments
+    /// up to two hours later. If none of those answers is after its argument either, the call fails
+    /// with [`Error::InvalidArgument`].
+    pub fn new(next: impl Fn(SystemTime) -> SystemTime + Send + Sync + 'static) -> Self {
+        Self::from_fn(move |after| Some(next(after)))
+    }
+
+    /// Like [`new`](Self::new), for a function that returns `None` after its last time.
+    ///
+    /// The last time is run even if it has passed during a restart. The call of
+    /// [`schedule`](crate::Service::schedule) then stays pending, so that it does not end other
+    /// jobs in the same `select!`. If the function later yields more times, the schedule continues
+    /// with the first one after its last run.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// use quorate::service::Schedule;
+    /// let launch = SystemTime::UNIX_EPOCH + Duration::from_secs(1_900_000_000);
+    /// let once = Schedule::from_fn(move |after| if after < launch { Some(launch) } else { None });
+    /// assert_eq!(once.next_after(SystemTime::UNIX_EPOCH), Some(launch));
+    /// assert_eq!(once.next_after(launch), None);
+    /// ```
+    pub fn from_fn(
+        next: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
+    ) -> Self {
+        Self::of(Times::Custom(Arc::new(next)))
+    }
+
+    /// Makes every due time later by `offset`, which replaces any earlier offset. The job gets the
+    /// shifted time.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// use quorate::service::Schedule;
+    /// let hour = Duration::from_secs(3_600);
+    /// let at_3_utc = Schedule::every(24 * hour).offset(3 * hour);
+    /// let midnight = SystemTime::UNIX_EPOCH + 20_000 * 24 * hour;
+    /// assert_eq!(at_3_utc.next_after(midnight), Some(midnight + 3 * hour));
+    /// ```
+    pub fn offset(self, offset: Duration) -> Self {
+        Self { offset_ms: millis_rounded_up(offset), ..self }
+    }
+
+    /// Returns the first due time after `time`. It reads no clock and needs no cluster, so use it
+    /// to test a calendar.
+    ///
+    /// Returns `None` if the times have ended, which they do at the latest with the year 9999. It
+    /// also does so for a schedule with which a call would fail, such as an interval of zero.
+    pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
+        self.next(unix_ms(time)).ok().flatten().map(system_time)
+    }
+}
+
+/// # Late and interrupted runs
+impl Schedule {
+    /// Records each run after it has returned, so that an interrupted run is repeated. This is the
+    /// default.
+    pub fn at_least_once(self) -> Self {
+        Self { is_at_most_once: false, ..self }
+    }
+
+    /// Records each run before it starts, so that an interrupted run is not repeated. If the leader
+    /// fails between the two, that time is not run at all. Either is reported as a
+    /// [loss](Self::on_loss).
+    ///
+    /// A restore or a rescue may lose records. The schedule then skips all times up to the moment
+    /// at which an instance continues it, and reports their outcome as unknown.
+    pub fn at_most_once(self) -> Self {
+        Self { is_at_most_once: true, ..self }
+    }
+
+    /// Skips the times that are overdue by more than `delay`, instead of catching up with all of
+    /// them after a long outage. They are reported as a [loss](Self::on_loss). A run can start
+    /// later than `delay` by a second, plus the time of two writes.
+    ///
+    /// The limit also applies to further attempts at a time that has failed.
+    pub fn max_delay(self, delay: Duration) -> Self {
+        Self { max_delay: delay, ..self }
+    }
+
+    /// Sets the time that a run gets to finish when its instance shuts down, is drained or cannot
+    /// write. Default: 5 s. It is limited to a year.
+    ///
+    /// The locks that the run takes last as long. All other jobs of the service end after their
+    /// usual time. A run that wants to finish must not look at its
+    /// [notice](crate::service::Term::is_stopping), because it would then count as interrupted.
+    ///
+    /// A [shutdown](crate::manual::schedules#time-to-finish) can take this much longer, so raise
+    /// the grace period of the process too.
+    #[doc(alias = "grace", alias = "graceful")]
+    pub fn notice(self, notice: Duration) -> Self {
+        Self { notice: notice.min(NOTICE_MAX), ..self }
+    }
+
+    /// Calls `report` for due times, and for requested runs, whose outcome is not
+    /// [`Done`](super::ScheduleOutcome::Done). That includes the times of a pause.
+    ///
+    /// The instance that leads the schedule makes the call, so give all instances the same
+    /// function. It must not block. Each loss is reported at least once: a crash can repeat a
+    /// report, or leave it to the next instance that leads.
+    ///
+    /// Losses are also logged, and counted in `quorate_schedule_losses_total`.
+    #[doc(alias = "misfire", alias = "missed")]
+    pub fn on_loss(self, report: impl Fn(&ScheduleEntry) + Send + Sync + 'static) -> Self {
+        Self { on_loss: Some(Arc::new(report)), ..self }
+    }
+}
+
+impl Schedule {
+    fn of(times: Times) -> Self {
+        Self {
+            times,
+            offset_ms: 0,
+            is_at_most_once: false,
+            max_delay: Duration::MAX,
+            notice: JOB_GRACE,
+            on_loss: None,
+        }
+    }
+
+    /// Returns the first due time after `after`, or `None` if the times have ended.
+    pub(super) fn next(&self, after: u64) -> Result<Option<u64>, Error> {
+        if after >= TIME_MAX {
+            return Ok(None);
+        }
+        let unshifted = after.saturating_sub(self.offset_ms);
+        let due = match &self.times {
+            Times::Every(interval) => {
+                let ms = as_millis(*interval);
+                if ms == 0 {
+                    let interval = format!("{interval:?}");
+                    return Err(Error::invalid("interval", interval, "at least 1 ms"));
+                }
+                Some((unshifted / ms + 1).saturating_mul(ms))
+            }
+            Times::Custom(next) => ask_for_later_time(&**next, unshifted)?,
+        };
+        let shifted = due.map(|due| due.saturating_add(self.offset_ms));
+        Ok(shifted.filter(|due| *due <= TIME_MAX))
+    }
+
+    /// Like [`next`](Self::next), for a time that is not about to run. A function with a last time
+    /// may fail or panic after it, which must not prevent that run.
+    pub(super) fn peek(&self, after: u64) -> Option<u64> {
+        let mut due = None;
+        guarded(|| due = self.next(after).ok().flatten());
+        due
+    }
+
+    /// Returns the first and the last due time that are after `after`, and not after `until`.
+    pub(super) fn times_between(&self, after: u64, until: u64) -> Option<RangeInclusive<u64>> {
+        let first = self.peek(after).filter(|due| *due <= until)?;
+        // An outage may span millions of times, so the last one is found by bisection. No time
+        // after `end` can be it.
+        let mut last = first;
+        let mut end = until.min(TIME_MAX);
+        while last < end {
+            let middle = last + (end - last) / 2;
+            match self.peek(middle) {
+                Some(due) if due <= end => last = due,
+                Some(_) | None => end = middle,
+            }
+        }
+        Some(first..=last)
+    }
+}
+
+impl fmt::Debug for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut debug = f.debug_struct("Schedule");
+        if let Times::Every(interval) = &self.times {
+            debug.field("every", interval);
+        }
+        debug.field("at_most_once", &self.is_at_most_once).finish_non_exhaustive()
+    }
+}
+
+/// Returns the first answer of `next` that is after its argument, for arguments from `after` on.
+fn ask_for_later_time(
+    next: &dyn Fn(SystemTime) -> Option<SystemTime>,
+    after: u64,
+) -> Result<Option<u64>, Error> {
+    // The second argument is for a function that returns its argument if that is a due time.
+    let distances = [0, 1].into_iter().chain((1..=REPEATED_MINUTES_MAX).map(|n| n * 60_000));
+    let mut first_answer = None;
+    for distance in distances {
+        let argument = after + distance;
+        let Some(answer) = next(system_time(argument)) else { return Ok(None) };
+        // Rounded down, a time would be before itself, and the function would return it again.
+        let since_epoch = answer.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let due = millis_rounded_up(since_epoch);
+        if due > argument {
+            return Ok(Some(due));
+        }
+        first_answer.get_or_insert(due);
+    }
+    let due = first_answer.expect("the function was asked");
+    Err(Error::invalid("due time", due, format!("later than {after}, in ms since the Unix epoch")))
+}
+
+/// No time zone sets its clocks back by more than this.
+const REPEATED_MINUTES_MAX: u64 = 120;
+const NOTICE_MAX: Duration = Duration::from_secs(366 * 86_400);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR_MS: u64 = 3_600_000;
+
+    #[test]
+    fn an_offset_shifts_intervals_and_functions() {
+        let hourly = Schedule::new(|after| system_time((unix_ms(after) / HOUR_MS + 1) * HOUR_MS));
+        for schedule in [Schedule::every(HOUR), hourly] {
+            let shifted = schedule.offset(HOUR).offset(HOUR / 4);
+            let due = 10 * HOUR_MS + HOUR_MS / 4;
+            assert_eq!(shifted.next(due - 1), Ok(Some(due)));
+            assert_eq!(shifted.next(due), Ok(Some(due + HOUR_MS)));
+            assert_eq!(shifted.offset(Duration::MAX).next(due), Ok(None));
+        }
+    }
+
+    #[test]
+    fn a_time_with_microseconds_is_rounded_up_and_is_followed_by_the_next() {
+        let start = SystemTime::UNIX_EPOCH + Duration::from_micros(250_417);
+        let schedule = Schedule::new(move |after| {
+            start + Duration::from_secs(after.duration_since(start).unwrap().as_secs() + 1)
+        });
+        assert_eq!(schedule.next(1_000), Ok(Some(1_251)));
+        assert_eq!(schedule.next(1_251), Ok(Some(2_251)));
+    }
+
+    #[test]
+    fn a_function_that_returns_past_times_is_asked_again_for_two_hours() {
+        let stuck_until = |end: u64| {
+            Schedule::new(move |after| {
+                system_time(if unix_ms(after) < end { 5 } else { 24 * HOUR_MS })
+            })
+        };
+        assert_eq!(stuck_until(3 * HOUR_MS).next(HOUR_MS), Ok(Some(24 * HOUR_MS)));
+        let backwards = Schedule::new(|after| after - Duration::from_secs(1));
+        for invalid in [stuck_until(3 * HOUR_MS + 1), backwards, Schedule::every(Duration::ZERO)] {
+            assert!(matches!(invalid.next(HOUR_MS), Err(Error::InvalidArgument { .. })));
+            assert_eq!(invalid.next_after(system_time(HOUR_MS)), None);
+        }
+        let inclusive = Schedule::new(|after| system_time(unix_ms(after).next_multiple_of(1_000)));
+        assert_eq!(inclusive.next(1_000), Ok(Some(2_000)));
+    }
+
+    #[test]
+    fn the_times_in_a_period_are_bounded_by_due_times() {
+        let hourly = Schedule::every(HOUR);
+        assert_eq!(hourly.times_between(HOUR_MS, 2 * HOUR_MS - 1), None);
+        assert_eq!(hourly.times_between(HOUR_MS, 2 * HOUR_MS), Some(2 * HOUR_MS..=2 * HOUR_MS));
+        assert_eq!(hourly.times_between(1, 999 * HOUR_MS - 1), Some(HOUR_MS..=998 * HOUR_MS));
+        assert_eq!(hourly.times_between(1, u64::MAX), Some(HOUR_MS..=TIME_MAX + 1 - HOUR_MS));
+    }
+}

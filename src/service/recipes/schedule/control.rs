@@ -1,0 +1,256 @@
+//! The status of a schedule, and the commands to it (docs/design/schedules.md, "Control").
+
+use std::{str, time::SystemTime};
+
+use bytes::Bytes;
+use futures_util::future::try_join5;
+
+use super::{
+    ScheduleEntry, TIME_MAX, candidates, millis_rounded_up, schedule_entries, system_time,
+    upcoming_times,
+};
+use crate::{
+    client::Error,
+    op::{Check, CreateMode, Guard, List, Op, OpError, Txn},
+    path::Path,
+    request::RequestError,
+    service::{
+        Operation, Service,
+        operating::{RESUME, Run, SCHEDULE_MARKER, SchedulePaths},
+        parse_path,
+        recipes::definition::conflict,
+    },
+    time::UtcTime,
+};
+
+/// A handle that shows and controls a [schedule](Service::schedule), from any instance or client.
+/// [`Service::schedule_control`] returns one.
+///
+/// The commands are stored in the cluster, so they also work while no instance runs the schedule.
+/// `quorate schedule` does the same from the command line.
+///
+/// # Errors
+///
+/// Each call fails with [`OpError::NoNode`] if the schedule has never been started, and with
+/// [`Error::Conflict`] if its path has another use. Otherwise it fails as [`Service::get`] and
+/// [`Service::txn`] do. It is safe to repeat a pause or a resumption after any error.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// use quorate::service::ScheduleOutcome;
+/// let invoices = service.schedule_control("/invoices");
+/// if let Some(entry) = invoices.status().await?.entries.last() {
+///     if entry.outcome == ScheduleOutcome::GivenUp {
+///         invoices.run(*entry.times.start()).await?;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct ScheduleControl {
+    service: Service,
+    path: Result<Path, Error>,
+}
+
+/// The state of a schedule, from [`ScheduleControl::status`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ScheduleStatus {
+    /// Whether the schedule is [paused](ScheduleControl::pause).
+    pub is_paused: bool,
+    /// The first due time that remains to be run. It is in the past while that time is overdue or
+    /// paused, and during its at-least-once run. It is `None` if the times have ended, or if no
+    /// leader has listed them yet.
+    pub next: Option<SystemTime>,
+    /// The recent outcomes, oldest first. The schedule keeps 16 entries. Consecutive successes
+    /// share one, and so do the times of one outage or pause.
+    pub entries: Vec<ScheduleEntry>,
+}
+
+impl ScheduleControl {
+    pub(super) fn new(service: &Service, path: impl AsRef<str>) -> Self {
+        Self { service: service.clone(), path: parse_path(path) }
+    }
+
+    /// Returns the state of the schedule, and its recent outcomes.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [each call](Self#errors) does.
+    pub fn status(&self) -> Operation<'static, ScheduleStatus> {
+        self.operate(|service, paths| async move {
+            let (last, notes, outcomes, runs, paused) = try_join5(
+                service.get(&paths.last),
+                service.get(&paths.notes),
+                service.get(&paths.outcomes),
+                service.get(&paths.runs),
+                service.get(&paths.paused),
+            )
+            .await?;
+            let upcoming = upcoming_times(&last.unwrap_or_default(), &notes.unwrap_or_default());
+            let next = upcoming.first().copied().filter(|due| *due <= TIME_MAX);
+            let runs = Run::parse_all(&runs.unwrap_or_default());
+            Ok(ScheduleStatus {
+                is_paused: paused.is_some_and(|data| data != RESUME),
+                next: next.map(system_time),
+                entries: schedule_entries(&outcomes.unwrap_or_default(), &runs),
+            })
+        })
+    }
+
+    /// Keeps the schedule from starting further due times, until it is [resumed](Self::resume).
+    ///
+    /// Completes when the pause is stored, which the leader learns a moment later. A run that has
+    /// started by then finishes. Pausing a paused schedule has no effect.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [each call](Self#errors) does.
+    pub fn pause(&self) -> Operation<'static, ()> {
+        self.operate(|service, paths| async move {
+            let path = paths.paused;
+            if service.get(&path).await?.is_some_and(|data| data != RESUME) {
+                return Ok(());
+            }
+            // After a resumption, the znode exists until the leader has seen it.
+            let absent = Guard { path: path.clone(), check: Check::Exists(false) };
+            let overwrite = Op::Set { path: path.clone(), data: Bytes::new(), version: None };
+            let txn = Txn::all([create(path, Bytes::new())]).guard(absent).or_else([overwrite]);
+            service.txn(txn).await.map(drop)
+        })
+    }
+
+    /// Ends a pause. The times that have passed are not run, and get the outcome
+    /// [`Paused`](super::ScheduleOutcome::Paused). Resuming a schedule that is not paused has no
+    /// effect.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [each call](Self#errors) does.
+    pub fn resume(&self) -> Operation<'static, ()> {
+        self.operate(|service, paths| async move {
+            let path = paths.paused;
+            // The time of this write ends the pause, so a second one would skip further times.
+            if service.get(&path).await?.is_none_or(|data| data == RESUME) {
+                return Ok(());
+            }
+            let set = Op::Set { path, data: Bytes::from_static(RESUME), version: None };
+            match service.txn(set.into()).await {
+                // Someone else has ended the pause.
+                Err(error) if error.is_no_node() => Ok(()),
+                result => result.map(drop),
+            }
+        })
+    }
+
+    /// Requests one attempt of the job with the time `due`, which must not be in the future. Use it
+    /// to repeat a time that was lost, even on an at-most-once schedule.
+    ///
+    /// Completes when the request is stored. The run starts as soon as no other is in progress,
+    /// also during a pause. Its outcome gets an [entry](ScheduleEntry::is_requested) of its own.
+    /// Repeating a request has no effect until its run has started, and then requests another.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::InvalidArgument`] if `due` is in the future. Fails with
+    /// [`Error::Conflict`] if a request for another time has not started yet, or if an instance of
+    /// an earlier release, which would ignore the request, takes part in the schedule. Otherwise it
+    /// fails as [each call](Self#errors) does.
+    #[doc(alias = "trigger", alias = "rerun", alias = "backfill")]
+    pub fn run(&self, due: SystemTime) -> Operation<'static, ()> {
+        self.operate(move |service, paths| async move {
+            let due = check_past(due, service.system_time())?;
+            check_candidates(&service, &paths.election).await?;
+            let data = encode_request(due);
+            let created = service.txn(create(paths.rerun.clone(), data.clone()).into()).await;
+            let Err(error) = created else { return Ok(()) };
+            if !matches!(error.op_cause(), Some(OpError::NodeExists { .. })) {
+                return Err(error);
+            }
+            let pending = service.get(&paths.rerun).await?;
+            if pending.as_ref() == Some(&data) {
+                return Ok(());
+            }
+            let found = match pending.as_deref().and_then(parse_request) {
+                Some(other) => format!("a request for a run of {}", UtcTime::new(other)),
+                None => "another request for a run".to_owned(),
+            };
+            let expected = "that run to start first".to_owned();
+            Err(Error::Conflict { path: paths.rerun, found, expected })
+        })
+    }
+
+    /// Returns an operation that checks that the path is that of a schedule, and then makes `call`.
+    fn operate<T, F>(
+        &self,
+        call: impl FnOnce(Service, SchedulePaths) -> F + Send + 'static,
+    ) -> Operation<'static, T>
+    where
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let Self { service, path } = self.clone();
+        Operation::new(self.service.client(), async move {
+            let path = path?;
+            let Some(marker) = service.get(&path).await? else {
+                return Err(RequestError::Op(OpError::NoNode { path }).into());
+            };
+            if marker != SCHEDULE_MARKER {
+                return Err(conflict(&path, &marker, "a schedule"));
+            }
+            let paths = SchedulePaths::of(&path)?;
+            call(service, paths).await
+        })
+    }
+}
+
+/// Returns `due` in milliseconds since the Unix epoch, rounded as due times are.
+fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
+    let since_epoch = |time: SystemTime| {
+        time.duration_since(SystemTime::UNIX_EPOCH).map(millis_rounded_up).unwrap_or(0)
+    };
+    let due_ms = since_epoch(due);
+    let now_ms = since_epoch(now);
+    if (1..=now_ms).contains(&due_ms) {
+        return Ok(due_ms);
+    }
+    let allowed = format!("after the Unix epoch, and not after now ({})", UtcTime::new(now_ms));
+    Err(Error::invalid("time of a requested run", UtcTime::new(due_ms), allowed))
+}
+
+/// Fails if a candidate would leave the request waiting for as long as it leads.
+async fn check_candidates(service: &Service, election: &Path) -> Result<(), Error> {
+    let mut children = match service.scan(List::of(election.clone()).with_data()).await {
+        // The cluster deletes an election that has had no candidate for a while.
+        Err(error) if error.is_no_node() => return Ok(()),
+        children => children?,
+    };
+    while let Some(child) = children.next_async().await {
+        let child = child?;
+        if candidates::ignores_reruns(&child.name, &child.data.unwrap_or_default()) {
+            return Err(Error::Conflict {
+                path: election.clone(),
+                found: "a candidate of release 0.5 or earlier".to_owned(),
+                expected: "all instances of the schedule to be upgraded".to_owned(),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn create(path: Path, data: Bytes) -> Op {
+    Op::Create { path: path.into(), data, mode: CreateMode::Persistent, acl: None }
+}
+
+/// Returns the data of the znode that requests a run of `due`.
+pub(super) fn encode_request(due: u64) -> Bytes {
+    format!("{REQUEST_MARKER}{due}").into()
+}
+
+/// Returns the time that the data of a request names.
+pub(super) fn parse_request(data: &[u8]) -> Option<u64> {
+    let due = str::from_utf8(data).ok()?.strip_prefix(REQUEST_MARKER)?.parse().ok();
+    due.filter(|due| *due <= TIME_MAX)
+}
+
+const REQUEST_MARKER: &str = "quorate:rerun ";

@@ -1,0 +1,237 @@
+//! Schedules from cron expressions.
+
+use std::time::SystemTime;
+
+use croner::{
+    Cron,
+    errors::CronError,
+    parser::{CronParser, FixedTimeRule},
+};
+use jiff::{Timestamp, tz::TimeZone};
+
+use super::Schedule;
+use crate::client::Error;
+
+/// # Cron expressions
+impl Schedule {
+    /// Creates a schedule from a cron expression, whose times are those of the IANA time `zone`,
+    /// such as `"Europe/Berlin"` or `"UTC"`. Requires the feature `cron`.
+    ///
+    /// The expression has five fields: the minute, the hour, the day of the month, the month and
+    /// the day of the week. Each is `*`, a value, a range, a list or a step. Months and weekdays
+    /// may be names, and Sunday is 0 or 7. If both kinds of day are restricted, a day that matches
+    /// either is due. `L` is the last day of the month, `FRI#2` is its second Friday, and
+    /// `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` stand for whole expressions.
+    ///
+    /// When the clocks change, the minute and the hour decide what happens:
+    ///
+    /// | minute and hour | a time that does not exist | a time that occurs twice |
+    /// |---|---|---|
+    /// | values, lists or ranges, as in `30 2,14` | runs when the gap ends | runs the first time |
+    /// | with `*` or a step, as in `*/15 *` | is not due | runs both times |
+    ///
+    /// The rules of the zone are read once, from the system's time zone database. On Windows they
+    /// are built in. For an image without that database, enable the feature `tzdb-bundle-always`
+    /// of the crate `jiff`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::InvalidArgument`], which names the field, if the expression is invalid
+    /// or is never due, or if the zone is not in the database.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// use quorate::service::Schedule;
+    /// let nightly = Schedule::cron("30 2 * * *", "Europe/Berlin")?;
+    /// // 2026-01-15 00:00 UTC, which is 01:00 in Berlin.
+    /// let midnight = SystemTime::UNIX_EPOCH + Duration::from_secs(1_768_435_200);
+    /// assert_eq!(nightly.next_after(midnight), Some(midnight + Duration::from_secs(90 * 60)));
+    ///
+    /// let error = Schedule::cron("30 25 * * *", "UTC").unwrap_err();
+    /// assert!(error.to_string().starts_with("invalid hour"));
+    /// # Ok::<(), quorate::Error>(())
+    /// ```
+    #[doc(alias = "crontab", alias = "timezone")]
+    pub fn cron(expression: &str, zone: &str) -> Result<Self, Error> {
+        let words: Vec<&str> = expression.split_whitespace().collect();
+        let is_nickname = matches!(words[..], [word] if word.starts_with('@'));
+        let invalid = |allowed| Error::invalid("cron expression", quote(expression), allowed);
+        if !is_nickname {
+            if words.len() != FIELDS.len() {
+                return Err(invalid(SHAPE));
+            }
+            check_fields(&words)?;
+        }
+        let cron = parse(expression).map_err(|_| invalid(SHAPE))?;
+        if next(&cron, &TimeZone::UTC, SystemTime::UNIX_EPOCH).is_none() {
+            return Err(invalid("due on a day of the month that exists in one of its months"));
+        }
+        let zone = find_zone(zone)?;
+        Ok(Self::from_fn(move |after| next(&cron, &zone, after)))
+    }
+}
+
+fn parse(expression: &str) -> Result<Cron, CronError> {
+    // Under the default rule, `30 2,14 * * *` would skip a run in spring and repeat one in autumn.
+    CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(expression)
+}
+
+/// Parses each field alone, because the parser's errors do not say which one is invalid.
+fn check_fields(words: &[&str]) -> Result<(), Error> {
+    for (index, (name, values)) in FIELDS.into_iter().enumerate() {
+        let mut alone = ["*"; FIELDS.len()];
+        alone[index] = words[index];
+        if parse(&alone.join(" ")).is_err() {
+            let allowed = format!("`*`, or {values}, or a list, a range or a step of those");
+            return Err(Error::invalid(name, quote(words[index]), allowed));
+        }
+    }
+    Ok(())
+}
+
+fn find_zone(name: &str) -> Result<TimeZone, Error> {
+    match TimeZone::get(name) {
+        // The database has a placeholder for an unknown zone, which behaves as UTC.
+        Ok(zone) if !zone.is_unknown() => Ok(zone),
+        Ok(_) | Err(_) => Err(Error::invalid(
+            "time zone",
+            quote(name),
+            "a name in the system's time zone database (the package tzdata), such as \
+             \"Europe/Berlin\"",
+        )),
+    }
+}
+
+/// Returns the first due time after `after`. The search fails only beyond the year 5000.
+fn next(cron: &Cron, zone: &TimeZone, after: SystemTime) -> Option<SystemTime> {
+    let after = Timestamp::try_from(after).ok()?.to_zoned_datetime(zone.clone());
+    let due = cron.find_next_occurrence(&after, false).ok()?;
+    SystemTime::try_from(due.timestamp()).ok()
+}
+
+fn quote(text: &str) -> String {
+    format!("{text:?}")
+}
+
+/// The name and the values of each field.
+const FIELDS: [(&str, &str); 5] = [
+    ("minute of a cron expression", "from 0 to 59"),
+    ("hour of a cron expression", "from 0 to 23"),
+    ("day of the month of a cron expression", "from 1 to 31"),
+    ("month of a cron expression", "from 1 to 12 or JAN to DEC"),
+    ("day of the week of a cron expression", "from 0 to 7 or SUN to SAT"),
+];
+const SHAPE: &str = "five fields: the minute, the hour, the day of the month, the month and the \
+    day of the week";
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn time(text: &str) -> SystemTime {
+        SystemTime::try_from(text.parse::<Timestamp>().unwrap()).unwrap()
+    }
+
+    /// Asserts that `times` follow `start` and each other, for whichever moment between two of
+    /// them the schedule is asked.
+    #[track_caller]
+    fn assert_times(expression: &str, zone: &str, start: &str, times: &[&str]) {
+        let schedule = Schedule::cron(expression, zone).unwrap();
+        let mut previous = time(start);
+        for text in times {
+            let due = time(text);
+            let mut moment = previous;
+            while moment < due {
+                assert_eq!(schedule.next_after(moment), Some(due), "{text}, from {moment:?}");
+                moment += Duration::from_millis(599_999);
+            }
+            assert_eq!(schedule.next_after(due - Duration::from_nanos(1)), Some(due), "{text}");
+            previous = due;
+        }
+    }
+
+    #[test]
+    fn a_fixed_time_that_does_not_exist_runs_when_the_gap_ends() {
+        let start = "2026-03-28T15:00+01:00";
+        let times = ["2026-03-29T03:00+02:00", "2026-03-30T02:30+02:00"];
+        assert_times("30 2 * * *", "Europe/Berlin", start, &times);
+        let times = ["2026-03-29T03:00+02:00", "2026-03-29T14:30+02:00"];
+        assert_times("30 2,14 * * *", "Europe/Berlin", start, &times);
+        let times = ["2026-03-29T03:00+02:00", "2026-03-30T02:00+02:00"];
+        assert_times("0,30 2 * * *", "Europe/Berlin", start, &times);
+    }
+
+    #[test]
+    fn a_fixed_time_that_occurs_twice_runs_the_first_time() {
+        let start = "2026-10-24T15:00+02:00";
+        let times = ["2026-10-25T02:30+02:00", "2026-10-26T02:30+01:00"];
+        assert_times("30 2 * * *", "Europe/Berlin", start, &times);
+        let times = ["2026-10-25T02:30+02:00", "2026-10-25T14:30+01:00"];
+        assert_times("30 2,14 * * *", "Europe/Berlin", start, &times);
+    }
+
+    #[test]
+    fn an_expression_with_a_wildcard_or_a_step_follows_the_clock() {
+        let spring = ["2026-03-29T01:30+01:00", "2026-03-29T03:30+02:00"];
+        assert_times("30 * * * *", "Europe/Berlin", "2026-03-29T01:00+01:00", &spring);
+        let autumn = [
+            "2026-10-25T02:00+02:00",
+            "2026-10-25T02:30+02:00",
+            "2026-10-25T02:00+01:00",
+            "2026-10-25T02:30+01:00",
+            "2026-10-26T02:00+01:00",
+        ];
+        assert_times("*/30 2 * * *", "Europe/Berlin", "2026-10-25T01:00+02:00", &autumn);
+    }
+
+    #[test]
+    fn the_same_rules_hold_in_a_zone_that_changes_by_30_minutes() {
+        let zone = "Australia/Lord_Howe";
+        let gap = ["2026-10-04T02:30+11:00", "2026-10-05T02:15+11:00"];
+        assert_times("15 2 * * *", zone, "2026-10-04T00:00+10:30", &gap);
+        let fold = ["2026-04-05T01:45+11:00", "2026-04-06T01:45+10:30"];
+        assert_times("45 1 * * *", zone, "2026-04-05T00:00+11:00", &fold);
+        let gap = ["2026-10-04T01:15+10:30", "2026-10-04T03:15+11:00"];
+        assert_times("15 * * * *", zone, "2026-10-04T01:00+10:30", &gap);
+        let fold = ["2026-04-05T01:45+11:00", "2026-04-05T01:45+10:30", "2026-04-05T02:45+10:30"];
+        assert_times("45 * * * *", zone, "2026-04-05T01:00+11:00", &fold);
+    }
+
+    #[test]
+    fn the_documented_forms_of_days_are_accepted() {
+        for (expression, due) in [
+            ("@daily", "2026-02-03T00:00Z"),
+            ("0 0 L * *", "2026-02-28T00:00Z"),
+            ("0 0 * * FRI#2", "2026-02-13T00:00Z"),
+            ("0 0 * * 7", "2026-02-08T00:00Z"),
+            ("0 0 20 * wed", "2026-02-04T00:00Z"),
+            ("0 0 29 FEB *", "2028-02-29T00:00Z"),
+        ] {
+            let schedule = Schedule::cron(expression, "UTC").unwrap();
+            assert_eq!(schedule.next_after(time("2026-02-02T12:00Z")), Some(time(due)));
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_field() {
+        for (expression, zone, start) in [
+            ("60 2 * * *", "UTC", "invalid minute of a cron expression \"60\""),
+            ("*/0 2 * * *", "UTC", "invalid minute"),
+            ("30 24 * * *", "UTC", "invalid hour"),
+            ("30 2 0 * *", "UTC", "invalid day of the month"),
+            ("30 2 * MON *", "UTC", "invalid month"),
+            ("30 2 * * \u{e9}", "UTC", "invalid day of the week"),
+            ("0 30 2 * * *", "UTC", "invalid cron expression \"0 30 2 * * *\": must be five"),
+            ("", "UTC", "invalid cron expression"),
+            ("@reboot", "UTC", "invalid cron expression"),
+            ("0 0 30 2 *", "UTC", "invalid cron expression \"0 0 30 2 *\": must be due on a day"),
+            ("30 2 * * *", "Europe/Bonn", "invalid time zone \"Europe/Bonn\""),
+            ("30 2 * * *", "Etc/Unknown", "invalid time zone"),
+        ] {
+            let error = Schedule::cron(expression, zone).unwrap_err().to_string();
+            assert!(error.starts_with(start), "{error}");
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The fuzz target for the znodes of a schedule.
+//!
+//! An input is a byte of options, the 8 bytes of `last`, and then the data of the notes, the
+//! outcomes, the attempts, the runs and a request, each after its length in 2 bytes. The target
+//! takes the steps of a new leader, without its requests.
+
+use std::time::Duration;
+
+use bytes::BufMut;
+
+use super::{
+    Schedule, ScheduleOutcome,
+    attempts::Count,
+    clock::Step,
+    control::{encode_request, parse_request},
+    outcomes::Outcomes,
+    record::Record,
+    schedule_entries, system_time, upcoming_times,
+};
+use crate::{op::Stat, service::operating::Run};
+
+/// Continues a schedule from the znodes in `input`.
+///
+/// # Panics
+///
+/// Panics if the schedule would stop without an error or a warning, or leaves an invalid record.
+pub(crate) fn run(input: &[u8]) {
+    let Some((&[options], rest)) = input.split_first_chunk() else { return };
+    let Some((last, mut rest)) = rest.split_first_chunk() else { return };
+    let [notes, outcomes, attempts, runs, request] = [(); 5].map(|()| take_data(&mut rest));
+    let has = |option: u8| options & option != 0;
+    let schedule = schedule_with(options);
+    let runs = Run::parse_all(runs);
+    for entry in schedule_entries(outcomes, &runs) {
+        assert!(!entry.times.is_empty(), "{entry}");
+    }
+    if let Some(due) = parse_request(request) {
+        assert_eq!(parse_request(&encode_request(due)), Some(due), "{:?}", system_time(due));
+    }
+
+    let stat = Stat { version: u64::from(!has(NEW)), ctime_ms: NOW - 100_000, ..Stat::default() };
+    let mut record =
+        Record::new(u64::from_be_bytes(*last), &stat, notes, Outcomes::parse(outcomes));
+    record.reconcile(&schedule, &runs);
+    record.inherit_attempts(Count::parse(attempts, true));
+    if has(RESTORED) {
+        record.note_restore(&schedule, NOW);
+    }
+    let step = Step { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
+    record.correct(&schedule, NOW, step, has(CONFIRMED));
+    if record.excessive_lead(NOW).is_some() {
+        // The call ends with an error.
+        return;
+    }
+    record.adopt(&schedule, NOW);
+    if has(RESUMED) {
+        record.skip_pause(&schedule, NOW - 5_000);
+    }
+    catch_up(&mut record, &schedule, if has(LIMITED) { NOW - 10_000 } else { 0 });
+}
+
+/// Returns inputs with the znodes that leaders write.
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let runs = format!(
+        "quorate:runs\n{0}\t{0}\t5\tfailed\tdue\tweb\tno disk\n{1}\t{1}\t5\tok\tdue\tweb\t\n",
+        NOW - 89_000,
+        NOW - 88_000
+    );
+    let step = Step { ms: 0, is_refutation: false, has_begun_record: false };
+    let mut seeds = Vec::new();
+    for options in [0, AT_MOST_ONCE | LIMITED | CONFIRMED, LIMITED | RESTORED, RESUMED | NEW] {
+        let schedule = schedule_with(options);
+        let mut record = Record::new(NOW - 90_000, &Stat::default(), &[], None);
+        record.adopt(&schedule, NOW - 90_000);
+        record.complete(&schedule, NOW - 89_000, ScheduleOutcome::GivenUp);
+        record.open(&schedule, NOW - 88_000, NOW - 88_000);
+        if options & AT_MOST_ONCE != 0 {
+            // A clock that was ahead leaves a rewind.
+            record.outcomes.close(ScheduleOutcome::Done);
+            let due = record.next_due(&schedule, NOW + 100_000).expect("the interval is valid");
+            record.complete(&schedule, due.expect("it never ends"), ScheduleOutcome::Done);
+            record.correct(&schedule, NOW - 20_000, step, true);
+        } else if options & RESUMED != 0 {
+            record.adopt(&Schedule::every(Duration::from_secs(7)), NOW - 30_000);
+        }
+        let mut input = vec![options];
+        input.put_u64(record.last());
+        let attempts = Count { due: NOW - 87_000, started: 2 }.encode();
+        let request = encode_request(NOW - 89_000);
+        for data in
+            [record.notes(), record.outcomes.encode(), attempts, runs.clone().into(), request]
+        {
+            input.put_u16(data.len().try_into().expect("the znodes are small"));
+            input.put_slice(&data);
+        }
+        seeds.push(input);
+    }
+    seeds
+}
+
+/// Runs the first of the overdue times after `oldest`, and checks the record after each.
+fn catch_up(record: &mut Record, schedule: &Schedule, oldest: u64) {
+    for _ in 0..RUNS_MAX {
+        let next = record.next_due(schedule, oldest).expect("the interval is valid");
+        let Some(due) = next.filter(|due| *due <= NOW) else {
+            let runs_soon = next.is_some_and(|due| due <= NOW + SILENCE_MAX_MS);
+            let warns = Record::holds_back(schedule, next, NOW);
+            assert!(runs_soon || warns, "the schedule waits for {next:?} in silence");
+            return;
+        };
+        if schedule.is_at_most_once {
+            record.open(schedule, due, NOW);
+            record.outcomes.close(ScheduleOutcome::Done);
+        } else {
+            record.complete(schedule, due, ScheduleOutcome::Done);
+        }
+        record.outcomes.trim();
+        let stored = record.outcomes.encode();
+        assert_eq!(stored.len(), Outcomes::BYTES);
+        let entries = schedule_entries(&stored, &[]);
+        let is_done = entries.iter().any(|entry| {
+            entry.outcome == ScheduleOutcome::Done && entry.times.contains(&system_time(due))
+        });
+        assert!(is_done, "the run of {due} has no outcome: {entries:?}");
+        assert_eq!(record.outcomes.until, record.last());
+        let upcoming = upcoming_times(&record.last().to_be_bytes(), &record.notes());
+        assert!(upcoming.iter().all(|time| *time > due), "{upcoming:?} after {due}");
+    }
+}
+
+fn schedule_with(options: u8) -> Schedule {
+    let schedule = Schedule::every(Duration::from_secs(1));
+    if options & AT_MOST_ONCE == 0 { schedule } else { schedule.at_most_once() }
+}
+
+/// Takes the data of one znode from the front of `input`.
+fn take_data<'a>(input: &mut &'a [u8]) -> &'a [u8] {
+    let Some((length, rest)) = input.split_first_chunk() else { return &[] };
+    let (data, rest) = rest.split_at(rest.len().min(u16::from_be_bytes(*length).into()));
+    *input = rest;
+    data
+}
+
+const NOW: u64 = 1_700_000_000_000;
+/// More than the times that a record lists.
+const RUNS_MAX: usize = 20;
+/// The interval, and the minute by which a record may be ahead of the clock.
+const SILENCE_MAX_MS: u64 = 61_000;
+/// The options of an input.
+const AT_MOST_ONCE: u8 = 1;
+const LIMITED: u8 = 2;
+const CONFIRMED: u8 = 4;
+const RESTORED: u8 = 8;
+const RESUMED: u8 = 16;
+const NEW: u8 = 32;

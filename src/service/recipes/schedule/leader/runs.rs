@@ -1,0 +1,196 @@
+//! One attempt at a due time or a requested run, and its outcome (docs/design/schedules.md).
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use super::{
+    Attempt, Leader, ScheduleOutcome, Scheduler, is_outdated, retries::Refund, system_time,
+};
+use crate::{
+    client::Error,
+    mutant::Mutant,
+    op::{Check, Field, Guard, Relation},
+    service::{FailureCause, Term, failure::Failure, meter::Metric},
+};
+
+/// The reason for a run, with its time.
+#[derive(Clone, Copy)]
+pub(super) enum Occasion {
+    Due(u64),
+    Requested(u64),
+}
+
+/// The end of one attempt.
+enum Ended {
+    Complete,
+    Interrupted,
+    Failed(Failure),
+}
+
+impl Leader<'_> {
+    /// Makes one attempt at a due time. Returns whether this instance can go on.
+    pub(super) async fn run<J: Future<Output = ()>>(
+        &mut self,
+        due: u64,
+        job: &mut impl FnMut(SystemTime, Term) -> J,
+    ) -> Result<bool, Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let _running = service.inner.drain.delay_for_run(schedule.notice)?;
+        if service.inner.fitness.is_lost(&self.scheduler.path) {
+            return Ok(false);
+        }
+        let records_first = if schedule.is_at_most_once {
+            !Mutant::RecordsAfterRun.active()
+        } else {
+            Mutant::RecordsBeforeRun.active()
+        };
+        // Read before the record, whose delay in an outage must not extend the limit.
+        let slack = SLACK + service.client().shared().write_latency.allowance(1);
+        // The report of the times that were skipped must not wait for a long run.
+        self.save_losses().await?;
+        if records_first {
+            let before = self.record.clone();
+            self.record.open(schedule, due, self.clock.now());
+            self.save().await?;
+            if service.inner.drain.begun.get().is_some() {
+                // The run has not begun, so the next leader can have it.
+                self.record = before;
+                return self.save().await.map(|()| false);
+            }
+        }
+        let was_attempted = self.record.outcomes.attempted.of(due).started > 0;
+        let attempt = match self.next_attempt(due) {
+            Some(used) if used.count.started > 0 && used.is_last() => {
+                return self.give_up(due).await.map(|()| true);
+            }
+            previous => self.begin_attempt(due, previous).await?,
+        };
+        let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
+        if lateness > schedule.max_delay.saturating_add(slack) {
+            if !was_attempted {
+                // The attempt that was just recorded does not take place.
+                self.record.outcomes.attempted.started = 0;
+            }
+            return self.conclude(due, ScheduleOutcome::Missed).await.map(|()| true);
+        }
+        self.scheduler.meter.record(&LATENESS, lateness);
+        self.attempt(Occasion::Due(due), attempt, job).await
+    }
+
+    /// Runs the job, and records the outcome unless a further attempt may follow. Returns whether
+    /// this instance can go on.
+    pub(super) async fn attempt<J: Future<Output = ()>>(
+        &mut self,
+        occasion: Occasion,
+        attempt: Option<Attempt>,
+        job: &mut impl FnMut(SystemTime, Term) -> J,
+    ) -> Result<bool, Error> {
+        let Scheduler { service, path, .. } = self.scheduler;
+        let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
+        let is_only_attempt = self.record.outcomes.open.is_some();
+        match (self.run_job(occasion, attempt.as_ref(), job).await?, attempt) {
+            (Ended::Complete, _) => self.conclude(due, ScheduleOutcome::Done).await.map(|()| true),
+            // The call must end even if the cluster cannot be written. The next leader finds the
+            // failure in the list of runs.
+            (Ended::Failed(failure), None) => Err(failure.raise(service, path)),
+            // The host has reported a timeout, and keeps the claim for as long as the job may rely
+            // on it.
+            (Ended::Interrupted, _) | (Ended::Failed(Failure::Timeout), Some(_)) => {
+                if is_only_attempt {
+                    self.conclude(due, ScheduleOutcome::GivenUp).await?;
+                }
+                Ok(false)
+            }
+            (Ended::Failed(failure), Some(attempt)) => {
+                let delay = attempt.report(failure.cause(), Duration::ZERO);
+                if is_only_attempt {
+                    self.conclude(due, ScheduleOutcome::GivenUp).await?;
+                } else if attempt.is_last() {
+                    self.give_up(due).await?;
+                } else {
+                    self.back_off(due, delay);
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    /// Skips a time whose attempts are used up.
+    async fn give_up(&mut self, due: u64) -> Result<(), Error> {
+        self.history.begin(due, self.clock.now(), false).fail(FailureCause::GivenUp);
+        self.conclude(due, ScheduleOutcome::GivenUp).await
+    }
+
+    /// Records the outcome of the open run, or else of the time `due`. That ends the run's fence.
+    async fn conclude(&mut self, due: u64, outcome: ScheduleOutcome) -> Result<(), Error> {
+        if self.record.outcomes.open.is_some() {
+            self.record.outcomes.close(outcome);
+        } else {
+            self.record.complete(&self.scheduler.schedule, due, outcome);
+        }
+        // If this leader resigned at a full quota, each of its successors would repeat the run.
+        loop {
+            match self.save().await {
+                Err(error) if error.op().is_some() && !is_outdated(&error) => {
+                    self.retry(error).await?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Runs the job in a term of its own.
+    async fn run_job<J: Future<Output = ()>>(
+        &mut self,
+        occasion: Occasion,
+        attempt: Option<&Attempt>,
+        job: &mut impl FnMut(SystemTime, Term) -> J,
+    ) -> Result<Ended, Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
+        let is_requested = matches!(occasion, Occasion::Requested(_));
+        // A request or an at-most-once time is recorded already, so no other leader would run it.
+        let is_recorded = self.record.outcomes.open.is_some();
+        let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
+        if !is_recorded && service.inner.drain.begun.get().is_some() {
+            return Ok(Ended::Interrupted);
+        }
+        let to = self.renewed.as_u64();
+        let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
+        let fence = Guard { check, ..self.guard.term().fence() };
+        let token = self.token.expect("a leader without a token resigns");
+        let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
+        refund.set_run(run.term());
+        run.term().set_notice(schedule.notice);
+        run.stop_on(self.scheduler.must_resign(), schedule.notice);
+        let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
+        let report = Arc::new(self.history.begin(due, self.clock.now(), is_requested));
+        let _timeout = attempt.and_then(|attempt| {
+            attempt.enforce_timeout(&service.inner, self.guard, run.term().clone(), &report)
+        });
+        let output = run.run(|| job(system_time(due), term.clone())).await;
+        Ok(match (run.term().take_failure(), output) {
+            (Some(failure), _) => {
+                refund.cancel();
+                report.fail(failure.cause());
+                Ended::Failed(failure)
+            }
+            (None, Some(())) => {
+                refund.cancel();
+                report.complete();
+                Ended::Complete
+            }
+            (None, None) => Ended::Interrupted,
+        })
+    }
+}
+
+const LATENESS: Metric = Metric::new(
+    "quorate_schedule_lateness_seconds",
+    "time from a due time to the start of its run",
+);
+
+/// The time allowed between choosing a due time and starting its run, beyond that for the writes.
+const SLACK: Duration = Duration::from_secs(1);

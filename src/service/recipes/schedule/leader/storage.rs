@@ -1,0 +1,178 @@
+//! A leader's writes of the record, and the reports that follow them (docs/design/schedules.md).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use slog::warn;
+
+use super::{Count, Leader, Outcomes, Scheduler, encode, is_outdated};
+use crate::{
+    client::Error,
+    op::{Check, CreateMode, Guard, Op, Outcome, Relation, Stat, Txn},
+    path::Path,
+    service::{operating::SchedulePaths, writes::unchanged},
+    task::unless,
+};
+
+impl Leader<'_> {
+    /// Stores the record, unless an operator has changed it. Then reports its new losses.
+    pub(super) async fn save(&mut self) -> Result<(), Error> {
+        self.save_with(None).await
+    }
+
+    /// Saves the record if it has new losses.
+    pub(super) async fn save_losses(&mut self) -> Result<(), Error> {
+        if self.record.outcomes.has_unreported() {
+            self.save().await?;
+        }
+        Ok(())
+    }
+
+    /// Saves the record if it differs from its znodes.
+    pub(super) async fn save_changes(&mut self) -> Result<(), Error> {
+        let outcomes = &self.record.outcomes;
+        if self.stored_notes != Some(self.record.notes())
+            || self.stored_outcomes != Some(outcomes.encode())
+            || outcomes.has_unreported()
+        {
+            self.save().await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`save`](Self::save), and deletes a znode of the operator that has this stat.
+    pub(super) async fn save_with(
+        &mut self,
+        consumed: Option<(&Path, &Stat)>,
+    ) -> Result<(), Error> {
+        let SchedulePaths { last, notes, .. } = &self.scheduler.paths;
+        let data = self.record.notes();
+        let write_notes = put(notes, data.clone(), self.stored_notes.is_some());
+        let write_last =
+            Op::Set { path: last.clone(), data: encode(self.record.last()), version: None };
+        let check = Check::Value { is: Relation::Equal, to: encode(self.stored_last) };
+        let mut txn =
+            Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
+        let mut attempts = self.stored_attempts;
+        if attempts.is_some_and(|count| count.started > 0 && count.due <= self.record.last()) {
+            // An operator who sets the record back gives its times new attempts.
+            attempts = Some(Count::default());
+            txn = txn.then(put(&self.scheduler.attempts, Count::default().encode(), true));
+        }
+        if let Some((path, stat)) = consumed {
+            let delete = Op::Delete { path: path.clone(), version: None };
+            txn = txn.then(delete).guard(unchanged(path, Some(stat.mzxid)));
+        }
+        // No successor would find the losses that do not fit, so they are reported first.
+        for loss in self.record.outcomes.trim() {
+            self.scheduler.report_loss(&loss);
+        }
+        self.write_with_outcomes(txn.guard(Guard { path: last.clone(), check })).await?;
+        self.stored_attempts = attempts;
+        self.stored_last = self.record.last();
+        self.stored_notes = Some(data);
+        self.report_losses();
+        Ok(())
+    }
+
+    /// Reports the new losses of a record that is stored, and marks them as reported. If that write
+    /// fails, the next one carries the marks, or else a successor repeats the reports.
+    pub(super) fn report_losses(&mut self) {
+        let losses = self.record.outcomes.take_unreported();
+        for loss in &losses {
+            self.scheduler.report_loss(loss);
+        }
+        if !losses.is_empty() {
+            self.write_outcomes_in_background();
+        }
+    }
+
+    /// Writes the outcomes without waiting for the result. They must have no entry for a time after
+    /// the stored `last`.
+    pub(super) fn write_outcomes_in_background(&mut self) {
+        if self.has_room_for_outcomes() {
+            let data = self.record.outcomes.encode();
+            drop(
+                self.guard
+                    .term()
+                    .txn(put(&self.scheduler.paths.outcomes, data.clone(), true).into()),
+            );
+            self.stored_outcomes = Some(data);
+        }
+    }
+
+    /// Like [`write`](Self::write), and adds the outcomes. The job matters more than its outcomes,
+    /// so the transaction is repeated without them if their znode cannot be created.
+    pub(super) async fn write_with_outcomes(&mut self, txn: Txn) -> Result<(), Error> {
+        let Scheduler { service, path, paths, next_creation, .. } = self.scheduler;
+        let has_room = self.has_room_for_outcomes();
+        let is_postponed = service.now() < *next_creation.lock();
+        if !has_room && is_postponed {
+            return self.write(txn).await.map(drop);
+        }
+        let data = self.record.outcomes.encode();
+        let write = put(&paths.outcomes, data.clone(), self.stored_outcomes.is_some());
+        match self.write(txn.clone().then(write)).await {
+            Ok(_) => self.stored_outcomes = Some(data),
+            Err(error) if !has_room && error.op().is_some() && !is_outdated(&error) => {
+                self.write(txn).await?;
+                *next_creation.lock() = service.now() + CREATION_INTERVAL;
+                warn!(self.guard.term().logger(), "a schedule runs without a record of its \
+                    outcomes, so a crash can hide a loss: check its quota and its permissions";
+                    "path" => %path, "why" => %error);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
+    /// That ends the fence of the last run, and yields the fence and the token of the next.
+    pub(super) async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
+        let _wait = self.scheduler.recovery.wait();
+        let written = loop {
+            match self.guard.term().txn(txn.clone()).await {
+                // A full disk must not make the job run again and again.
+                Err(error) if error.is_retryable() => self.retry(error).await?,
+                result => break result?,
+            }
+        };
+        let Outcome::Txn { results, .. } = written.outcome else { return Err(Error::PlaceLost) };
+        let Some(Outcome::Set { stat }) = results.first() else { return Err(Error::PlaceLost) };
+        self.renewed = stat.mzxid;
+        if !self.candidates.has_old_release() {
+            self.token = Some(stat.mzxid);
+        }
+        Ok(*stat)
+    }
+
+    /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
+    pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
+        let Scheduler { service, recovery, .. } = self.scheduler;
+        unless(service.inner.fitness.lost(&self.scheduler.path), recovery.retry(error.clone()))
+            .await
+            .unwrap_or(Err(error))
+    }
+
+    pub(super) fn set_own_data(&self, data: Bytes) -> Op {
+        Op::Set { path: self.guard.term().fence().path, data, version: None }
+    }
+
+    /// Returns whether the znode of the outcomes exists at its full size.
+    fn has_room_for_outcomes(&self) -> bool {
+        self.stored_outcomes.as_ref().is_some_and(|data| data.len() >= Outcomes::BYTES)
+    }
+}
+
+/// Returns the write of a part of the record. It must work under the rules of every release.
+pub(super) fn put(path: &Path, data: Bytes, exists: bool) -> Op {
+    if exists {
+        Op::Set { path: path.clone(), data, version: None }
+    } else {
+        Op::Create { path: path.clone().into(), data, mode: CreateMode::Persistent, acl: None }
+    }
+}
+
+/// The time after which a call tries again to create the znode of the outcomes. Each refusal costs
+/// an entry in the log, and a warning.
+const CREATION_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,0 +1,48 @@
+//! The reports of due times that were not run to their end (docs/design/schedules.md, "Reports").
+
+use std::time::Duration;
+
+use slog::{info, warn};
+
+use super::{ScheduleOutcome, Scheduler, outcome_name, outcomes::Entry};
+use crate::{
+    service::{FailureCause, failure::Subject, meter::Metric},
+    task::guarded,
+};
+
+impl Scheduler {
+    /// Creates the series of the counter, so that an alert sees its first increase.
+    pub(super) fn prepare_loss_metrics(&self) {
+        for outcome in ScheduleOutcome::ALL {
+            if outcome != ScheduleOutcome::Done {
+                self.meter.add(&LOSSES, Some(("outcome", outcome_name(outcome))), 0);
+            }
+        }
+    }
+
+    /// Logs a loss, counts it, and passes it to the application.
+    pub(super) fn report_loss(&self, loss: &Entry) {
+        let entry = loss.to_public();
+        let logger = self.service.client().shared().logger();
+        if entry.outcome == ScheduleOutcome::Paused {
+            info!(logger, "a schedule has skipped the times of its pause";
+                "path" => %self.path, "loss" => %entry);
+        } else {
+            warn!(logger, "a scheduled run is lost: `quorate schedule run` can repeat it";
+                "path" => %self.path, "loss" => %entry);
+        }
+        self.meter.add(&LOSSES, Some(("outcome", outcome_name(entry.outcome))), 1);
+        if let (ScheduleOutcome::GivenUp, Some(supervisor)) = (entry.outcome, &self.supervisor) {
+            let subject = Subject::Run(*entry.times.start());
+            supervisor.report(subject, FailureCause::GivenUp, loss.attempts, Duration::ZERO);
+        }
+        if let Some(on_loss) = &self.schedule.on_loss {
+            guarded(|| on_loss(&entry));
+        }
+    }
+}
+
+const LOSSES: Metric = Metric::new(
+    "quorate_schedule_losses_total",
+    "reports of due times that were not run to their end",
+);

@@ -1,0 +1,342 @@
+//! The recent outcomes of a schedule, and their stored form (docs/design/schedules.md, "The record
+//! of outcomes").
+//!
+//! All times are in milliseconds since the Unix epoch.
+
+use std::ops::RangeInclusive;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::{ScheduleEntry, ScheduleOutcome, TIME_MAX, attempts::Count, system_time};
+use crate::service::operating::{Run, RunOutcome};
+
+/// The contents of the znode `quorate-outcomes`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Outcomes {
+    /// Every due time up to this one has had its outcome, or is the `open` run.
+    pub(super) until: u64,
+    /// Oldest first. Only [`trim`](Self::trim) removes entries for lack of room.
+    entries: Vec<Entry>,
+    pub(super) open: Option<OpenRun>,
+    /// The latest at-least-once time that was started. If it is skipped, it was not missed.
+    pub(super) attempted: Count,
+    /// The time of the latest restore. An earlier time that is skipped may have run before that.
+    pub(super) restored_at: u64,
+    /// Whether the old times of a changed schedule had more overdue than the record could list.
+    pub(super) has_unlisted_times: bool,
+}
+
+/// The outcome of all due times in a range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Entry {
+    first: u64,
+    last: u64,
+    outcome: ScheduleOutcome,
+    is_requested: bool,
+    /// The number of attempts of a time that was given up.
+    pub(super) attempts: u32,
+    /// Whether this is a loss that a leader has yet to report.
+    is_unreported: bool,
+}
+
+/// A run that is recorded before it starts, and so gets no further attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct OpenRun {
+    pub(super) due: u64,
+    pub(super) is_requested: bool,
+    /// The time at which it was recorded, which tells it from earlier runs for the same time.
+    pub(super) since: u64,
+}
+
+impl Outcomes {
+    /// The length of the stored form. A rewrite never grows, so a full quota does not refuse it.
+    pub(super) const BYTES: usize = MARKER.len() + HEADER_BYTES + ENTRIES_MAX * ENTRY_BYTES;
+
+    /// Creates the outcomes of a schedule that has no due time up to `until`.
+    pub(super) fn new(until: u64) -> Self {
+        Self {
+            until,
+            entries: Vec::new(),
+            open: None,
+            attempted: Count::default(),
+            restored_at: 0,
+            has_unlisted_times: false,
+        }
+    }
+
+    /// Reads the stored form. A later release may append to it.
+    pub(super) fn parse(data: &[u8]) -> Option<Self> {
+        let mut data = data.get(..Self::BYTES)?.strip_prefix(MARKER)?;
+        let until = take_time(&mut data)?;
+        let restored_at = take_time(&mut data)?;
+        let attempted = Count { due: take_time(&mut data)?, started: data.get_u32() };
+        let due = take_time(&mut data)?;
+        let since = take_time(&mut data)?;
+        let flags = data.get_u8();
+        let count = usize::from(data.get_u8());
+        if count > ENTRIES_MAX {
+            return None;
+        }
+        let open = OpenRun { due, is_requested: flags & REQUESTED != 0, since };
+        Some(Self {
+            until,
+            entries: (0..count).map(|_| Entry::take(&mut data)).collect::<Option<_>>()?,
+            open: if flags & OPEN == 0 { None } else { Some(open) },
+            attempted,
+            restored_at,
+            has_unlisted_times: flags & UNLISTED != 0,
+        })
+    }
+
+    /// Adds the outcome of the due `times`, which follow those of all other entries.
+    pub(super) fn enter(&mut self, times: RangeInclusive<u64>, outcome: ScheduleOutcome) {
+        let attempts = self.attempted.of(*times.start()).started;
+        self.push(Entry::new(times, outcome, false, attempts));
+    }
+
+    /// Gives the open run its outcome, if there is one.
+    pub(super) fn close(&mut self, outcome: ScheduleOutcome) {
+        if let Some(OpenRun { due, is_requested, .. }) = self.open.take() {
+            self.push(Entry::new(due..=due, outcome, is_requested, 1));
+        }
+    }
+
+    /// Returns the outcome of the open run, if its leader has listed it among the `runs`.
+    pub(super) fn result_of_open_run(&self, runs: &[Run]) -> Option<ScheduleOutcome> {
+        let open = self.open?;
+        let is_open_run = |run: &&Run| {
+            run.due_ms == open.due
+                && run.is_requested == open.is_requested
+                && run.started_ms >= open.since
+        };
+        runs.iter().rfind(is_open_run).map(outcome_of_last_attempt)
+    }
+
+    /// Removes the outcomes of the times after `time`, which are due again.
+    pub(super) fn set_back(&mut self, time: u64) {
+        self.entries.retain(|entry| entry.is_requested || entry.first <= time);
+        for entry in &mut self.entries {
+            if !entry.is_requested {
+                entry.last = entry.last.min(time);
+            }
+        }
+        self.until = time;
+        self.restored_at = self.restored_at.min(time);
+    }
+
+    /// Removes the oldest entries, until the rest can be stored. Returns the unreported losses
+    /// among them.
+    pub(super) fn trim(&mut self) -> Vec<Entry> {
+        let excess = self.entries.len().saturating_sub(ENTRIES_MAX);
+        self.entries.drain(..excess).filter(|entry| entry.is_unreported).collect()
+    }
+
+    /// Returns the unreported losses, and marks them as reported.
+    pub(super) fn take_unreported(&mut self) -> Vec<Entry> {
+        let mut losses = Vec::new();
+        for entry in &mut self.entries {
+            if entry.is_unreported {
+                entry.is_unreported = false;
+                losses.push(*entry);
+            }
+        }
+        losses
+    }
+
+    pub(super) fn has_unreported(&self) -> bool {
+        self.entries.iter().any(|entry| entry.is_unreported)
+    }
+
+    /// Returns the entries, oldest first.
+    pub(super) fn entries(&self) -> Vec<ScheduleEntry> {
+        self.entries.iter().copied().map(Entry::to_public).collect()
+    }
+
+    /// Returns the stored form of the newest entries that fit.
+    pub(super) fn encode(&self) -> Bytes {
+        let entries = &self.entries[self.entries.len().saturating_sub(ENTRIES_MAX)..];
+        let mut data = Vec::with_capacity(Self::BYTES);
+        data.put_slice(MARKER);
+        put_time(&mut data, self.until);
+        put_time(&mut data, self.restored_at);
+        put_time(&mut data, self.attempted.due);
+        data.put_u32(self.attempted.started);
+        put_time(&mut data, self.open.map_or(0, |open| open.due));
+        put_time(&mut data, self.open.map_or(0, |open| open.since));
+        let is_requested = self.open.is_some_and(|open| open.is_requested);
+        data.put_u8(
+            flag(OPEN, self.open.is_some())
+                | flag(REQUESTED, is_requested)
+                | flag(UNLISTED, self.has_unlisted_times),
+        );
+        data.put_u8(u8::try_from(entries.len()).expect("there are at most 16"));
+        for entry in entries {
+            entry.put(&mut data);
+        }
+        assert!(data.len() <= Self::BYTES, "the sizes match the fields");
+        data.resize(Self::BYTES, 0);
+        data.into()
+    }
+
+    fn push(&mut self, entry: Entry) {
+        match self.entries.last_mut() {
+            Some(newest) if newest.is_continued_by(&entry) => newest.last = entry.last,
+            Some(_) | None => self.entries.push(entry),
+        }
+    }
+}
+
+impl Entry {
+    fn new(
+        times: RangeInclusive<u64>,
+        outcome: ScheduleOutcome,
+        is_requested: bool,
+        attempts: u32,
+    ) -> Self {
+        Self {
+            first: *times.start(),
+            last: *times.end(),
+            outcome,
+            is_requested,
+            attempts: if outcome == ScheduleOutcome::GivenUp { attempts.max(1) } else { 0 },
+            is_unreported: outcome != ScheduleOutcome::Done,
+        }
+    }
+
+    fn take(data: &mut &[u8]) -> Option<Self> {
+        let first = take_time(data)?;
+        let last = take_time(data)?;
+        let attempts = data.get_u32();
+        let outcome = *ScheduleOutcome::ALL.get(usize::from(data.get_u8()))?;
+        let flags = data.get_u8();
+        if first > last {
+            return None;
+        }
+        Some(Self {
+            first,
+            last,
+            outcome,
+            is_requested: flags & REQUESTED != 0,
+            attempts,
+            is_unreported: flags & UNREPORTED != 0 && outcome != ScheduleOutcome::Done,
+        })
+    }
+
+    pub(super) fn to_public(self) -> ScheduleEntry {
+        ScheduleEntry {
+            times: system_time(self.first)..=system_time(self.last),
+            outcome: self.outcome,
+            is_requested: self.is_requested,
+        }
+    }
+
+    fn put(&self, data: &mut Vec<u8>) {
+        let code = ScheduleOutcome::ALL.iter().position(|outcome| *outcome == self.outcome);
+        put_time(data, self.first);
+        put_time(data, self.last);
+        data.put_u32(self.attempts);
+        data.put_u8(code.and_then(|code| code.try_into().ok()).expect("each outcome has a code"));
+        data.put_u8(flag(REQUESTED, self.is_requested) | flag(UNREPORTED, self.is_unreported));
+    }
+
+    /// Returns whether one entry can stand for this and the `next`. A loss that has been reported
+    /// is not extended, or it would be reported again. A failure policy hears of each time that is
+    /// given up, so each has an entry of its own.
+    fn is_continued_by(&self, next: &Self) -> bool {
+        self.outcome == next.outcome
+            && self.outcome != ScheduleOutcome::GivenUp
+            && self.is_unreported == next.is_unreported
+            && !self.is_requested
+            && !next.is_requested
+            && self.last < next.first
+    }
+}
+
+/// Returns the outcome of a due time that has had no attempt after `run`.
+pub(super) fn outcome_of_last_attempt(run: &Run) -> ScheduleOutcome {
+    match run.outcome {
+        RunOutcome::Ok => ScheduleOutcome::Done,
+        RunOutcome::Failed
+        | RunOutcome::TimedOut
+        | RunOutcome::Interrupted
+        | RunOutcome::GivenUp => ScheduleOutcome::GivenUp,
+    }
+}
+
+/// Returns the recent outcomes of a schedule, oldest first, from the data of its `outcomes` and its
+/// recent `runs`.
+pub fn schedule_entries(outcomes: &[u8], runs: &[Run]) -> Vec<ScheduleEntry> {
+    let Some(mut outcomes) = Outcomes::parse(outcomes) else { return Vec::new() };
+    // If a run has ended with its call, the next leader will enter this outcome.
+    if let Some(outcome) = outcomes.result_of_open_run(runs) {
+        outcomes.close(outcome);
+    }
+    outcomes.entries()
+}
+
+/// Reads a time that every platform can represent.
+fn take_time(data: &mut &[u8]) -> Option<u64> {
+    Some(data.get_u64()).filter(|time| *time <= TIME_MAX)
+}
+
+fn put_time(data: &mut Vec<u8>, time: u64) {
+    data.put_u64(time.min(TIME_MAX));
+}
+
+fn flag(bit: u8, is_set: bool) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
+const MARKER: &[u8] = b"quorate:outcomes\n";
+const ENTRIES_MAX: usize = 16;
+const HEADER_BYTES: usize = 5 * 8 + 4 + 2;
+const ENTRY_BYTES: usize = 2 * 8 + 4 + 2;
+/// A flag of an entry, and of the open run in the header.
+const REQUESTED: u8 = 1;
+/// A flag of an entry.
+const UNREPORTED: u8 = 2;
+/// Flags of the header.
+const OPEN: u8 = 2;
+const UNLISTED: u8 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_stable() {
+        let mut outcomes = Outcomes::new(9);
+        outcomes.restored_at = 1;
+        outcomes.attempted = Count { due: 5, started: 3 };
+        outcomes.has_unlisted_times = true;
+        outcomes.enter(5..=5, ScheduleOutcome::GivenUp);
+        outcomes.enter(6..=9, ScheduleOutcome::Done);
+        outcomes.open = Some(OpenRun { due: 2, is_requested: true, since: 10 });
+        let time = |time: u64| time.to_be_bytes().to_vec();
+        let header = [time(9), time(1), time(5), vec![0, 0, 0, 3], time(2), time(10), vec![7, 2]];
+        let given_up = [time(5), time(5), vec![0, 0, 0, 3, 1, 2]];
+        let done = [time(6), time(9), vec![0; 6]];
+        let mut data = [MARKER, &header.concat(), &given_up.concat(), &done.concat()].concat();
+        data.resize(415, 0);
+        assert_eq!(outcomes.encode(), data);
+        assert_eq!(Outcomes::parse(&data[..414]), None);
+        data.extend(b"a later release");
+        assert_eq!(Outcomes::parse(&data), Some(outcomes));
+    }
+
+    #[test]
+    fn a_loss_is_handed_over_once_even_if_it_does_not_fit() {
+        let mut outcomes = Outcomes::new(0);
+        outcomes.enter(1..=2, ScheduleOutcome::Missed);
+        assert_eq!(outcomes.take_unreported().len(), 1);
+        outcomes.enter(3..=4, ScheduleOutcome::Missed);
+        outcomes.enter(5..=6, ScheduleOutcome::Missed);
+        for due in 7..23 {
+            outcomes.enter(due..=due, ScheduleOutcome::GivenUp);
+        }
+        let removed: Vec<_> = outcomes.trim().iter().map(|loss| (loss.first, loss.last)).collect();
+        assert_eq!(removed, [(3, 6)]);
+        assert_eq!(outcomes.take_unreported().len(), 16);
+        assert!(!outcomes.has_unreported());
+    }
+}

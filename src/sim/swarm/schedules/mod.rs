@@ -1,0 +1,378 @@
+//! Checks that every due time gets one outcome, and that every loss is reported
+//! (docs/design/testing.md, "Schedules").
+//!
+//! This has a cluster of its own, because the other workloads of the swarm cannot check their
+//! histories across a restore.
+
+mod application;
+mod ledger;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use self::{
+    application::{Command, Shared},
+    ledger::{Ledger, Position},
+};
+use crate::{
+    id::{NodeId, Zxid},
+    sim::{Cluster, Plan, Program, Rng, Violation, builder::MachineKind, clock::WALL_MS},
+};
+
+/// What a seed has drawn.
+#[derive(Clone, Copy, Debug)]
+struct Scenario {
+    is_remote: bool,
+    has_policy: bool,
+    max_delay: Option<Duration>,
+    notice: Duration,
+    has_clock_jumps: bool,
+    has_restores: bool,
+}
+
+/// One of the two schedules that every instance runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    AtLeastOnce,
+    AtMostOnce,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Crash,
+    /// All machines are down, for longer than `max_delay`.
+    Outage,
+    /// A process is stopped, and then continues.
+    Freeze,
+    Isolation,
+    FullDisk,
+    /// An instance closes its service, and starts another.
+    Shutdown,
+    Drain,
+    Pause,
+    Resume,
+    Request,
+    /// The wall clock of one machine, or of all, jumps for a while.
+    ClockJump,
+    /// The first takes a backup, and the next restores it.
+    BackupOrRestore,
+}
+
+/// One run of a scenario.
+struct Run {
+    scenario: Scenario,
+    cluster: Cluster,
+    rng: Rng,
+    observer: Observer,
+    backup: Option<Backup>,
+    requests: u64,
+    /// The events so far, for the message of a violation.
+    history: Vec<String>,
+}
+
+/// Passes the reports of the applications, and each version of the records, to the ledgers.
+struct Observer {
+    shared: Arc<Shared>,
+    /// In the order of [`Kind::ALL`].
+    ledgers: [Ledger; 2],
+    /// The newest state of the tree that the ledgers have seen.
+    zxid: Zxid,
+}
+
+struct Backup {
+    chunks: Vec<Bytes>,
+    zxid: Zxid,
+    positions: [Position; 2],
+}
+
+/// Runs an at-least-once and an at-most-once schedule on a new cluster, under crashes, pauses,
+/// restores and jumps of the clocks.
+///
+/// # Errors
+///
+/// Fails if a due time gets no outcome, several, or a false one, or if a loss is not reported.
+pub fn run_schedules(seed: u64) -> Result<(), Violation> {
+    let mut rng = Rng::stream(seed, STREAM);
+    let scenario = Scenario {
+        is_remote: rng.chance(333_000),
+        has_policy: rng.chance(600_000),
+        max_delay: if rng.chance(750_000) { Some(2 * SECOND) } else { None },
+        notice: if rng.chance(500_000) { SECOND / 4 } else { 6 * SECOND },
+        has_clock_jumps: seed % 2 == 1,
+        has_restores: seed % 4 >= 2,
+    };
+    let mut run = Run::new(scenario, seed, rng);
+    run.complete().map_err(|mut violation| {
+        let history = run.history.join("\n  ");
+        violation.why = format!("{}\n  {scenario:?}\n  {history}", violation.why).into();
+        violation
+    })
+}
+
+impl Run {
+    fn new(scenario: Scenario, seed: u64, mut rng: Rng) -> Self {
+        let shared = Arc::new(Shared::new(Rng::new(rng.next())));
+        let applications = Arc::clone(&shared);
+        let builder = Cluster::builder()
+            .plan(&Plan::new(seed))
+            .machines(MachineKind::Member)
+            .outside(scenario.is_remote)
+            // A crash then often falls between two steps of a leader.
+            .commit_latency(rng.between(Duration::ZERO, SECOND / 30))
+            .application(move |node| {
+                let shared = Arc::clone(&applications);
+                Program::new(move |client| application::run(client, node, scenario, shared))
+            });
+        let ledgers = Kind::ALL.map(|kind| Ledger::new(kind, scenario));
+        Self {
+            scenario,
+            cluster: builder.build().expect("the defaults are valid"),
+            rng,
+            observer: Observer { shared, ledgers, zxid: Zxid::ZERO },
+            backup: None,
+            requests: 0,
+            history: Vec::new(),
+        }
+    }
+
+    fn complete(&mut self) -> Result<(), Violation> {
+        self.await_members()?;
+        self.run_for(3 * SECOND)?;
+        let mut events = Event::ORDINARY.to_vec();
+        if self.scenario.has_clock_jumps {
+            events.extend([Event::ClockJump; 2]);
+        }
+        if self.scenario.has_restores {
+            events.extend([Event::BackupOrRestore; 4]);
+        }
+        for _ in 0..EVENTS {
+            let event = self.rng.pick(&events).expect("there are events");
+            self.cause(event)?;
+            let pause = self.rng.between(Duration::ZERO, 3 * SECOND);
+            self.run_for(pause)?;
+        }
+        self.settle()
+    }
+
+    fn cause(&mut self, event: Event) -> Result<(), Violation> {
+        let nodes = self.cluster.nodes();
+        let node = self.rng.pick(&nodes).expect("there are machines");
+        let kind = self.rng.pick(&Kind::ALL).expect("there are kinds");
+        let time = self.rng.between(SECOND / 10, 5 * SECOND);
+        let now_ms = self.true_time();
+        self.history.push(format!("{now_ms}: {event:?} (machine {node}, {kind:?}, {time:?})"));
+        let shared = Arc::clone(&self.observer.shared);
+        match event {
+            Event::Crash => self.cluster.crash(node, None, time),
+            Event::Outage => {
+                for node in nodes {
+                    self.cluster.crash(node, None, 2 * SECOND + time / 2);
+                }
+                self.await_members()?;
+            }
+            Event::Freeze => self.cluster.pause(node, time),
+            Event::Isolation => {
+                for other in &nodes {
+                    self.cluster.cut(node, *other);
+                }
+                self.run_for(time)?;
+                for other in &nodes {
+                    self.cluster.mend(node, *other);
+                }
+            }
+            Event::FullDisk => {
+                self.cluster.machine(node).expect("it was listed").disk.set_full(true);
+                self.run_for(time)?;
+                self.cluster.machine(node).expect("it was listed").disk.set_full(false);
+            }
+            Event::Shutdown => shared.restart(node),
+            Event::Drain => shared.order(Command::Drain(node, time)),
+            Event::Pause => {
+                self.observer.ledgers[kind as usize].note_pause();
+                shared.order(Command::Pause(kind));
+                self.run_for(time)?;
+                // Other events often happen during a pause.
+                if self.rng.chance(500_000) {
+                    shared.order(Command::Resume(kind));
+                }
+            }
+            Event::Resume => {
+                for kind in Kind::ALL {
+                    shared.order(Command::Resume(kind));
+                }
+            }
+            Event::Request => {
+                // No due time, and no other request, has these milliseconds.
+                self.requests += 1;
+                let due = now_ms / INTERVAL_MS * INTERVAL_MS - INTERVAL_MS + self.requests;
+                shared.order(Command::Run(kind, due));
+            }
+            Event::ClockJump => {
+                let affected = if self.rng.chance(666_000) { nodes.clone() } else { vec![node] };
+                let skew_ms = self.rng.either_way(&(5_000..=100_000));
+                self.history.push(format!("the clocks of {affected:?} jump by {skew_ms} ms"));
+                self.set_skew(&affected, skew_ms);
+                // A leader takes a shorter jump for a glitch.
+                self.run_for(3 * SECOND + time)?;
+                self.set_skew(&nodes, 0);
+            }
+            Event::BackupOrRestore => match self.backup.take() {
+                Some(backup) => self.restore(backup)?,
+                None => self.backup = self.take_backup(),
+            },
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if no running member has the state that the ledgers have seen.
+    fn take_backup(&self) -> Option<Backup> {
+        let node = self.cluster.node(self.cluster.most_applied()?)?;
+        let zxid = self.observer.zxid;
+        if node.view().zxid() != zxid {
+            return None;
+        }
+        let positions = self.observer.ledgers.each_ref().map(Ledger::position);
+        Some(Backup { chunks: node.image().chunks().collect(), zxid, positions })
+    }
+
+    fn restore(&mut self, backup: Backup) -> Result<(), Violation> {
+        self.history.push("the cluster is restored".to_owned());
+        let now = self.cluster.now();
+        for machine in &mut self.cluster.machines {
+            machine.kill(now + SECOND);
+            machine.empty_disk();
+        }
+        // The new log has other entries at the same indexes.
+        self.cluster.histories.may_be_several = true;
+        self.cluster.machines[0].restore(&backup.chunks, now).expect("the backup is intact");
+        self.observer.zxid = backup.zxid;
+        for (ledger, position) in self.observer.ledgers.iter_mut().zip(backup.positions) {
+            ledger.restore(position);
+        }
+        self.await_members()
+    }
+
+    /// Ends all faults and pauses, and waits until every time that is due by now is accounted for.
+    fn settle(&mut self) -> Result<(), Violation> {
+        let end_ms = self.true_time();
+        self.history.push(format!("{end_ms}: no further events"));
+        let deadline = self.cluster.now() + SETTLE_MAX;
+        loop {
+            // A command may have been lost with its instance, or overtaken by an earlier one.
+            if !self.observer.shared.has_commands() {
+                for kind in Kind::ALL {
+                    self.observer.shared.order(Command::Resume(kind));
+                }
+            }
+            self.run_for(SECOND)?;
+            let ledgers = &self.observer.ledgers;
+            match ledgers.iter().try_for_each(|ledger| ledger.check_settled(end_ms)) {
+                Ok(()) => return Ok(()),
+                Err(why) if self.cluster.now() >= deadline => {
+                    return Err(self.cluster.violation(CHECK, why));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn set_skew(&mut self, nodes: &[NodeId], skew_ms: i64) {
+        let now = self.cluster.now();
+        for node in nodes {
+            let machine = self.cluster.machine_mut(*node).expect("it was listed");
+            machine.clock.set_wall_skew(skew_ms);
+            machine.clock_changed(now);
+        }
+    }
+
+    /// Waits until all machines are voters and are ready.
+    fn await_members(&mut self) -> Result<(), Violation> {
+        let nodes = self.cluster.nodes();
+        let deadline = self.cluster.now() + SETTLE_MAX;
+        loop {
+            self.run_for(SECOND / 4)?;
+            let is_ready = |node: &NodeId| {
+                self.cluster.status(*node).is_some_and(|status| {
+                    let voters = status.members.values().filter(|member| member.voter).count();
+                    status.check_ready().is_ok() && voters == nodes.len()
+                })
+            };
+            if nodes.iter().all(is_ready) {
+                return Ok(());
+            }
+            if self.cluster.now() >= deadline {
+                return Err(self.cluster.violation("progress", "the members are not ready"));
+            }
+        }
+    }
+
+    /// Runs the cluster, and observes it after each step.
+    fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
+        let Self { cluster, observer, .. } = self;
+        let end = cluster.now() + time;
+        cluster.run_until(time, |cluster| match observer.observe(cluster) {
+            Err(why) => Some(Err(cluster.violation(CHECK, why))),
+            Ok(()) if cluster.now() >= end => Some(Ok(())),
+            Ok(()) => None,
+        })?
+    }
+
+    fn true_time(&self) -> u64 {
+        WALL_MS.unsigned_abs() + self.cluster.now().as_millis() as u64
+    }
+}
+
+impl Observer {
+    fn observe(&mut self, cluster: &Cluster) -> Result<(), String> {
+        for (kind, report) in self.shared.take_reports() {
+            self.ledgers[kind as usize].note(report)?;
+        }
+        let Some(view) = cluster.most_applied().and_then(|node| cluster.view(node)) else {
+            return Ok(());
+        };
+        if view.zxid() > self.zxid {
+            self.zxid = view.zxid();
+            for ledger in &mut self.ledgers {
+                ledger.observe(&view)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Kind {
+    const ALL: [Self; 2] = [Self::AtLeastOnce, Self::AtMostOnce];
+
+    fn path(self) -> &'static str {
+        match self {
+            Self::AtLeastOnce => "/report",
+            Self::AtMostOnce => "/mail",
+        }
+    }
+}
+
+impl Event {
+    /// The events of every scenario. Crashes are twice as likely as the others.
+    const ORDINARY: [Self; 11] = [
+        Self::Crash,
+        Self::Crash,
+        Self::Outage,
+        Self::Freeze,
+        Self::Isolation,
+        Self::FullDisk,
+        Self::Shutdown,
+        Self::Drain,
+        Self::Pause,
+        Self::Resume,
+        Self::Request,
+    ];
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+const INTERVAL_MS: u64 = 1_000;
+const EVENTS: usize = 12;
+/// Enough to catch up with the longest backlog, or to wait for a record that is a minute ahead.
+const SETTLE_MAX: Duration = Duration::from_secs(240);
+const CHECK: &str = "schedule outcomes";
+const STREAM: u64 = 0x91 << 32;

@@ -1,0 +1,128 @@
+//! The control of a schedule from code (docs/schedules.md).
+
+use std::future::ready;
+
+use super::{
+    outcomes::{Scene, at, from_5_every},
+    *,
+};
+use crate::{
+    op::{OpError, Rights},
+    service::ScheduleOutcome::{Done, GivenUp, Paused, Unknown},
+};
+
+#[test]
+fn a_pause_and_a_resumption_can_be_repeated_and_are_shown() {
+    for is_remote in [false, true] {
+        let mut scene = Scene::of(Cluster::builder().outside(is_remote));
+        let _call = scene.call_on(0, from_5_every(1));
+        scene.run_to(5);
+        for (is_paused, until) in [(true, 6), (true, 7), (false, 8), (false, 9)] {
+            let command = if is_paused { scene.control.pause() } else { scene.control.resume() };
+            scene.fleet.wait(command).unwrap();
+            scene.run_to(until);
+            let status = scene.fleet.wait(scene.control.status()).unwrap();
+            let next = if is_paused { 6 } else { u64::from(until) + 1 };
+            assert_eq!((status.is_paused, status.next), (is_paused, Some(at(next))));
+        }
+        assert_eq!(scene.entries(), [(5, 5, Done), (6, 7, Paused), (8, 9, Done)]);
+    }
+}
+
+#[test]
+fn commands_wait_for_the_next_leader() {
+    let mut scene = Scene::new();
+    let first = scene.call_on(0, from_5_every(1));
+    scene.run_to(5);
+    drop(first);
+    let control = scene.control.clone();
+    for (command, until) in [(control.pause(), 6), (control.resume(), 6), (control.pause(), 7)] {
+        scene.fleet.wait(command).unwrap();
+        if scene.fleet.cluster.now() < until * SECOND {
+            scene.run_to(until);
+        }
+    }
+    scene.fleet.wait(control.resume()).unwrap();
+    scene.run_to(9);
+    // This must not extend the pause to the present.
+    scene.fleet.wait(control.resume()).unwrap();
+    let _next = scene.call_on(1, from_5_every(1));
+    scene.run_to(10);
+    assert_eq!(scene.entries(), [(5, 5, Done), (6, 7, Paused), (8, 10, Done)]);
+}
+
+#[test]
+fn a_lost_time_is_run_again_on_request_and_keeps_its_outcome() {
+    let mut scene = Scene::new();
+    let service = scene.service(0).with_failure_policy(Log::new().policy());
+    let _call = scene.call(&service, from_5_every(3_600).at_most_once(), |_, _| pending());
+    scene.await_starts(1);
+    scene.terms.last().fail("no database");
+    for _ in 0..2 {
+        scene.fleet.wait(scene.control.run(at(5))).unwrap();
+        scene.await_starts(scene.starts.len().max(2));
+        scene.fleet.run_for(PROMPT);
+    }
+    // The second request waits for the run of the first.
+    scene.fleet.wait(scene.control.run(at(5))).unwrap();
+    let error = scene.fleet.wait(scene.control.run(at(4))).unwrap_err();
+    assert!(matches!(error, Error::Conflict { .. }), "{error}");
+    assert!(error.to_string().contains("2026-01-15T00:00:05Z"), "{error}");
+    scene.terms.last().fail("still no database");
+    scene.await_starts(3);
+    scene.fleet.restart(0);
+    let _next = scene.call_on(1, from_5_every(3_600).at_most_once());
+    scene.fleet.wait(scene.control.run(at(5))).unwrap();
+    scene.await_starts(4);
+    scene.fleet.run_for(2 * SECOND);
+    assert_eq!(scene.starts.entries(), [5; 4]);
+    assert_eq!(scene.entries(), [(5, 5, GivenUp), (5, 5, GivenUp), (5, 5, Unknown), (5, 5, Done)]);
+    let requested: Vec<_> = scene.losses.entries().iter().map(|loss| loss.is_requested).collect();
+    assert_eq!(requested, [false, true, true]);
+}
+
+#[test]
+fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it() {
+    let mut scene = Scene::new();
+    let error = scene.fleet.wait(scene.control.pause()).unwrap_err();
+    assert!(matches!(error.op(), Some(OpError::NoNode { .. })), "{error}");
+    let _call = scene.call_on(0, from_5_every(3_600));
+    scene.run_to(5);
+    let error = scene.fleet.wait(scene.control.run(at(6))).unwrap_err();
+    assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+    let other_use = scene.service(1).schedule_control("/job/last");
+    assert!(matches!(scene.fleet.wait(other_use.status()), Err(Error::Conflict { .. })));
+
+    let old = scene.service(1).lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(()));
+    let old = scene.fleet.spawn(old);
+    scene.fleet.run_for(PROMPT);
+    let error = scene.fleet.wait(scene.control.run(at(5))).unwrap_err();
+    assert!(error.to_string().contains("a candidate of release 0.5"), "{error}");
+    drop(old);
+    scene.fleet.run_for(PROMPT);
+    scene.fleet.wait(scene.control.run(at(5))).unwrap();
+    scene.await_starts(2);
+}
+
+#[test]
+fn a_schedule_that_may_not_read_its_pause_warns_and_finds_its_end() {
+    for is_deleted in [false, true] {
+        let mut scene = Scene::new();
+        let _call = scene.call_on(0, from_5_every(1).max_delay(SECOND));
+        scene.run_to(5);
+        scene.fleet.wait(scene.control.pause()).unwrap();
+        scene.run_to(6);
+        scene.set_rights("/job/quorate-paused", Rights::WRITE | Rights::ADMIN);
+        if is_deleted {
+            scene.fleet.wait(scene.service(2).delete("/job/quorate-paused")).unwrap();
+        } else {
+            scene.put("quorate-paused", crate::service::operating::RESUME);
+            scene.fleet.expect(Duration::ZERO..=11 * SECOND, || {
+                scene.log.text().contains("permission denied")
+            });
+            assert_eq!((scene.count_lines("permission denied"), scene.starts.len()), (1, 1));
+            scene.set_rights("/job/quorate-paused", Rights::ALL);
+        }
+        scene.fleet.expect(Duration::ZERO..=11 * SECOND, || scene.starts.len() > 1);
+    }
+}

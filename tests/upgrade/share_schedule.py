@@ -1,0 +1,167 @@
+"""Runs one at-most-once schedule on instances of release 0.5 and of this tree.
+
+share_schedule.py OLD_DIR NEW_DIR
+
+Each directory is the output of a Cargo build, with `service` and `examples/upgrade_scheduler`.
+NEW_DIR also has `quorate`. The instances take turns and are killed, the schedule is rolled back,
+and it is upgraded again, as are the members. Exits with 0 if:
+
+- no due time is run twice;
+- from the first run of a new instance on, each due time has exactly one outcome, which is true;
+- the runs of old instances are recorded as done;
+- a run of a past time is refused while an old instance takes part, and is made after that.
+"""
+
+import json
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+
+from roll_services import MEMBERS, TIMEOUT, Cluster, wait_until
+
+PATH = "/shared/schedule"
+INTERVAL_MS = 1000
+
+
+class Instance:
+    """A process that runs the schedule, and the due times that it has printed."""
+
+    def __init__(self, cluster: Cluster, build: str, member: int) -> None:
+        command = [f"{build}/examples/upgrade_scheduler", cluster.addresses[member], PATH]
+        self.process = cluster.spawn(command, stdin=subprocess.PIPE)
+        self.runs: list[int] = []
+        self.reader = threading.Thread(target=self.read_runs, daemon=True)
+        self.reader.start()
+
+    def read_runs(self) -> None:
+        for line in self.process.stdout:
+            self.runs.append(int(line))
+
+    def stop(self) -> None:
+        self.process.stdin.close()
+        if self.process.wait(TIMEOUT) != 0:
+            raise SystemExit(f"{self.process.args[0]} did not stop cleanly")
+        self.reader.join()
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        self.reader.join()
+
+
+class Operator:
+    """The command line of this tree, and all outcomes that it has shown."""
+
+    def __init__(self, cluster: Cluster, build: str) -> None:
+        self.command = [f"{build}/quorate", "--connect", ",".join(cluster.addresses), "--json"]
+        self.outcomes: dict[int, str] = {}
+        self.requested: dict[int, str] = {}
+
+    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [*self.command, "schedule", *arguments]
+        return subprocess.run(command, capture_output=True, text=True, timeout=2 * TIMEOUT)
+
+    def request_run(self, due_ms: int) -> subprocess.CompletedProcess[str]:
+        due = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(due_ms // 1000))
+        return self.run("run", PATH, "--due", due, "--force")
+
+    def read_outcomes(self) -> None:
+        """Adds the current entries. The schedule keeps only 16, so this is called often."""
+        result = self.run(PATH)
+        if result.returncode != 0:
+            # The cluster may be electing a leader. The last check fails if this never succeeds.
+            print(result.stderr, end="", file=sys.stderr)
+            return
+        for entry in json.loads(result.stdout)["outcomes"]:
+            known = self.requested if entry["requested"] else self.outcomes
+            for due in range(entry["first_ms"], entry["last_ms"] + 1, INTERVAL_MS):
+                if known.setdefault(due, entry["outcome"]) != entry["outcome"]:
+                    raise SystemExit(f"{due} was {known[due]}, and is now in {entry}")
+
+    def wait_until(self, what: str, condition: Callable[[], bool]) -> None:
+        wait_until(what, condition)
+        self.read_outcomes()
+
+    def await_runs(self, instance: Instance, count: int) -> None:
+        """Waits until `instance` has made `count` further runs."""
+        total = len(instance.runs) + count
+        self.wait_until(f"runs of {instance.process.args[0]}", lambda: len(instance.runs) >= total)
+
+
+def check(outcomes: dict[int, str], old: list[Instance], new: list[Instance]) -> None:
+    old_runs = [due for instance in old for due in instance.runs]
+    new_runs = [due for instance in new for due in instance.runs]
+    runs = Counter(old_runs + new_runs)
+    repeated = [due for due, count in runs.items() if count > 1]
+    if repeated:
+        raise SystemExit(f"at-most-once times were repeated: {repeated}")
+    for due in range(min(new_runs), max(runs) + 1, INTERVAL_MS):
+        # The schedule has no max_delay, so only a crash or a shutdown can cost a time.
+        allowed = ("done", "given_up", "unknown") if due in runs else ("given_up", "unknown")
+        if outcomes.get(due) not in allowed:
+            raise SystemExit(f"{due} has run {runs[due]} times, and is {outcomes.get(due)}")
+    if not any(outcomes.get(due) == "done" for due in old_runs):
+        raise SystemExit(f"no run of an old instance is recorded as done: {outcomes}")
+    print(f"{len(old_runs)} old and {len(new_runs)} new runs: {dict(Counter(outcomes.values()))}")
+
+
+def main(old_build: str, new_build: str) -> None:
+    with Cluster(old_build) as cluster:
+        cluster.wait_healthy()
+        operator = Operator(cluster, new_build)
+        old = [Instance(cluster, old_build, 0)]
+        operator.await_runs(old[0], 2)
+
+        # The leader hands over every 5 s.
+        new = [Instance(cluster, new_build, 1)]
+        for instance in (new[0], old[0], new[0]):
+            operator.await_runs(instance, 3)
+        refused = operator.request_run(old[0].runs[0])
+        if refused.returncode != 1 or "release 0.5" not in refused.stderr:
+            raise SystemExit(f"a run of a past time was not refused: {refused}")
+
+        # Each release takes over from a leader of the other that has just made a run.
+        operator.await_runs(new[0], 1)
+        new[0].kill()
+        operator.await_runs(old[0], 3)
+        new.append(Instance(cluster, new_build, 1))
+        operator.await_runs(new[1], 1)
+        operator.await_runs(old[0], 1)
+        old[0].kill()
+        operator.await_runs(new[1], 3)
+        print("the releases take turns, and take over after a crash", flush=True)
+
+        # The rollback lasts for more runs than the old release lists.
+        old.append(Instance(cluster, old_build, 2))
+        new[1].stop()
+        operator.await_runs(old[1], 12)
+        new.append(Instance(cluster, new_build, 0))
+        for member in MEMBERS:
+            cluster.replace(member, new_build)
+            cluster.wait_healthy()
+            operator.read_outcomes()
+        old[1].stop()
+        operator.await_runs(new[2], 2)
+
+        first = old[0].runs[0]
+        # The session of an old instance may have to expire first.
+        wait_until(
+            "the request to be accepted", lambda: operator.request_run(first).returncode == 0
+        )
+
+        def has_repeated_first() -> bool:
+            operator.read_outcomes()
+            return operator.requested.get(first) == "done"
+
+        wait_until("the requested run", has_repeated_first)
+        new[2].stop()
+        new[2].runs.remove(first)
+        operator.read_outcomes()
+        check(operator.outcomes, old, new)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
