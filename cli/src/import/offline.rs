@@ -17,7 +17,10 @@ use super::{
     importer::{Failure, Options, ends::Source, tally::Tally},
     state::State,
 };
-use crate::{console, platform, progress, serve::server::ids::StoreDir, store};
+use crate::{
+    console, platform, progress,
+    serve::server::{ids::StoreDir, store},
+};
 
 /// Creates the store of member `id` in `data`, from the tree that `source` opens.
 pub(super) fn import(
