@@ -356,6 +356,12 @@ impl Namespace {
         crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
     }
 
+    /// Returns whether the parent of the records of sessions exists, and is not open to all.
+    pub(crate) fn protects_session_records(&self) -> bool {
+        let parent = self.state.tree.get(crate::op::reserved::SESSIONS);
+        parent.is_some_and(|znode| znode.acl().is_some())
+    }
+
     /// Returns the release whose rules are active.
     pub(crate) fn release(&self) -> Release {
         self.state.release

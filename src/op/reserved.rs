@@ -81,6 +81,24 @@ pub(super) fn foreign_record(op: &Op, writer: Option<SessionId>) -> Option<&str>
     if is_own { None } else { Some(path.as_str()) }
 }
 
+/// Returns the path of `op` if it can create a znode below [`SESSIONS`] that is not the record of
+/// `writer`.
+///
+/// Session ids count up, so such a znode could take the place of a later session's record.
+pub(super) fn foreign_creation(op: &Op, writer: Option<SessionId>) -> Option<&str> {
+    let (path, is_sequential) = match op {
+        Op::Create { path, mode, .. } => (path.as_str(), mode.is_sequential()),
+        // These also create the missing ancestors.
+        Op::Put { path, .. } | Op::PutLeased { path, .. } | Op::PutWithTtl { path, .. } => {
+            (path.as_str(), false)
+        }
+        _ => return None,
+    };
+    let name = path.strip_prefix(SESSIONS)?.strip_prefix('/')?;
+    let is_own = !is_sequential && writer.is_some_and(|session| session.to_string() == name);
+    if is_own { None } else { Some(path) }
+}
+
 /// Returns whether `op` deletes [`ROOT`] with its descendants.
 pub(super) fn deletes_root(op: &Op) -> bool {
     matches!(op, Op::DeleteTree { path } if path.as_str() == ROOT)

@@ -353,6 +353,12 @@ impl Txn {
         })
     }
 
+    /// Returns the first path at which this transaction could take the place of the record of a
+    /// session other than `writer`.
+    pub(crate) fn foreign_creation(&self, writer: Option<SessionId>) -> Option<&str> {
+        self.ops().find_map(|op| reserved::foreign_creation(op, writer))
+    }
+
     /// Makes a deletion of the subtree `/quorate` fail while members have znodes in it.
     ///
     /// A program that deletes each child of the root meets that subtree as soon as a job has run.

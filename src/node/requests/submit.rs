@@ -238,6 +238,13 @@ impl Node {
         writer: Option<SessionId>,
     ) -> Result<(), SubmitError> {
         self.check_txn_locally(txn, writer)?;
+        if let Some(path) = txn.foreign_creation(writer) {
+            // Earlier releases allow this. Without an ACL there, any client can delete the records,
+            // so a refusal would protect nothing.
+            if self.namespace.protects_session_records() {
+                return Err(SubmitError::Reserved { path: path.to_owned() });
+            }
+        }
         if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
             return Err(SubmitError::Limit { limit, value, max });
         }

@@ -2,6 +2,7 @@
 
 use super::{operating::path, *};
 use crate::{
+    id::SessionId,
     net::log_capture::LogCapture,
     op::{Acl, CreateMode, DigestId, Grant, Identities, Identity, Op, Principal, Rights},
     path::Path,
@@ -276,6 +277,33 @@ fn an_instance_warns_if_another_client_has_taken_the_place_of_its_record() {
     test.fleet.wait(test.service("b").txn(crate::Txn::all([delete, create]))).unwrap();
     test.fleet.run_for(8 * SECOND);
     assert_eq!(test.count("another client has created a znode in its place"), 1);
+}
+
+#[test]
+fn a_tenant_cannot_take_the_place_of_the_record_of_a_later_session() {
+    let mut test = Tenants::new();
+    test.put("admin", "/quorate/sessions").unwrap();
+    let rights = Rights::READ | Rights::WRITE | Rights::CREATE;
+    test.set_acl("admin", "/quorate/sessions", &[("a", rights), ("b", rights)]);
+    let other = test.service("b");
+    let session = test.fleet.wait(other.client().open_session(Service::TTL)).unwrap();
+    let create =
+        |at: &Path, mode| Op::Create { path: at.clone().into(), data: "".into(), mode, acl: None };
+    let own = SessionRecord::path(session.id());
+    let next = SessionRecord::path(SessionId::new(session.id().as_u64() + 1).unwrap());
+    for op in [
+        create(&next, CreateMode::Persistent),
+        create(&own, CreateMode::PersistentSequential),
+        // A put creates its missing ancestors.
+        Op::Put { path: next.join("child").unwrap(), data: "".into() },
+    ] {
+        for write in [other.client().txn(op.clone().into()), session.txn(op.into())] {
+            let error = test.fleet.wait(write).unwrap_err();
+            assert!(matches!(error, Error::Submit(SubmitError::Reserved { .. })), "{error}");
+        }
+    }
+    let _call = test.fleet.lead(&test.service("a"), "/job", &Log::new());
+    assert_eq!(test.await_record(), next);
 }
 
 #[test]
