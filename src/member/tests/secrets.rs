@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 use crate::{
     Acl, Client, DigestId, EntryKind, Grant, Identities, Identity, LogEntry, Op, Principal, Rights,
-    Secret, Txn,
+    Secret, Service, Txn,
     driver::{Driver, MemoryNetwork, Storage},
     node::{Node, Request},
     remote::{ClientPayload, Password},
@@ -63,8 +63,13 @@ fn the_handles_and_options_of_a_secured_cluster_hide_its_secrets() {
     let root = crate::Path::root();
     session.set_acl(&root, acl(), None).wait().unwrap();
     let local = member.client().with_identities(Identities::new([identity]).unwrap());
+    let service = Service::with_ttl(client.clone(), NEVER);
     for value in [
         &member as &dyn Debug,
+        &service,
+        &service.lock("/lock").acquire().wait().unwrap(),
+        &service.join_election("/leader", "").wait().unwrap(),
+        &service.schedule_control("/schedule"),
         member.transport(),
         member.service(),
         &client,
@@ -231,6 +236,11 @@ fn a_data_directory_is_closed_to_others_and_an_exposed_file_is_reported() {
     assert_eq!(warnings_of_a_start(), 0);
     let files: Vec<_> = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(files.len() > 3 && files.iter().all(|file| is_closed(file)), "{files:?}");
+
+    // The directory may be shared with files that have no secrets.
+    fs::write(data.join("myid"), "1").unwrap();
+    set_mode(&data.join("myid"), 0o644);
+    assert_eq!(warnings_of_a_start(), 0);
 
     for file in &files {
         set_mode(file, 0o644);

@@ -38,8 +38,9 @@ pub(crate) fn create_directories(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir)
 }
 
-/// Returns a file with content in `dir` or one of its subdirectories that all users can read.
-pub(crate) fn find_exposed(dir: &Path) -> Option<PathBuf> {
+/// Returns a file with content in `dir` or one of its subdirectories that all users can read, and
+/// whose name `is_secret` accepts.
+pub(crate) fn find_exposed(dir: &Path, is_secret: fn(&str) -> bool) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
     // One closed directory on the way protects everything below it.
     for ancestor in dir.ancestors() {
@@ -47,17 +48,19 @@ pub(crate) fn find_exposed(dir: &Path) -> Option<PathBuf> {
             return None;
         }
     }
-    find_readable(&dir, SUBDIRECTORY_LEVELS)
+    find_readable(&dir, is_secret, SUBDIRECTORY_LEVELS)
 }
 
-fn find_readable(dir: &Path, levels: u32) -> Option<PathBuf> {
+fn find_readable(dir: &Path, is_secret: fn(&str) -> bool, levels: u32) -> Option<PathBuf> {
     for entry in fs::read_dir(dir).ok()?.take(ENTRIES_MAX).flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
-        if metadata.is_file() && metadata.len() > 0 && metadata.mode() & OTHERS_READ != 0 {
+        let is_readable =
+            metadata.is_file() && metadata.len() > 0 && metadata.mode() & OTHERS_READ != 0;
+        if is_readable && entry.file_name().to_str().is_some_and(is_secret) {
             return Some(entry.path());
         }
         if metadata.is_dir() && levels > 0 && metadata.mode() & OTHERS_SEARCH != 0 {
-            if let Some(file) = find_readable(&entry.path(), levels - 1) {
+            if let Some(file) = find_readable(&entry.path(), is_secret, levels - 1) {
                 return Some(file);
             }
         }

@@ -29,7 +29,7 @@ pub(crate) fn create_directories(dir: &Path) -> io::Result<()> {
 }
 
 /// The standard library cannot read an ACL.
-pub(crate) fn find_exposed(_: &Path) -> Option<PathBuf> {
+pub(crate) fn find_exposed(_: &Path, _: fn(&str) -> bool) -> Option<PathBuf> {
     None
 }
 
