@@ -90,6 +90,10 @@ impl Secured {
             scheduler.schedule_blocking(format!("/{tenant}/report"), hourly, |_, _| {})
         });
         self.instances.push(service);
+        self.await_instance(tenant, name);
+    }
+
+    fn await_instance(&self, tenant: &str, name: &str) {
         wait::until("the instance", || {
             self.names(&format!("/{tenant}")).matches(name).count() == 2
         });
@@ -140,6 +144,17 @@ impl Secured {
         Background::start(&mut self.command(user, line), self.folder.path().join("output"))
     }
 
+    fn assert_result(&self, user: &str, line: &str, is_allowed: bool) {
+        // The id of a `Member` is random.
+        let id = self.member.client().status().wait().expect("it runs").id;
+        let line = &line.replace("transfer-leader 1", &format!("transfer-leader {id}"));
+        if is_allowed {
+            self.assert_allowed(user, line);
+        } else {
+            self.assert_denied(user, line);
+        }
+    }
+
     fn assert_allowed(&self, user: &str, line: &str) {
         match line.split(' ').next().expect("a command") {
             "lead" => self.spawn(user, line).wait_for("held"),
@@ -157,10 +172,32 @@ impl Secured {
 
     fn assert_denied(&self, user: &str, line: &str) {
         let mut command = self.spawn(user, line);
+        // It keeps trying after any error.
+        if line.starts_with("lead ") {
+            command.wait_for("permission denied");
+            return;
+        }
         let code = command.wait().code();
         let output = command.output();
         let is_explained = output.contains("permission denied") && !output.contains("--force");
         assert!(code == Some(1) && is_explained, "{line} as {user}: {code:?}: {output}");
+    }
+
+    /// Runs `check` while the command `line` has something to undo. Without that, a command changes
+    /// nothing, and so needs no permission to do so.
+    fn with_reason_for(&self, line: &str, check: impl FnOnce()) {
+        if let Some(target) = line.strip_prefix("undrain ") {
+            self.succeed("admin", &format!("drain {target}"));
+            check();
+            self.succeed("admin", line);
+            self.await_instance("orders", "web-2");
+        } else if line.starts_with("schedule resume ") {
+            self.succeed("admin", "schedule pause /orders/report");
+            check();
+            self.succeed("admin", line);
+        } else {
+            check();
+        }
     }
 
     /// Returns the metric of `quorate ui` for the znodes that `user` may not read.
@@ -198,21 +235,17 @@ impl Secured {
                 continue;
             }
             let quota = Some(Quota { nodes_hard: Some(1), ..Quota::default() });
+            let child = path.join("quorate-drained-web-1.marker").expect("valid").into();
+            let mode = CreateMode::Persistent;
             let mut ops = vec![
+                Op::Create { path: child, data: "".into(), mode, acl: None },
                 Op::Delete { path: path.clone(), version: None },
                 Op::DeleteTree { path: path.clone() },
                 Op::SetAcl { path: path.clone(), acl: Acl::open(), version: None },
                 Op::SetQuota { path: path.clone(), quota },
             ];
-            // A tenant may create and write znodes there, except for the records of others.
+            // A tenant has the permission to write there, which its records inherit.
             if user != "billing" || path.as_str() != "/quorate/sessions" {
-                let child = path.join("quorate-drained-web-1.marker").expect("valid").into();
-                ops.push(Op::Create {
-                    path: child,
-                    data: "".into(),
-                    mode: CreateMode::Persistent,
-                    acl: None,
-                });
                 ops.push(Op::Put { path: path.clone(), data: "".into() });
             }
             for op in ops {
@@ -275,14 +308,14 @@ fn the_table_of_the_guide_has_every_command_that_uses_a_cluster() {
 #[test]
 fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
     let cluster = Secured::start();
-    for (column, user) in USERS.into_iter().enumerate().skip(1) {
-        for (line, allowed) in table() {
-            if allowed[column] {
-                cluster.assert_allowed(user, line);
-            } else {
-                cluster.assert_denied(user, line);
+    for (line, allowed) in table() {
+        cluster.with_reason_for(line, || {
+            for (user, is_allowed) in USERS.into_iter().zip(allowed).skip(1) {
+                cluster.assert_result(user, line, is_allowed);
             }
-        }
+        });
+    }
+    for user in &USERS[1..] {
         cluster.assert_writes_are_denied(user);
     }
     for user in ["reader", "anonymous"] {
@@ -294,11 +327,7 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
     assert_eq!(undisturbed_terms(&cluster.orders), 1);
 
     for (line, allowed) in table() {
-        if allowed[0] {
-            cluster.assert_allowed("orders", line);
-        } else {
-            cluster.assert_denied("orders", line);
-        }
+        cluster.with_reason_for(line, || cluster.assert_result("orders", line, allowed[0]));
     }
     // Without a path, a drain covers what its author may change.
     cluster.succeed("orders", "drain web-1");
