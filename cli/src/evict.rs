@@ -141,7 +141,8 @@ impl Evict {
              /quorate/sessions, and only permission 'a' on / shows which it is"
         };
         Err(Failure::failed(format!(
-            "{holder} may not notice an eviction: {cause}. Stop its process instead, or pass --force"
+            "{holder} may not notice an eviction: {cause}. Stop its process instead, or pass \
+             --force"
         )))
     }
 

@@ -83,7 +83,7 @@ impl Survey {
         Ok(job)
     }
 
-    /// Fails if ACLs hide a znode. A command calls this before it reports that it has found nothing.
+    /// Fails if ACLs hide a znode. A command calls this before it reports that nothing is there.
     pub(crate) fn require_complete(&self) -> Result<(), Failure> {
         self.hidden.example.as_ref().map_or(Ok(()), |path| Err(Failure::unreadable(path)))
     }
