@@ -6,6 +6,7 @@ use std::{fmt, mem, sync::Arc};
 use futures_lite::future::or;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
+use slog::warn;
 
 use super::{
     Operation, Term,
@@ -23,7 +24,9 @@ use crate::{
 /// [`Service::join_election`](super::Service::join_election).
 ///
 /// It campaigns in the background, and again after each loss, until it [resigns](Self::resign), its
-/// last clone is dropped, or the service shuts down. Clones are cheap, and share one place.
+/// last clone is dropped, or the service shuts down. An error that would end
+/// [`lead`](super::Service::lead) also ends the campaign. It is logged, and
+/// [`elected`](Self::elected) returns it. Clones are cheap, and share one place.
 ///
 /// **A candidate cannot stop the code that relies on it.** It steps down at once at a shutdown or a
 /// drain, so the leadership can move during a request, even before the deadline of its lease. Work
@@ -229,13 +232,19 @@ impl Shared {
 
 impl Campaign {
     async fn run(mut self) {
+        let service = Arc::clone(&self.call.request.service.inner);
+        // The join would otherwise report a place behind a candidate that this service has just
+        // dropped. The task of that one was woken first, and so has recorded its release. If the
+        // release fails, the place really is taken.
+        let _ = unless(self.shared.ended(), service.releases.wait(&self.shared.path)).await;
         while !self.shared.has_ended() {
             if let Err(error) = self.serve_term().await {
+                self.log_end(&error);
                 self.shared.end(error);
             }
         }
         // The last place in the queue has been given up by now, whether it had won or still waited.
-        let released = self.call.request.service.inner.releases.wait(&self.shared.path).await;
+        let released = service.releases.wait(&self.shared.path).await;
         self.shared.left.set(check_released(released));
     }
 
@@ -255,6 +264,18 @@ impl Campaign {
         // The job has no output, so only its failure can end the call.
         self.call.end::<()>(job, None)?;
         Ok(())
+    }
+
+    /// Logs the `error` that ends the campaign. An application that only asks whether it leads
+    /// would otherwise never learn why it does not.
+    fn log_end(&self, error: &Error) {
+        // A shutdown is no fault, and a stopped host and a failed job are logged where they occur.
+        if matches!(error, Error::ServiceClosed | Error::Closed { .. } | Error::JobFailed { .. }) {
+            return;
+        }
+        let logger = self.call.request.service.client().shared().logger();
+        warn!(logger, "a candidate has left its election because of an error: remove the cause, \
+            and join again or restart this instance"; "path" => %self.shared.path, "why" => %error);
     }
 }
 

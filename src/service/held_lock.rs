@@ -48,7 +48,9 @@ use crate::{
 /// [`Candidate`](super::Candidate) for that.
 ///
 /// A drain does not affect a guard, unless that was acquired
-/// [within a job](crate::manual::jobs#locks-within-jobs) that moves. The manual lists
+/// [within a job](crate::manual::jobs#locks-within-jobs) that moves. An async job is dropped when
+/// its term ends, and a guard that it owns is dropped and released with it. If you hand work to
+/// another task or thread, move the guard there too. The manual lists
 /// [all events](crate::manual::jobs#what-happens-to-a-job).
 ///
 /// [`Lock::acquire`]: super::Lock::acquire
@@ -64,7 +66,8 @@ pub struct HeldLock {
 impl HeldLock {
     pub(super) async fn acquire(request: Request) -> Result<Self, Error> {
         let mut call = Call::new(request, Kind::Lock);
-        let job = call.acquire().await?;
+        let mut job = call.acquire().await?;
+        job.enter_enclosing_jobs();
         if Mutant::ReleasesGuard.active() {
             let closing = call.request.service.inner.closing.clone();
             let term = job.term().clone();
@@ -92,7 +95,8 @@ impl HeldLock {
     ///
     /// Fails with [`Error::LockLost`] if the term has ended, or if its lease was seen to run out at
     /// any time. Having seen a [notice](Term::stopping) is no error. Fails with
-    /// [`Error::JobFailed`] after [`Term::fail`]. In both cases, the lock is released as by a drop.
+    /// [`Error::JobFailed`] after [`Term::fail`], or with `LockLost` if a notice or a loss was seen
+    /// before that. In all these cases, the lock is released as by a drop.
     ///
     /// Fails with [`Error::NotReleased`] if an ACL denies the release.
     #[doc(alias = "unlock")]

@@ -116,7 +116,8 @@ impl Inner {
         for (role, term) in self.reporter.terms() {
             let must_end = match role {
                 // A lock within such a run ends with the run, and does not delay a shutdown itself.
-                Role::Lock(_) => term.delays_shutdown(),
+                // A guard that has outlived its run must not borrow the time of another.
+                Role::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
                 Role::Leadership | Role::Membership | Role::Partition => true,
                 // A run ends after its own notice, and its leader then resigns.
                 Role::Scheduler | Role::Run => false,

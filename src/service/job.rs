@@ -54,8 +54,8 @@ pub(super) struct JobGuard {
     key: u64,
     /// Whether this is the job of a lock, which later calls may ask for with a timeout.
     is_lock: bool,
-    /// Set if this is the job of a lock within another job.
-    inner_lock: Option<InnerLock>,
+    /// Its records in the jobs within which it runs, innermost first, if this is the job of a lock.
+    inner_locks: Vec<InnerLock>,
     /// Keeps the drain markers followed, if this job can move.
     fitness: Option<JobFitness>,
 }
@@ -119,7 +119,7 @@ impl JobGuard {
             released: Promise::default(),
             notice: None,
             is_lock: matches!(role, Role::Lock(_)),
-            inner_lock: None,
+            inner_locks: Vec::new(),
             fitness: None,
             began: service.client.now(),
         }))
@@ -152,6 +152,17 @@ impl JobGuard {
             poll.unwrap_or(Poll::Ready(None))
         });
         output.await.filter(|_| self.term.is_uninterrupted())
+    }
+
+    /// Records this lock in every job around the one that has acquired it. Those otherwise know of
+    /// it only while the jobs in between last, which a guard can outlive.
+    pub(super) fn enter_enclosing_jobs(&mut self) {
+        let mut enclosing = self.term.outer().and_then(|acquirer| acquirer.outer());
+        while let Some(job) = enclosing {
+            // If the job's notice has ended meanwhile, the lock gets no time beyond its acquirer's.
+            self.inner_locks.extend(InnerLock::enter(&job, &self.term));
+            enclosing = job.outer();
+        }
     }
 
     /// Returns the time since the job began.
@@ -188,7 +199,7 @@ impl<J> Drop for Job<'_, J> {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
-        drop(self.inner_lock.take());
+        self.inner_locks.clear();
         self.term.end();
         self.service.reporter.end(self.key, &self.service);
         if self.is_lock && !self.released.has_completion() {
@@ -296,8 +307,8 @@ async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
             outer.delay_refusal(error).await;
         }
         let mut guard = acquired?;
-        guard.inner_lock = InnerLock::enter(&outer, &guard.term);
-        if guard.inner_lock.is_some() {
+        if let Some(inner_lock) = InnerLock::enter(&outer, &guard.term) {
+            guard.inner_locks.push(inner_lock);
             return Ok(guard);
         }
     }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    iter,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -103,6 +104,17 @@ impl Term {
         yield_now().await;
     }
 
+    /// Returns the job within which this lock was taken, if there is one.
+    pub(in crate::service) fn outer(&self) -> Option<Self> {
+        self.0.shutdown.lock().locks.outer.clone()
+    }
+
+    /// Returns whether this lock was taken within other jobs, of which the outermost has ended.
+    pub(in crate::service) fn outlives_outer_jobs(&self) -> bool {
+        let outermost = iter::successors(self.outer(), Self::outer).last();
+        outermost.is_some_and(|job| job.0.ended.get().is_some())
+    }
+
     /// Returns the locks of this job and of the jobs around it, except those that it runs under.
     fn other_locks(&self) -> Vec<Term> {
         let shutdown = self.0.shutdown.lock();
@@ -191,7 +203,7 @@ impl InnerLock {
         locks.next_key += 1;
         locks.terms.insert(key, lock.clone());
         drop(shutdown);
-        lock.0.shutdown.lock().locks.outer = Some(outer.clone());
+        lock.0.shutdown.lock().locks.outer.get_or_insert_with(|| outer.clone());
         if notice == Notice::Given {
             lock.give_notice();
         }

@@ -147,7 +147,8 @@ impl Term {
     /// have returned with half of its work done: its output is discarded, and an at-least-once run
     /// is repeated. For a log line, print the term with `{:?}`, which shows the notice without any
     /// effect. A [guard](super::HeldLock) or a [candidate](super::Candidate) has no output, so
-    /// looking costs it nothing.
+    /// looking costs it nothing. A job within which the guard was acquired does count as
+    /// interrupted, once it releases or drops that guard.
     ///
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
     /// the job gets notice: at a [shutdown](super::Service::close), before a

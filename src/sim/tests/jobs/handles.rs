@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use super::*;
 use crate::{
     client::LeaseState,
+    net::log_capture::LogCapture,
     op::{Acl, Grant, List, Principal, Rights},
     path::Path,
     request::Consistency,
@@ -46,8 +47,7 @@ impl Fleet {
         self.client(index).shared().test_hooks.submitted.lock().writes
     }
 
-    fn deny_deletions(&mut self, path: &str) {
-        let rights = Rights::READ | Rights::CREATE | Rights::WRITE;
+    fn grant_only(&mut self, path: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
         self.wait(self.client(2).set_acl(&path.parse().unwrap(), acl, None)).unwrap();
     }
@@ -212,6 +212,63 @@ fn a_drain_moves_a_candidate_and_the_guards_within_a_job_but_no_other_guard() {
     });
 }
 
+/// The leader never looks at its own notice, so only its guard can earn it any time.
+#[test]
+fn a_guard_stays_within_a_job_after_the_lock_under_which_it_was_acquired() {
+    for is_drain in [false, true] {
+        let mut fleet = Fleet::of(Cluster::builder());
+        let service = fleet.service(0);
+        service.set_name("drained").unwrap();
+        let leaders = Log::new();
+        let guards = Log::new();
+        let own = service.clone();
+        let started = leaders.clone();
+        let acquired = guards.clone();
+        let _call = fleet.spawn(service.lead_with("/job", "", async move |term| {
+            started.push(term);
+            let item = own.with_lock("/list", |_| own.lock("/item").acquire()).await;
+            let item = item.unwrap().unwrap();
+            acquired.push(item.term().clone());
+            own.sleep(SECOND).await.unwrap();
+            drop(item);
+            pending::<()>().await;
+        }));
+        fleet.until(|| guards.len() == 1);
+        if is_drain {
+            let marker = drain_marker("drained").unwrap();
+            fleet.wait(fleet.service(1).put(&marker, "")).unwrap();
+            fleet.expect(Duration::ZERO..=PROMPT, || guards.last().is_stopping());
+            assert!(guards.last().is_held());
+        } else {
+            drop(service.close());
+            fleet.expect(about(SECOND), || !leaders.last().is_held());
+        }
+    }
+}
+
+#[test]
+fn a_shutdown_gives_a_guard_a_long_notice_only_while_its_run_lasts() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let service = fleet.service(0);
+    let guards = Arc::new(Mutex::new(Vec::new()));
+    let own = service.clone();
+    let kept = Arc::clone(&guards);
+    let schedule = Schedule::every(SECOND).notice(60 * SECOND);
+    let _call = fleet.spawn(service.schedule("/job", schedule, async move |_, _| {
+        let run = kept.lock().len();
+        let held = own.lock(format!("/lock-{run}")).acquire().await.unwrap();
+        kept.lock().push(held);
+        if run > 0 {
+            pending::<()>().await;
+        }
+    }));
+    fleet.until(|| guards.lock().len() == 2);
+    drop(service.close());
+    let is_held = |run: usize| guards.lock()[run].term().is_held();
+    fleet.expect(about(5 * SECOND), || !is_held(0));
+    assert!(is_held(1));
+}
+
 #[test]
 fn an_operator_sees_the_instance_of_each_handle_and_can_evict_it() {
     on_each_client(|fleet| {
@@ -278,6 +335,45 @@ fn a_candidate_knows_its_standing_when_it_has_joined_and_resigns_for_all_clones(
 }
 
 #[test]
+fn a_candidate_does_not_queue_behind_one_that_its_service_has_dropped() {
+    on_each_client(|fleet| {
+        let service = fleet.service(0);
+        for _ in 0..3 {
+            let candidate = fleet.join(&service, "");
+            // The release waits for this write.
+            drop(candidate.term().expect("it is the only candidate").put("/value", ""));
+        }
+    });
+}
+
+/// An application that only asks `is_leader` has no call that could return the error.
+#[test]
+fn a_candidate_warns_if_an_error_ends_its_campaign() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let log = LogCapture::default();
+    fleet.client(0).shared().set_logger(log.logger());
+    let service = fleet.service(0);
+    fleet.wait(service.put("/leader", "")).unwrap();
+    let candidate = fleet.join(&service, "");
+    let resigned = fleet.wait(service.join_election("/resigned", "")).unwrap();
+    let _closed = fleet.wait(service.join_election("/closed", "")).unwrap();
+
+    fleet.grant_only("/leader", Rights::READ | Rights::DELETE);
+    fleet.wait(fleet.service(1).delete(candidate.term().unwrap().fence().path)).unwrap();
+    fleet.until(|| !candidate.is_leader());
+    let error = fleet.wait(candidate.elected()).unwrap_err();
+    fleet.wait(resigned.resign()).unwrap();
+    fleet.wait(service.close()).unwrap();
+
+    let text = log.text();
+    let warnings: Vec<&str> =
+        text.lines().filter(|line| line.contains("has left its election")).collect();
+    assert_eq!(warnings.len(), 1, "{text}");
+    assert!(warnings[0].contains("path=/leader"), "{text}");
+    assert!(warnings[0].contains(&error.to_string()), "{text}");
+}
+
+#[test]
 fn a_candidate_ends_with_its_service_or_its_host() {
     // A simulated crash drops a `Host`, which stops its tasks. It only abandons those of a member.
     let mut fleet = Fleet::of(Cluster::builder());
@@ -310,7 +406,7 @@ fn a_release_a_resignation_and_a_removal_report_that_they_are_denied() {
         let follower = fleet.join(&service, "");
         let registration = fleet.wait(service.register("/workers", "")).unwrap();
         for path in ["/lock", "/leader", "/workers"] {
-            fleet.deny_deletions(path);
+            fleet.grant_only(path, Rights::READ | Rights::CREATE | Rights::WRITE);
         }
         for released in [held.release(), follower.resign(), leader.resign()] {
             let result = fleet.wait(released);
