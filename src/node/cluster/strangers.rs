@@ -61,10 +61,11 @@ impl Node {
     pub(super) fn applies_to(&self, peer: NodeId) -> bool {
         self.is_joining()
             && match self.strangers.probes.get(&peer) {
-                Some(&(store, probe)) => {
+                Some(&(store, probe)) if probe.lineage != Lineage::NONE => {
                     self.leads_to(peer, store) && !self.follows_other_than(probe.lineage)
                 }
-                None => true,
+                // An empty founder takes any other answer for that of a rival founder, and waits.
+                _ => true,
             }
     }
 
@@ -97,13 +98,14 @@ impl Node {
         }
         // Such a member may have started a second cluster, and has no peer that would know better.
         let may_yield = !self.has_state() || self.is_alone();
+        // A leader stops sending to a member that it has removed. The sender may be of a copy.
+        // This also covers a restart, until the log has shown which rules are in force.
+        if !may_yield && self.is_in_step() && !self.identity.knows_of(from, store) {
+            return false;
+        }
         let can_ask = self.namespace.release() >= ANSWERS_PROBES;
         if !self.namespace.ancestry().is_restored() && (may_yield || !can_ask) {
             return true;
-        }
-        // A leader stops sending to a member that it has removed. The sender may be of a copy.
-        if !may_yield && self.is_in_step() && !self.identity.knows_of(from, store) {
-            return false;
         }
         if may_yield {
             self.probe_configured_servers(from);

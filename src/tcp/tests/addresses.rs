@@ -128,7 +128,7 @@ fn a_peer_that_makes_contact_is_dialed_without_waiting_for_the_backoff() {
 
 #[test]
 fn a_second_process_with_the_id_of_a_peer_does_not_close_its_connection() {
-    let options = || TcpOptions { probe_interval: testkit::wait::NEVER, ..patient() };
+    let options = || TcpOptions { probe_interval: testkit::wait::NEVER / 2, ..patient() };
     let (a, mut original) = (member(1, options()), member(2, options()));
     original.dial(&a);
     original.send(1, "first");
