@@ -4,7 +4,7 @@
 //! A restarted member and a copy of its directory introduce themselves alike. The difference is
 //! that the original of a copy still answers at its known address.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, mem, net::IpAddr, time::Duration};
 
 use super::Controller;
 use crate::{
@@ -26,6 +26,8 @@ pub(super) struct Copies {
 struct Suspect {
     id: NodeId,
     source: IpAddr,
+    /// The introduction in its last call.
+    introduction: Introduction,
     first_call: Duration,
     last_call: Duration,
     /// Whether another process has answered with that id well after the first call.
@@ -79,17 +81,38 @@ impl Controller {
         self.report.is_idle = false;
 
         let suspects = &mut self.copies.suspects;
-        suspects.retain(|_, suspect| now < suspect.last_call + SUSPECT_RETENTION);
         if suspects.len() >= MEMBERS_MAX && !suspects.contains_key(&peer.nonce) {
             return None;
         }
-        let new = Suspect { id, source, first_call: now, last_call: now, is_copy: false };
-        let suspect = suspects.entry(peer.nonce).or_insert(new);
-        suspect.last_call = now;
+        let first_call = suspects.get(&peer.nonce).map_or(now, |suspect| suspect.first_call);
         let answered_at = self.peers.result(&address).map_or(Duration::ZERO, |result| result.at);
-        suspect.is_copy =
-            self.peers.leads_to(&address, id) && answered_at >= suspect.first_call + LAST_WORDS_MAX;
-        if suspect.is_copy { Some(address) } else { None }
+        let is_copy =
+            self.peers.leads_to(&address, id) && answered_at >= first_call + LAST_WORDS_MAX;
+        let introduction = peer.clone();
+        let suspect = Suspect { id, source, introduction, first_call, last_call: now, is_copy };
+        suspects.insert(peer.nonce, suspect);
+        if is_copy { Some(address) } else { None }
+    }
+
+    /// Accepts the last call of each suspect whose predecessor has turned out to be gone.
+    ///
+    /// A member that has moved may not call again for 10 s. Until then, this instance would dial
+    /// its old address, and offer its founder address to any empty process.
+    pub(super) fn clear_suspects(&mut self, now: Duration) {
+        for (nonce, suspect) in mem::take(&mut self.copies.suspects) {
+            if now >= suspect.last_call + SUSPECT_RETENTION {
+                continue;
+            }
+            if suspect.is_copy || self.may_be_copy(&suspect.introduction, None) {
+                self.copies.suspects.insert(nonce, suspect);
+                continue;
+            }
+            // The member may have been heard again since, or have restarted once more.
+            let known_boot = self.directory.get(suspect.id).map_or(0, |known| known.boot);
+            if suspect.introduction.location.boot > known_boot {
+                self.learn(suspect.introduction, suspect.last_call);
+            }
+        }
     }
 
     /// Returns the address of this instance's original, if the instance must stop as a copy.

@@ -204,7 +204,7 @@ impl Controller {
         }
     }
 
-    fn learn(&mut self, introduction: Introduction, now: Duration) {
+    pub(super) fn learn(&mut self, introduction: Introduction, now: Duration) {
         self.report.is_idle = false;
         // Its addresses would lead this instance, and then the other founders, to that cluster.
         if self.is_stranger(&introduction) {

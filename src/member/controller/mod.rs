@@ -378,6 +378,7 @@ impl Controller {
     ) -> Vec<Action> {
         self.previously_connected = std::mem::replace(&mut self.links, links).connected;
         let has_new_status = status.is_some_and(|status| self.update_status(status, now));
+        self.clear_suspects(now);
         self.update_own_location(now);
         self.advance(now);
 

@@ -322,7 +322,8 @@ fn call(controller: &mut Controller, caller: &Introduction, now: Duration) -> In
 #[test]
 fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     let mut controller = controller();
-    let moved = Introduction { nonce: 7, location: Location::at("elsewhere:1"), ..member(2, OWN) };
+    let location = Location { boot: 9, ..Location::at("elsewhere:1") };
+    let moved = Introduction { nonce: 7, location, ..member(2, OWN) };
     let address = |controller: &Controller| controller.directory.get(id(2)).unwrap().name().clone();
     for second in 0..3 {
         hear(&mut controller, "b:1", &member(2, OWN), at(second));
@@ -340,8 +341,8 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     call(&mut controller, &moved, at(4));
     assert_eq!(address(&controller), "b:1", "the connection still works");
     controller.turn(None, Links::default(), at(5));
+    assert_eq!(address(&controller), "elsewhere:1", "it need not call again");
     assert_eq!(call(&mut controller, &moved, at(5)).original, None);
-    assert_eq!(address(&controller), "elsewhere:1");
 }
 
 #[test]
