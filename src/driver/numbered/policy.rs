@@ -103,8 +103,8 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
 ///
 /// An old voter is removed before the new member is promoted. With both as voters, a second failure
 /// of that server would count twice. The order is reversed only if the configuration does not list
-/// the server, or it was once added as an observer. Nothing else would then show that the new member
-/// should vote.
+/// the server, or it was once added as an observer. Nothing else would then show that the new
+/// member should vote.
 fn replace(status: &Status, peers: &Peers, old: NodeId, new: NodeId) -> Option<Change> {
     let votes = status.members.get(&old)?.voter;
     // Over TCP, only a completed handshake authenticates the new id.

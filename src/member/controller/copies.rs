@@ -117,8 +117,8 @@ impl Controller {
 
     /// Returns the address of this instance's original, if the instance must stop as a copy.
     ///
-    /// A cluster of copies could say the same to an original, so one that has been part of a working
-    /// cluster only warns.
+    /// A cluster of copies could say the same to an original, so one that has been part of a
+    /// working cluster only warns.
     pub(super) fn running_original(&self, now: Duration) -> Option<&String> {
         let (address, reported_at) = self.copies.original.as_ref()?;
         let is_isolated = self.node.as_ref()?.isolated_since.is_some();

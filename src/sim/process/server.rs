@@ -1,5 +1,5 @@
-//! The parts of `quorate serve` that run beside its host: the supervisor, the transport's dials, and
-//! the listener's care of `/zookeeper/config`.
+//! The parts of `quorate serve` that run beside its host: the supervisor, the transport's dials,
+//! and the listener's care of `/zookeeper/config`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! The deployments of an ensemble beside another of its name, or beside copies of its servers.
 //!
-//! They check that production gives up no data, member or leader, and that no server of staging gets
-//! into it (docs/design/identity.md, "Neighbors").
+//! They check that production gives up no data, member or leader, and that no server of staging
+//! gets into it (docs/design/identity.md, "Neighbors").
 
 use std::{ops::Range, time::Duration};
 
