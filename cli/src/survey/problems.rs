@@ -137,7 +137,8 @@ fn loss(schedule: &ScheduleState) -> Option<String> {
         match entry.outcome {
             ScheduleOutcome::Done => latest_success = latest_success.max(Some(entry.times.end())),
             ScheduleOutcome::Paused => {}
-            _ if latest_success < Some(entry.times.start()) => return Some(entry.to_string()),
+            // A repetition of the first time of an outage does not make up for the later ones.
+            _ if latest_success < Some(entry.times.end()) => return Some(entry.to_string()),
             _ => {}
         }
     }

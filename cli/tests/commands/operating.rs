@@ -177,29 +177,31 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
 #[test]
 fn a_lost_time_is_a_problem_until_it_is_run_again() {
     let cluster = Operated::start();
-    // The schedule has been without an instance since before its only due time.
+    // The schedule has been without an instance since before its two due times.
+    let first = UNIX_EPOCH + Duration::from_secs(1_768_440_300);
     let due = UNIX_EPOCH + Duration::from_secs(1_768_440_600);
     cluster.member.put("/job", "quorate:schedule").wait().expect("it is open");
     for last in [0, 1_768_440_000_000_u64] {
         cluster.member.put("/job/last", last.to_be_bytes().to_vec()).wait().expect("it is open");
     }
-    let once = Schedule::from_fn(move |after| if after < due { Some(due) } else { None });
-    let schedule = once.max_delay(Duration::from_secs(60));
+    let twice = Schedule::from_fn(move |after| [first, due].into_iter().find(|time| *time > after));
+    let schedule = twice.max_delay(Duration::from_secs(60));
     let service = cluster.member.service().clone();
     let (ran, runs) = mpsc::channel();
     thread::spawn(move || service.schedule_blocking("/job", schedule, |due, _| _ = ran.send(due)));
     let problems = || cluster.json(&["jobs", "/job"])[0]["problems"].clone();
     wait::until("the loss", || problems()[0]["problem"] == "lost");
-    assert_eq!(problems()[0]["detail"], "the run for 2026-01-15T01:30:00Z was missed");
+    let times = "2026-01-15T01:25:00Z to 2026-01-15T01:30:00Z";
+    assert_eq!(problems()[0]["detail"], format!("each run from {times} was missed"));
     let table = String::from_utf8(cluster.run(&["schedule", "/job"]).stdout).expect("it is text");
-    assert!(table.contains("2026-01-15T01:30:00Z  missed"), "{table}");
+    assert!(table.contains(&format!("{times}  missed")), "{table}");
 
     let run = |due| cluster.run(&["schedule", "run", "/job", "--force", "--due", due]);
     assert_exit(&run("2026-01-15 01:30:00"), 2, "must be in UTC");
     assert_exit(&run("2999-01-15T01:30:00Z"), 1, "not after now");
     let outcomes = || cluster.json(&["schedule", "/job"])[0]["outcomes"].clone();
-    // The success of an earlier time does not make up for the loss.
-    assert!(run("2026-01-14T01:30:00Z").status.success());
+    // The success of the first time does not make up for the loss of the second.
+    assert!(run("2026-01-15T01:25:00Z").status.success());
     wait::until("the first run", || outcomes()[1]["outcome"] == "done");
     assert_eq!(problems()[0]["problem"], "lost");
     assert!(run("2026-01-15T01:30:00Z").status.success());
