@@ -147,8 +147,9 @@ impl Schedule {
     /// Sets the time that a run gets to finish when its instance shuts down, is drained or cannot
     /// write. Default: 5 s. It is limited to a year.
     ///
-    /// The locks that the run takes last as long. All other jobs of the service end after their
-    /// usual time. A run that wants to finish must not look at its
+    /// The locks that the run takes from the same service last as long. All other jobs end after
+    /// their usual time, and a member that stops closes its other services without waiting for the
+    /// run. A run that wants to finish must not look at its
     /// [notice](crate::service::Term::is_stopping), because it would then count as interrupted.
     ///
     /// A [shutdown](crate::manual::schedules#time-to-finish) can take this much longer, so raise

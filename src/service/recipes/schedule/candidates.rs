@@ -48,9 +48,6 @@ impl Candidates {
         let session = service.inner.session().await?;
         let session = session.id().as_u64();
         let mut id = format!("{ID_PREFIX}{session:x}-{:x}", service.client().next_id());
-        if std::env::var("I91_OLD").is_ok() {
-            id = id[3..].to_owned();
-        }
         if !service.client().is_remote() {
             id = format!("{id}@{}", service.client().status().await?.id);
         }

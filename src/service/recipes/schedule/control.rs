@@ -3,11 +3,11 @@
 use std::{str, time::SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::try_join5;
+use futures_util::future::try_join4;
 
 use super::{
-    ScheduleEntry, TIME_MAX, candidates, millis_rounded_up, schedule_entries, system_time,
-    upcoming_times,
+    ScheduleEntry, TIME_MAX, candidates, millis_rounded_up, record::listed_times, schedule_entries,
+    system_time, upcoming_times,
 };
 use crate::{
     client::Error,
@@ -80,15 +80,23 @@ impl ScheduleControl {
     /// Fails as [each call](Self#errors) does.
     pub fn status(&self) -> Operation<'static, ScheduleStatus> {
         self.operate(|service, paths| async move {
-            let (last, notes, outcomes, runs, paused) = try_join5(
-                service.get(&paths.last),
-                service.get(&paths.notes),
+            // Read first, so that the notes that a leader has written with it are not older.
+            let last = service.inner.read(paths.last).await?;
+            let (notes, outcomes, runs, paused) = try_join4(
+                service.inner.read(paths.notes),
                 service.get(&paths.outcomes),
                 service.get(&paths.runs),
                 service.get(&paths.paused),
             )
             .await?;
-            let upcoming = upcoming_times(&last.unwrap_or_default(), &notes.unwrap_or_default());
+            let upcoming = match last.zip(notes) {
+                // The leader has advanced between the two reads. The times have not ended.
+                Some(((_, earlier), (notes, later))) if earlier.mzxid < later.mzxid => {
+                    listed_times(&notes)
+                }
+                Some(((last, _), (notes, _))) => upcoming_times(&last, &notes),
+                None => Vec::new(),
+            };
             let next = upcoming.first().copied().filter(|due| *due <= TIME_MAX);
             let runs = Run::parse_all(&runs.unwrap_or_default());
             Ok(ScheduleStatus {

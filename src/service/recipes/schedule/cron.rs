@@ -18,10 +18,11 @@ impl Schedule {
     /// such as `"Europe/Berlin"` or `"UTC"`. Requires the feature `cron`.
     ///
     /// The expression has five fields: the minute, the hour, the day of the month, the month and
-    /// the day of the week. Each is `*`, a value, a range, a list or a step. Months and weekdays
-    /// may be names, and Sunday is 0 or 7. If both kinds of day are restricted, a day that matches
-    /// either is due. `L` is the last day of the month, `FRI#2` is its second Friday, and
-    /// `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` stand for whole expressions.
+    /// the day of the week. Each is `*`, a value, an ascending range, a list, or a step such as
+    /// `*/15` or `5-50/15`. Months and weekdays may be names, and Sunday is 0 or 7. If both kinds
+    /// of day are restricted, a day that matches either is due. `L` is the last day of the month,
+    /// `FRI#2` is its second Friday, and `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly`
+    /// stand for whole expressions.
     ///
     /// When the clocks change, the minute and the hour decide what happens:
     ///
@@ -82,7 +83,10 @@ fn check_fields(words: &[&str]) -> Result<(), Error> {
         let mut alone = ["*"; FIELDS.len()];
         alone[index] = words[index];
         if parse(&alone.join(" ")).is_err() {
-            let allowed = format!("`*`, or {values}, or a list, a range or a step of those");
+            let allowed = format!(
+                "`*`, or {values}, or a list or an ascending range of those; a step must follow \
+                 `*` or a range"
+            );
             return Err(Error::invalid(name, quote(words[index]), allowed));
         }
     }
@@ -219,6 +223,8 @@ mod tests {
         for (expression, zone, start) in [
             ("60 2 * * *", "UTC", "invalid minute of a cron expression \"60\""),
             ("*/0 2 * * *", "UTC", "invalid minute"),
+            ("5/15 2 * * *", "UTC", "invalid minute"),
+            ("30 22-2 * * *", "UTC", "invalid hour"),
             ("30 24 * * *", "UTC", "invalid hour"),
             ("30 2 0 * *", "UTC", "invalid day of the month"),
             ("30 2 * MON *", "UTC", "invalid month"),

@@ -77,7 +77,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         if options & AT_MOST_ONCE != 0 {
             // A clock that was ahead leaves a rewind.
             record.outcomes.close(ScheduleOutcome::Done);
-            let due = record.next_due(&schedule, NOW + 100_000).expect("the interval is valid");
+            let early = NOW + 100_000;
+            let due = record.next_due(&schedule, early, early).expect("the interval is valid");
             record.complete(&schedule, due.expect("it never ends"), ScheduleOutcome::Done);
             record.correct(&schedule, NOW - 20_000, step, true);
         } else if options & RESUMED != 0 {
@@ -101,7 +102,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 /// Runs the first of the overdue times after `oldest`, and checks the record after each.
 fn catch_up(record: &mut Record, schedule: &Schedule, oldest: u64) {
     for _ in 0..RUNS_MAX {
-        let next = record.next_due(schedule, oldest).expect("the interval is valid");
+        let next = record.next_due(schedule, oldest, NOW).expect("the interval is valid");
         let Some(due) = next.filter(|due| *due <= NOW) else {
             let runs_soon = next.is_some_and(|due| due <= NOW + SILENCE_MAX_MS);
             let warns = Record::holds_back(schedule, next, NOW);

@@ -204,8 +204,13 @@ impl Record {
         &mut self,
         schedule: &Schedule,
         oldest: u64,
+        now: u64,
     ) -> Result<Option<u64>, Error> {
-        self.plan(schedule);
+        // A time that is due may be waiting for its next attempt, or for a requested run. If the
+        // function has changed its answers since, a new plan would drop it without an outcome.
+        if self.upcoming.front().is_none_or(|due| *due > now) {
+            self.plan(schedule);
+        }
         if oldest > self.last && self.upcoming.front().is_none_or(|due| *due <= oldest) {
             self.skip_to(schedule, oldest, ScheduleOutcome::Missed);
             self.plan(schedule);
@@ -368,11 +373,7 @@ impl Record {
                 self.outcomes.open = Some(OpenRun { due: limit, is_requested: false, since });
                 return;
             }
-            Fate::Decided(ScheduleOutcome::Missed)
-                if Mutant::DropsOutcome.active() || std::env::var("I91_MUTANT").is_ok() =>
-            {
-                return;
-            }
+            Fate::Decided(ScheduleOutcome::Missed) if Mutant::DropsOutcome.active() => return,
             // These two outcomes claim that the job has not run, which may be untrue.
             Fate::Decided(skipped @ (ScheduleOutcome::Missed | ScheduleOutcome::Paused)) => {
                 if limit <= self.outcomes.restored_at {
@@ -502,6 +503,11 @@ impl Notes {
 pub fn upcoming_times(last: &[u8], notes: &[u8]) -> Vec<u64> {
     let notes = Notes::parse(notes).filter(|notes| notes.last.to_be_bytes() == last);
     notes.map(|notes| notes.upcoming.into()).unwrap_or_default()
+}
+
+/// Like [`upcoming_times`], for `notes` that are known to be newer than the last read of `last`.
+pub(super) fn listed_times(notes: &[u8]) -> Vec<u64> {
+    Notes::parse(notes).map(|notes| notes.upcoming.into()).unwrap_or_default()
 }
 
 const MARKER: &str = "quorate:times ";

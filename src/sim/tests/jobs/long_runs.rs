@@ -103,6 +103,28 @@ fn a_run_and_its_locks_finish_within_a_long_notice() {
 }
 
 #[test]
+fn the_guards_of_a_run_last_for_its_notice_and_other_guards_do_not() {
+    let mut scene = Scene::new();
+    let service = scene.service(0);
+    let own = service.clone();
+    let schedule = from_5_every(3_600).at_most_once().notice(60 * SECOND);
+    let _call = scene.call(&service, schedule, async move |_, _| {
+        for (path, time) in [("/early", 11 * SECOND), ("/late", SECOND)] {
+            let guard = own.lock(path).acquire().await.unwrap();
+            own.sleep(time).await.unwrap();
+            guard.release().await.unwrap();
+        }
+    });
+    scene.await_starts(1);
+    let other = scene.fleet.wait(service.lock("/other").acquire()).unwrap();
+    let closed = service.close();
+    scene.fleet.expect(about(5 * SECOND), || !other.term().is_held());
+    drop(other);
+    scene.fleet.until(|| closed.is_done());
+    assert_eq!(scene.entries(), [(5, 5, Done)]);
+}
+
+#[test]
 fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
     let mut scene = Scene::new();
     let service = scene.service(0);

@@ -99,7 +99,7 @@ impl Scene {
         self.fleet.wait(self.fleet.client(2).set_acl(&path.parse().unwrap(), acl, None)).unwrap();
     }
 
-    fn get(&mut self, name: &str) -> bytes::Bytes {
+    pub(super) fn get(&mut self, name: &str) -> bytes::Bytes {
         self.fleet.wait(self.service(2).get(format!("/job/{name}"))).unwrap().unwrap()
     }
 }
@@ -273,6 +273,38 @@ fn a_time_that_is_failing_when_a_pause_is_skipped_is_given_up() {
     assert_eq!(scene.entries(), [(5, 5, GivenUp), (6, 8, Paused), (9, 9, Done)]);
     assert_eq!(scene.reported(), [(5, 5, GivenUp), (6, 8, Paused)]);
     assert_eq!((failures.last().cause, failures.last().due), (FailureCause::GivenUp, Some(at(5))));
+}
+
+#[test]
+fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
+    for is_failing in [true, false] {
+        let mut scene = Scene::new();
+        let policy = Log::new().policy().run_attempts(2);
+        let service = scene.service(0).with_failure_policy(policy);
+        let starts = scene.starts.clone();
+        let until_first_start =
+            Schedule::from_fn(
+                move |after| {
+                    if after < at(5) && starts.len() == 0 { Some(at(5)) } else { None }
+                },
+            );
+        let timer = service.clone();
+        let _call = scene.call(&service, until_first_start, async move |due, term| {
+            if due == 5 {
+                term.fail("no database");
+            } else {
+                timer.sleep(2 * SECOND).await.unwrap();
+            }
+        });
+        scene.run_to(4);
+        if !is_failing {
+            // The time passes during this run.
+            scene.fleet.wait(scene.control.run(at(1))).unwrap();
+        }
+        scene.run_to(7);
+        assert!(scene.starts.entries().ends_with(&[5, 5]), "{:?}", scene.starts.entries());
+        assert_eq!(scene.reported(), [(5, 5, GivenUp)]);
+    }
 }
 
 #[test]

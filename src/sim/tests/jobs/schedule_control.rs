@@ -30,6 +30,23 @@ fn a_pause_and_a_resumption_can_be_repeated_and_are_shown() {
 }
 
 #[test]
+fn the_status_has_the_next_time_although_the_record_advances_between_its_reads() {
+    let mut scene = Scene::new();
+    let call = scene.call_on(0, from_5_every(1));
+    scene.run_to(5);
+    let earlier_last = scene.get("last");
+    scene.run_to(6);
+    drop(call);
+    let later_notes = scene.get("quorate-times");
+    // This alone is an operator's edit, after which the notes no longer apply.
+    scene.put("last", earlier_last);
+    assert_eq!(scene.fleet.wait(scene.control.status()).unwrap().next, None);
+    // The reads now return what they would before and after one write of the leader.
+    scene.put("quorate-times", later_notes);
+    assert_eq!(scene.fleet.wait(scene.control.status()).unwrap().next, Some(at(7)));
+}
+
+#[test]
 fn commands_wait_for_the_next_leader() {
     let mut scene = Scene::new();
     let first = scene.call_on(0, from_5_every(1));

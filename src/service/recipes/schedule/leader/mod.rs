@@ -253,7 +253,7 @@ impl<'a> Leader<'a> {
     /// schedule alone would, because the job then does not run for no visible reason.
     fn choose_next_due(&mut self, oldest: u64, now: u64) -> Result<Option<u64>, Error> {
         let Scheduler { schedule, path, .. } = self.scheduler;
-        let next = self.record.next_due(schedule, oldest)?;
+        let next = self.record.next_due(schedule, oldest, now)?;
         let is_held_back = Record::holds_back(schedule, next, now);
         if is_held_back && !self.is_held_back {
             warn!(self.guard.term().logger(), "a schedule omits its next times, because its record \
