@@ -215,6 +215,10 @@ impl Node {
         if !self.identity.requires_hello(from, frame.incarnation) {
             return Ok(());
         }
+        if self.is_about_to_dial(from) {
+            let why = "it has restarted, and this member does not dial it yet";
+            return Err(StepError::Refused { from, why });
+        }
         if let Some(hello) = frame.body.hello() {
             let is_answer = if hello.release >= NAMES_ANSWERED_BOOT {
                 hello.answers == Some(self.identity.own.boot.nonce)
@@ -230,6 +234,17 @@ impl Node {
         }
         let why = "it has restarted and has not answered a hello message yet";
         Err(StepError::Refused { from, why })
+    }
+
+    /// Returns whether this server has just started, and its transport has no address for `peer`.
+    ///
+    /// It starts with the ids in its configuration, and its supervisor adds the others. Until then,
+    /// frames for `peer` return on the connection of a caller, which may be a copy. The time is
+    /// limited, because the address may be in entries that only `peer` can send.
+    fn is_about_to_dial(&self, peer: NodeId) -> bool {
+        let dials_member_ids = self.config.heals && !self.is_numbered();
+        let is_starting = self.clock.tick < u64::from(self.config.election_ticks) * DIAL_ELECTIONS;
+        dials_member_ids && is_starting && self.has_state() && !self.peers.contains_key(&peer)
     }
 
     fn handle_hello(
@@ -554,3 +569,5 @@ impl Node {
 
 /// The first release whose `Hello` names the boot to which it responds.
 const NAMES_ANSWERED_BOOT: Release = Release::V0_6;
+/// The election timeouts after its start within which a server dials every member that it can.
+const DIAL_ELECTIONS: u64 = 10;

@@ -80,3 +80,68 @@ fn a_removal_from_another_cluster_stops_no_member() {
     }
     assert_undisturbed(&mut cluster, leader, term);
 }
+
+/// Returns three servers as `quorate serve` configures them, of which `founders` have bootstrapped.
+#[cfg(feature = "driver")]
+fn servers(founders: u64) -> Cluster {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = (1..=founders).map(id).collect();
+    cluster.configure =
+        |_, config| crate::driver::numbered::configure(config).configured_members((1..=3).map(id));
+    (1..=founders).for_each(|member| cluster.join(member));
+    cluster.elect();
+    cluster
+}
+
+#[cfg(feature = "driver")]
+fn dial(node: &mut Node, peers: &[NodeId], is_connected: bool) {
+    let peer = |id: &NodeId| (*id, Peer::new(format!("server-{id}:2888"), is_connected));
+    node.set_peers(peers.iter().map(peer).collect());
+}
+
+/// Starts a copy of one member, whose frames reach no one yet.
+#[cfg(feature = "driver")]
+fn copy_of(production: &Cluster, member: NodeId) -> Cluster {
+    let mut copy = Cluster::new(0);
+    copy.founders.clone_from(&production.founders);
+    copy.configure = production.configure;
+    copy.disks = production.disks.clone();
+    copy.record = true;
+    copy.start(member);
+    copy
+}
+
+#[cfg(feature = "driver")]
+#[test]
+fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
+    let mut production = servers(3);
+    production.run(5);
+    let leader = production.elect();
+    let term = production.nodes[&leader].status().term;
+    let followers: Vec<NodeId> = (1..=3).map(id).filter(|member| *member != leader).collect();
+    let (restarted, copied) = (followers[0], followers[1]);
+    let mut copy = copy_of(&production, copied);
+    production.record = true;
+    production.restart(restarted);
+    dial(production.node(restarted), &[leader], true);
+    for _ in 0..20 {
+        // TCP returns the frames for a member that it does not dial on a caller's connection.
+        for bytes in std::mem::take(&mut production.sent) {
+            let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
+            if frame.from == restarted {
+                copy.network.push_back((frame.from, frame.to, bytes));
+            }
+        }
+        run_beside(&mut copy, &mut production, 1);
+    }
+    dial(production.node(restarted), &[leader, copied], true);
+    run_beside(&mut copy, &mut production, 40);
+    assert_undisturbed(&mut production, leader, term);
+
+    // A member for which there is no address is only delayed.
+    dial(production.node(restarted), &[leader], true);
+    production.restart(copied);
+    production.run(150);
+    let boot = production.nodes[&copied].identity.own;
+    assert!(production.nodes[&restarted].identity.has_pinned(copied, boot));
+}
