@@ -8,7 +8,8 @@ use crate::{
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
-    node::{Ended, Node, StepError},
+    node::{Ended, Node, StepError, Waiting},
+    request::listed,
     wire::{Body, Frame, Hello, PeerProbe, Refusal},
 };
 
@@ -162,6 +163,34 @@ impl Node {
         let calls = self.leadership.is_some() || self.following.leader.is_none();
         let members = self.membership.members.keys().copied().filter(|_| calls);
         members.filter(|id| !self.hears(*id)).chain(self.possible_newcomers()).collect()
+    }
+
+    /// Returns the wait of a server to which some of the `silent` voters send nothing, although they
+    /// run. Their frames go elsewhere, so this is all that a copy learns of its original.
+    pub(in crate::node) fn waits_as_ignored(&self, silent: &BTreeSet<NodeId>) -> Option<Waiting> {
+        if !self.config.heals {
+            return None;
+        }
+        let mut ignoring = BTreeSet::new();
+        for &voter in silent {
+            let is_connected = self.peers.get(&voter).is_some_and(|peer| peer.connected);
+            // A server that has lost its store answers only with probes.
+            let has_answered = self.heard.within(voter, self.clock.tick, u64::MAX)
+                || self.strangers.probes.keys().any(|id| self.is_same_server(*id, voter));
+            if is_connected && !has_answered {
+                ignoring.insert(voter);
+            }
+        }
+        if ignoring.is_empty() {
+            return None;
+        }
+        Some(Waiting::Cluster(format!(
+            "no leader can be elected, because this server is connected to {} but gets no answer. \
+             If its data directory is a copy, the answers go to the original: stop this server, \
+             and empty the directory. Otherwise, check that the other servers have its current \
+             address and can reach it",
+            listed(&ignoring)
+        )))
     }
 
     /// Handles a second cluster that has the same name and also contains this member's id.

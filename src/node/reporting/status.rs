@@ -556,7 +556,11 @@ impl Node {
         let leaderless = self.clock.tick.saturating_sub(self.following.led_tick) >= patience;
         let silent = self.silent(&self.membership);
         let stops = silent.len() * 2 >= self.membership.voters().len() && self.ended.is_none();
-        (leaderless && stops).then(|| Waiting::Voters(silent.into_iter().collect()))
+        if !leaderless || !stops {
+            return None;
+        }
+        self.waits_as_ignored(&silent)
+            .or_else(|| Some(Waiting::Voters(silent.into_iter().collect())))
     }
 
     pub(in crate::node) fn synced(&self) -> BTreeSet<NodeId> {

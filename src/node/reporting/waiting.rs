@@ -10,8 +10,8 @@ use crate::{id::NodeId, node::Conflict, request::listed};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Waiting {
-    /// The member has not found its cluster, and may not bootstrap one. The text gives the reason
-    /// and the remedy.
+    /// The member has not found its cluster, or is ignored by it, and may not bootstrap one. The
+    /// text gives the reason and the remedy.
     Cluster(String),
     /// These founders have not yet confirmed every founder's store. Start them, and check the
     /// addresses and firewalls.

@@ -145,3 +145,17 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     let boot = production.nodes[&copied].identity.own;
     assert!(production.nodes[&restarted].identity.has_pinned(copied, boot));
 }
+
+#[cfg(feature = "driver")]
+#[test]
+fn an_ignored_copy_names_the_cause_of_its_wait() {
+    let mut production = servers(3);
+    let mut copy = copy_of(&production, id(3));
+    let others = [id(1), id(2)];
+    run_beside(&mut copy, &mut production, 40);
+    dial(copy.node(id(3)), &others, false);
+    assert_eq!(copy.node(id(3)).status().waiting, Some(Waiting::Voters(others.into())));
+    dial(copy.node(id(3)), &others, true);
+    let reason = copy.node(id(3)).status().waiting.expect("it waits").to_string();
+    assert!(reason.contains("members 1 and 2") && reason.contains("a copy"), "{reason}");
+}

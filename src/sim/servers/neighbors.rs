@@ -197,7 +197,7 @@ fn come_back(world: &mut World, case: &Return) -> Outcome {
     for _ in 0..case.starts {
         world.start(3..4);
         world.watch(0..3, 3 * SECOND)?;
-        world.check_wait(3, "no leader can be elected")?;
+        world.check_wait(3, "the answers go to the original")?;
         world.stop(3..4);
     }
     Ok(None)
