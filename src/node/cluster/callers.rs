@@ -58,8 +58,10 @@ impl Node {
             reached_stores.pop_first();
         }
         reached_stores.insert(store);
-        if lineage != Lineage::NONE && reached_clusters.len() < REACHED_MAX {
-            reached_clusters.insert(lineage);
+        let has_room = reached_clusters.len() < REACHED_MAX;
+        let is_new = lineage != Lineage::NONE && has_room && reached_clusters.insert(lineage);
+        if is_new && self.chooses_cluster() {
+            self.answer_probes_again(lineage);
         }
     }
 

@@ -58,6 +58,17 @@ impl Node {
         }
     }
 
+    /// Applies to the members of `lineage` whose probes this empty server has declined, because it
+    /// had not reached their cluster yet. A leader would only ask again after an election timeout.
+    pub(super) fn answer_probes_again(&mut self, lineage: Lineage) {
+        for (from, (store, probe)) in self.strangers.probes.clone() {
+            if self.is_joining() && probe.lineage == lineage && !probe.is_response {
+                self.note_history(from, store, probe);
+                self.send_probe(from, true);
+            }
+        }
+    }
+
     /// Returns whether this member is empty, and asks the cluster of `peer` to add it.
     pub(super) fn applies_to(&self, peer: NodeId) -> bool {
         self.is_joining()

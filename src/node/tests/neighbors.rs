@@ -159,3 +159,14 @@ fn an_ignored_copy_names_the_cause_of_its_wait() {
     let reason = copy.node(id(3)).status().waiting.expect("it waits").to_string();
     assert!(reason.contains("members 1 and 2") && reason.contains("a copy"), "{reason}");
 }
+
+#[cfg(feature = "driver")]
+#[test]
+fn an_empty_server_applies_at_the_first_probe_of_its_cluster() {
+    let mut cluster = servers(1);
+    cluster.join(2);
+    dial(cluster.node(id(2)), &[id(1)], true);
+    let probe_interval = cluster.config(id(1)).election_ticks;
+    cluster.run(probe_interval as usize);
+    assert!(cluster.node(id(1)).status().applicants.contains(&id(2)));
+}

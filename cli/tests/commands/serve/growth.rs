@@ -96,9 +96,8 @@ fn an_observer_is_promoted_by_removing_and_adding_its_number() {
     [1, 2].into_iter().for_each(|n| servers.start_with(n, &listed));
     servers.wait_for_mode(2, &["observer"]);
     assert!(!servers.reconfig("", "2").contains(&servers.peers[2]));
-    // A slow first start logs the same wait, so that does not show the removal.
-    wait::until("the store is set aside", || servers.path("2/quorate/removed/MANIFEST").exists());
     servers.wait_for_log(2, "waiting to be added as an observer");
+    assert!(servers.path("2/quorate/removed/MANIFEST").exists());
     let status = servers.run(1, &["get", "/zookeeper/config"]);
     assert!(
         !String::from_utf8_lossy(&status.stdout).contains(&servers.peers[2]),
