@@ -176,8 +176,8 @@ impl Node {
         members.filter(|id| !self.hears(*id)).chain(self.possible_newcomers()).collect()
     }
 
-    /// Returns the wait of a server to which some of the `silent` voters send nothing, although they
-    /// run. Their frames go elsewhere, so this is all that a copy learns of its original.
+    /// Returns the wait of a server to which some of the `silent` voters send nothing, although
+    /// they run. Their frames go elsewhere, so this is all that a copy learns of its original.
     pub(in crate::node) fn waits_as_ignored(&self, silent: &BTreeSet<NodeId>) -> Option<Waiting> {
         if !self.config.heals {
             return None;

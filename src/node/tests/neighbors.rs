@@ -122,6 +122,8 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     let (restarted, copied) = (followers[0], followers[1]);
     let mut copy = copy_of(&production, copied);
     production.record = true;
+    dial(production.node(leader), &followers, true);
+    dial(production.node(copied), &[leader, restarted], true);
     production.restart(restarted);
     dial(production.node(restarted), &[leader], true);
     for _ in 0..20 {
