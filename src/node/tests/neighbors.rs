@@ -86,8 +86,10 @@ fn a_removal_from_another_cluster_stops_no_member() {
 fn servers(founders: u64) -> Cluster {
     let mut cluster = Cluster::new(0);
     cluster.founders = (1..=founders).map(id).collect();
-    cluster.configure =
-        |_, config| crate::driver::numbered::configure(config).configured_members((1..=3).map(id));
+    cluster.configure = |_, config| {
+        let modulus = std::num::NonZeroU64::new(1000).expect("it is not 0");
+        config.id_modulus(modulus).healed_by_policy().configured_members((1..=3).map(id))
+    };
     (1..=founders).for_each(|member| cluster.join(member));
     cluster.elect();
     cluster
