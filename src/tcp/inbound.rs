@@ -182,6 +182,21 @@ impl Inbound {
         }
     }
 
+    /// Drops the frames that wait for a caller with the id `to`, which is dialed from now on.
+    ///
+    /// The caller may be a copy. Its reply to a late `Hello` would pass for that of the original.
+    pub(super) fn drop_answers(&mut self, to: NodeId) {
+        for number in self.members.get(&to).into_iter().flatten() {
+            if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) =
+                self.connections.get_mut(number)
+            {
+                if let Some(answers) = &mut peer_connection.answers {
+                    *answers = Answers::default();
+                }
+            }
+        }
+    }
+
     /// Accepts, reads and answers a bounded amount. `clients` is the number of connected clients.
     pub(super) fn turn(&mut self, local: &LocalContext, clients: usize, now: Duration) -> Turn {
         for connection in self.handshakes.turn(local, now) {

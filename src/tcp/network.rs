@@ -138,12 +138,11 @@ impl Network {
 
     /// Starts dialing a peer, or changes its address.
     pub(super) fn connect(&mut self, id: NodeId, address: String) -> Result<(), TcpError> {
-        if self.inbound.is_none() {
-            return Err(TcpError::Closed);
-        }
+        let Some(inbound) = &mut self.inbound else { return Err(TcpError::Closed) };
         if id == self.local.id {
             return Err(TcpError::Itself { id });
         }
+        inbound.drop_answers(id);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.redirect(address, &self.local, self.local.clock.now());
         } else {

@@ -145,6 +145,25 @@ fn a_second_process_with_the_id_of_a_peer_does_not_close_its_connection() {
 }
 
 #[test]
+fn no_frame_returns_to_a_caller_once_its_id_is_dialed() {
+    let (mut a, original) = (member(1, patient()), member(2, patient()));
+    let mut copy = member(2, patient());
+    copy.dial(&a);
+    copy.send(1, "from the copy");
+    assert_eq!(a.next(), "from the copy");
+    let address = original.transport.local_addr().to_string();
+    {
+        // The lock keeps the frame from being returned before the dial.
+        let mut network = a.transport.network.lock();
+        network.send(Message::new(node(2), Bytes::from("queued")));
+        network.connect(node(2), address).unwrap();
+    }
+    a.transport.handle().disconnect(node(2));
+    a.send(2, "no longer dialed");
+    assert_eq!(copy.next(), "no longer dialed");
+}
+
+#[test]
 fn only_contact_from_another_ip_address_closes_an_open_connection() {
     let (mut a, b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
