@@ -428,9 +428,10 @@ fn an_instance_that_starts_while_its_function_returns_past_times_runs_the_next()
 
 #[test]
 fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
+    type Znode = (&'static str, Vec<u8>);
     let last = millis(5);
     let notes = |rest: String| ("quorate-times", format!("quorate:times {last} 0 0 {rest}").into());
-    let cases: [((&str, Vec<u8>), Option<&str>); 7] = [
+    let cases: [(Znode, Option<&str>); 7] = [
         (("last", millis(1_000).to_be_bytes().to_vec()), Some("omits its next times")),
         (notes(format!("0 1 {last} {}", u64::MAX)), Some("omits its next times")),
         (notes(format!("{} 0 {}", millis(99_999), millis(9_999))), None),
