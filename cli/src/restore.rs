@@ -20,7 +20,7 @@ use crate::{
     platform::file::{DIRECTORY_LOCK, lock_directory, when_unused},
     print, progress,
     serve::{
-        server::{CLUSTER, existing::STORE_DIR},
+        server::{CLUSTER, Named, cluster_name, existing::STORE_DIR},
         zoo_cfg::read_myid,
     },
 };
@@ -30,10 +30,13 @@ pub(crate) struct Restore {
     /// File written by `quorate backup`, or `-` for standard input
     backup: PathBuf,
     /// Name of the cluster, as configured on its members. Choose a new one for another
-    /// environment, or if data directories of the old cluster may return. With `serve`, it is
-    /// --cluster-name or quorate.clusterName
+    /// environment, or if data directories of the old cluster may return
     #[arg(long, default_value = CLUSTER)]
     name: String,
+    /// Name of the ensemble, as for `serve`, in place of --name; with a zoo.cfg, its
+    /// quorate.clusterName
+    #[arg(long, value_name = "NAME", conflicts_with = "name", value_parser = Named(cluster_name))]
+    cluster_name: Option<String>,
     /// Data directory of the first member; must be empty or not exist. With a zoo.cfg, it is the
     /// subdirectory `quorate` of dataDir
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -60,9 +63,13 @@ impl Restore {
              start the other members with empty data directories, and do not restore the backup \
              there: the cluster accepts writes once a majority of its voters has joined",
             self.data.display(),
-            self.name
+            self.name()
         ));
         Ok(())
+    }
+
+    fn name(&self) -> &str {
+        self.cluster_name.as_deref().unwrap_or(&self.name)
     }
 
     fn check_directory(&self) -> Result<(), Failure> {
@@ -96,11 +103,13 @@ impl Restore {
             ));
             return Ok(given);
         }
+        // A name that was only chosen to be new would give a store that no server opens.
         if self.name != CLUSTER {
-            print::note(format_args!(
-                "the zoo.cfg of each server must have `quorate.clusterName={}`",
+            return Err(Failure::usage(format!(
+                "--name {0}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
+                 of each server has `quorate.clusterName={0}`, use --cluster-name {0}",
                 self.name
-            ));
+            )));
         }
         if let Some(id) = self.id.filter(|&id| id != myid) {
             print::note(format_args!("warning: --id is {id}, but {} has {myid}", file.display()));
@@ -119,7 +128,7 @@ impl Restore {
     /// Runs a single-member cluster in `dir` until the backup is committed.
     fn bootstrap(&self, id: NodeId, backup: Vec<Bytes>, dir: &Path) -> Result<(), Failure> {
         let bytes: usize = backup.iter().map(Bytes::len).sum();
-        let cluster = ClusterId::named(&self.name);
+        let cluster = ClusterId::named(self.name());
         let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
         let config = config.map_err(|error| self.failure(&error))?;
         let inbox = Inbox::new();

@@ -102,6 +102,9 @@ fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
     assert_exit(&server.run(&["restore", &backup, "--data", &data_dir]), 1, &store);
     assert_exit(&server.run(&["restore", &backup, "--data", &store, "--name=x"]), 2, "zookeeper");
     assert_exit(&server.run(&["restore", &backup, "--data", &store]), 0, "with id 3");
+    fs::remove_dir_all(&store).expect("it was restored");
+    let named = server.run(&["restore", &backup, "--data", &store, "--cluster-name=x"]);
+    assert_exit(&named, 0, "new cluster `x`");
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(crate) fn open(dir: &mut StoreDir, id: NodeId) -> Result<OpenStore, Failure>
     dir.open(id).map_err(|error| match error {
         WalError::OtherCluster { .. } => format!(
             "{error}. The name comes from --cluster-name or quorate.clusterName. To rename an \
-             ensemble, restore a backup with `quorate restore --name`"
+             ensemble, restore a backup with `quorate restore --cluster-name`"
         )
         .into(),
         error => error.into(),
