@@ -7,6 +7,7 @@ use crate::{
     node::{DiskFault, Ended, Message},
     sim::{
         Cluster, Violation,
+        check::FOUNDING_TERM,
         clients::worker_address,
         machine::{Machine, State},
         packet::{Payload, Route},
@@ -286,8 +287,6 @@ impl Machine {
     }
 }
 
-/// The initial Raft term of a cluster.
-const FOUNDING_TERM: u64 = 1;
 /// The delay before a process that has exited is restarted.
 const RESTART: Duration = Duration::from_millis(700);
 const FUTILE_TURNS_MAX: u32 = 1_000;

@@ -105,7 +105,12 @@ impl Agreement {
         // A quarantine pauses consensus, possibly with a new term that is neither durable nor sent.
         let bound =
             if node.is_quarantined() { self.monotone.at_last_term(id, seen) } else { *seen };
-        self.monotone.observe(id, life, &bound).map_err(|why| ("monotone", why))?;
+        // An empty founder shows the term of a bootstrap that it has only prepared. It drops that
+        // term if it joins an existing cluster instead, so the term does not bind it.
+        let has_only_prepared = !node.has_state() && seen.term <= FOUNDING_TERM && seen.vote == 0;
+        if !has_only_prepared || self.monotone.knows(id) {
+            self.monotone.observe(id, life, &bound).map_err(|why| ("monotone", why))?;
+        }
         self.pins.observe(id, node.pins()).map_err(|why| ("pins", why))?;
         self.election.observe(id, seen).map_err(|why| ("election", why))?;
         self.matching.observe(id, life, seen, node).map_err(|why| ("matching", why))?;
@@ -154,6 +159,9 @@ impl Agreement {
         self.pins.forget(id);
     }
 }
+
+/// The initial Raft term of a cluster.
+pub(super) const FOUNDING_TERM: u64 = 1;
 
 #[cfg(test)]
 fn basic_status(term: u64, commit: u64, applied: u64) -> BasicStatus {

@@ -95,6 +95,11 @@ impl Monotone {
         self.ahead.insert(id);
     }
 
+    /// Returns whether an earlier status binds the member.
+    pub(super) fn knows(&self, id: NodeId) -> bool {
+        self.last.contains_key(&id)
+    }
+
     pub(super) fn forget(&mut self, id: NodeId) {
         self.last.remove(&id);
     }
