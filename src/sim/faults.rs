@@ -45,8 +45,8 @@ pub enum FaultKind {
     /// A member's clock runs up to 0.4 % too fast or too slow. Lasting.
     Drift,
     /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a suspend. The process is
-    /// really paused for the part that a leader may count: all of a jump of up to two election
-    /// timeouts, and three tick intervals of a longer one.
+    /// really paused for the part that a leader may count, which is at most two election
+    /// timeouts.
     ClockJump,
     /// A member's wall clock jumps by up to an hour, either way.
     WallJump,

@@ -183,7 +183,8 @@ impl Cluster {
                 // jump. That part must really pass, or the drift would exceed its limit.
                 let host = machine.process().and_then(|process| process.host());
                 let counted = host.map_or(jump, |host| host.counted_of(jump));
-                machine.paused_until = machine.paused_until.max(now + counted);
+                machine.jump_ends_at = machine.jump_ends_at.max(now + counted);
+                machine.paused_until = machine.paused_until.max(machine.jump_ends_at);
                 machine.clock.jump(now, jump - counted);
             }
             _ => {

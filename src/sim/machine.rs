@@ -36,6 +36,9 @@ pub(super) struct Machine {
     pub(super) state: State,
     /// The time until which the process is paused.
     pub(super) paused_until: Duration,
+    /// The end of the pause that belongs to the last jump of its clock. Healing must not shorten
+    /// that pause, or the clock of a leader would run fast.
+    pub(super) jump_ends_at: Duration,
     /// The factor by which the work of its turns takes longer, as with a part of a core.
     pub(super) slowdown: u32,
     /// The number of times that the process has started.
@@ -105,6 +108,7 @@ impl Machine {
             clock: LocalClock::start(Duration::ZERO),
             state: State::Down(Duration::ZERO),
             paused_until: Duration::ZERO,
+            jump_ends_at: Duration::ZERO,
             slowdown: 1,
             lives: 0,
             openings: 0,
@@ -132,6 +136,7 @@ impl Machine {
     pub(super) fn kill(&mut self, starts_at: Duration) {
         self.state = State::Down(starts_at);
         self.paused_until = Duration::ZERO;
+        self.jump_ends_at = Duration::ZERO;
         self.disk.crash(None);
     }
 

@@ -182,7 +182,7 @@ impl Cluster {
         self.network.heal(now);
         for machine in &mut self.machines {
             machine.disk.heal();
-            machine.paused_until = now;
+            machine.paused_until = now.max(machine.jump_ends_at);
             machine.clock.set_drift(now, 0);
             machine.clock_changed(now);
             if let State::Down(until) = &mut machine.state {

@@ -89,7 +89,10 @@ fn the_part_of_a_clock_jump_that_a_leader_counts_really_passes() {
     while cluster.faults().is_empty() {
         cluster.run_for(SECOND / 1_000).expect("nothing breaks");
     }
-    assert!(cluster.machines[0].paused_until > cluster.now);
+    let paused_until = cluster.machines[0].paused_until;
+    assert!(paused_until > cluster.now);
+    cluster.heal();
+    assert_eq!(cluster.machines[0].paused_until, paused_until, "healing has shortened the pause");
 }
 
 /// Returns whether the only member, or its network, currently has this fault.
