@@ -250,7 +250,13 @@ impl Scene {
             self.turns.push(submitted);
         }
         if let Some(injector) = &mut self.injector {
+            let had_begun = injector.has_begun();
             injector.advance(cluster, submitted.all);
+            // A run that has timed out keeps its claim for a lease. If the fault begins in that
+            // time, the service can notice the fault only from then on.
+            if injector.has_begun() && !had_begun {
+                self.idle_since = now;
+            }
         }
         for error in [self.subject.poll(now), self.rival.poll(now)].into_iter().flatten() {
             if !self.may_end_call(&error) {
