@@ -161,3 +161,35 @@ pub fn is_wildcard(address: &str) -> bool {
 const REMOVAL_GRACE: Duration = Duration::from_secs(60);
 /// The time for which one address is tried. Connecting can take 2 s, after a backoff of 1 s.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(number: u64) -> NodeId {
+        NodeId::new(number).unwrap()
+    }
+
+    /// Returns the actions at this second, if server 2 is a member with this recorded address.
+    fn connect(dialer: &mut Dialer, address: Option<&str>, seconds: u64) -> Vec<Action> {
+        let mut recorded = Addresses::new();
+        if let Some(address) = address {
+            recorded.insert(id(2), address.to_owned());
+        }
+        let wanted = recorded.keys().copied().collect();
+        let mut actions = Vec::new();
+        dialer.connect(wanted, &recorded, Duration::from_secs(seconds), &mut actions);
+        actions
+    }
+
+    #[test]
+    fn a_member_is_dialed_at_each_new_address_and_until_a_minute_after_its_removal() {
+        let mut dialer = Dialer::new(id(1), Addresses::new(), &mut Vec::new());
+        assert_eq!(connect(&mut dialer, Some("a:1"), 0), [Action::Dial(id(2), "a:1".into())]);
+        assert_eq!(connect(&mut dialer, Some("a:1"), 1), []);
+        assert_eq!(connect(&mut dialer, Some("b:1"), 2), [Action::Dial(id(2), "b:1".into())]);
+        assert_eq!(connect(&mut dialer, None, 61), []);
+        assert_eq!(connect(&mut dialer, None, 62), [Action::Disconnect(id(2))]);
+        assert_eq!(connect(&mut dialer, None, 63), []);
+    }
+}

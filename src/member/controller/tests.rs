@@ -357,6 +357,9 @@ fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
         let actions =
             controller.turn(Some(Status { waiting, ..status() }), Links::default(), at(2));
         assert_eq!(actions.contains(&Action::RejectCopy("a:1".into())), !has_had_leader);
+        // The warning ends by itself once the other instance has stopped.
+        assert_eq!(controller.copy_warnings(at(3)).len(), 1);
+        assert_eq!(controller.copy_warnings(at(60)).len(), 0);
     }
 }
 

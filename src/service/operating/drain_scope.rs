@@ -164,6 +164,7 @@ mod tests {
             (Some("*:rw"), "ann:rwcd", true),
             (Some("ann:rwcd bob:r"), "ann:rwcd", true),
             (Some("ann:rwcd bob:d"), "ann:rwcd bob:d", true),
+            (Some("ann:rwcd bob:d"), "ann:rwcd bob:c", true),
             (Some("ann:rwcd bob:c"), "*:rwcda", true),
             (Some("*:rwcda"), "ann:rwcd", false),
             (Some("ann:rwcd bob:c"), "ann:rwcd bob:r", false),

@@ -325,6 +325,16 @@ mod tests {
     }
 
     #[test]
+    fn times_that_are_due_again_no_longer_count_as_complete() {
+        let mut outcomes = Outcomes::new(9);
+        outcomes.enter(5..=9, ScheduleOutcome::Done);
+        outcomes.set_back(6);
+        let mut expected = Outcomes::new(6);
+        expected.enter(5..=6, ScheduleOutcome::Done);
+        assert_eq!((outcomes.until, outcomes.entries), (6, expected.entries));
+    }
+
+    #[test]
     fn a_loss_is_handed_over_once_even_if_it_does_not_fit() {
         let mut outcomes = Outcomes::new(0);
         outcomes.enter(1..=2, ScheduleOutcome::Missed);

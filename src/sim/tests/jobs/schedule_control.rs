@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     op::{OpError, Rights},
-    service::ScheduleOutcome::{Done, GivenUp, Paused, Unknown},
+    service::ScheduleOutcome::{Done, GivenUp, Missed, Paused, Unknown},
 };
 
 #[test]
@@ -66,6 +66,34 @@ fn commands_wait_for_the_next_leader() {
     let _next = scene.call_on(1, from_5_every(1));
     scene.run_to(10);
     assert_eq!(scene.entries(), [(5, 5, Done), (6, 7, Paused), (8, 10, Done)]);
+}
+
+#[test]
+fn a_resumption_that_cannot_be_deleted_is_recorded_once() {
+    let mut scene = Scene::new();
+    let _call = scene.call_on(0, from_5_every(3));
+    scene.run_to(5);
+    scene.fleet.wait(scene.control.pause()).unwrap();
+    scene.put("quorate-paused/child", "");
+    scene.run_to(8);
+    scene.fleet.wait(scene.control.resume()).unwrap();
+    scene.run_to(9);
+    assert_eq!(scene.entries(), [(5, 5, Done), (8, 8, Paused)]);
+    scene.run_to(11);
+    assert_eq!(scene.entries(), [(5, 5, Done), (8, 8, Paused), (11, 11, Done)]);
+    assert_eq!(scene.count_lines("a schedule resumes"), 1);
+}
+
+#[test]
+fn a_request_from_a_clock_that_is_far_ahead_is_missed_and_not_run() {
+    let mut scene = Scene::new();
+    let _call = scene.call_on(0, from_5_every(3_600));
+    scene.run_to(5);
+    let tomorrow = at(86_400).duration_since(std::time::UNIX_EPOCH).unwrap();
+    scene.put("quorate-rerun", format!("quorate:rerun {}", tomorrow.as_millis()));
+    scene.run_to(7);
+    assert_eq!(scene.starts.entries(), [5]);
+    assert_eq!(scene.reported(), [(86_400, 86_400, Missed)]);
 }
 
 #[test]
