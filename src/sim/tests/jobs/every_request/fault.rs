@@ -106,7 +106,7 @@ impl Fault {
             Self::RequestLost | Self::ResponseLost => REQUEST_TIMEOUT * 3 / 2,
             Self::LostSession => TTL + 2 * SECOND,
             // Long enough for a job that stops in silence to be noticed.
-            _ => life::SILENCE_MAX + TTL,
+            _ => life::SILENCE_MAX + 3 * SECOND,
         }
     }
 }

@@ -334,8 +334,9 @@ fn claims(cluster: &Cluster, node: NodeId) -> Vec<Path> {
 }
 
 const SUBJECT: &str = "subject";
-/// The time after which a service warns, plus the lease of a holder that is gone.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The 10 s after which a service warns, plus the time for which an earlier holder can keep the
+/// claim: its lease, or the 5 s for which a shutdown tries to record the outcome of a run.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(16);
 /// More than the requests of a call take, until it waits for the holder.
 const LINE_UP: Duration = Duration::from_millis(200);
 /// The longest fault, the longest delay of a retry after it, and a lease.
