@@ -74,6 +74,7 @@ impl Markers {
                 pending::<()>().await;
             };
             let is_renamed = || (name::of(client) != name).then_some(());
+            // `follow` never completes, so the result only says that the instance has a new name.
             let _ = unless(client.shared().name_changed.wait_for(is_renamed), follow).await;
         }
     }
