@@ -24,6 +24,8 @@ pub(super) struct Contact {
 pub(super) struct ProbeResult {
     pub(super) responder: Responder,
     pub(super) at: Duration,
+    /// The time at which the latest probe before this result was sent.
+    pub(super) asked_at: Duration,
     /// The time of the first of the consecutive probes that had this responder.
     pub(super) since: Duration,
 }
@@ -43,6 +45,8 @@ pub(super) enum Responder {
 struct Probe {
     /// The time of the last probe, or `None` if the next one is due at once.
     sent_at: Option<Duration>,
+    /// The time of the last probe, whether or not the next one is due.
+    asked_at: Duration,
     /// While a probe is in flight, the time at which it is considered lost.
     deadline: Option<Duration>,
     /// The latest responder at each socket address of the name, once there has been a result.
@@ -100,6 +104,7 @@ impl Peers {
         for (_, address) in &due {
             let probe = self.probes.entry((*address).clone()).or_default();
             probe.sent_at = Some(now);
+            probe.asked_at = now;
             probe.deadline = Some(now + PROBE_TIMEOUT);
         }
         due.into_iter().map(|(_, address)| address.clone()).collect()
@@ -153,7 +158,7 @@ impl Peers {
             (last, new) => last == new,
         };
         let since = probe.result.take().filter(is_same).map_or(now, |last| last.since);
-        probe.result = Some(ProbeResult { responder, at: now, since });
+        probe.result = Some(ProbeResult { responder, at: now, asked_at: probe.asked_at, since });
     }
 
     pub(super) fn record_contact(&mut self, introduction: Introduction, now: Duration) {

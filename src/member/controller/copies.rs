@@ -85,9 +85,12 @@ impl Controller {
             return None;
         }
         let first_call = suspects.get(&peer.nonce).map_or(now, |suspect| suspect.first_call);
-        let answered_at = self.peers.result(&address).map_or(Duration::ZERO, |result| result.at);
-        let is_copy =
-            self.peers.leads_to(&address, id) && answered_at >= first_call + LAST_WORDS_MAX;
+        // The answer to an earlier probe may be the last one of a member that has since restarted
+        // as the caller, however late that answer is handled.
+        let has_answered_since = self.peers.result(&address).is_some_and(|result| {
+            result.asked_at >= first_call && result.at >= first_call + LAST_WORDS_MAX
+        });
+        let is_copy = self.peers.leads_to(&address, id) && has_answered_since;
         let introduction = peer.clone();
         let suspect = Suspect { id, source, introduction, first_call, last_call: now, is_copy };
         suspects.insert(peer.nonce, suspect);
@@ -154,7 +157,8 @@ impl Controller {
     }
 }
 
-/// The time for which a response of a process that has stopped can still arrive.
+/// A margin for names with several socket addresses. The next probe of such a name starts after the
+/// first result, so the answer at another socket address can belong to the previous probe.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
 /// Longer than the slowest probe interval.
 const SUSPECT_RETENTION: Duration = Duration::from_secs(15);

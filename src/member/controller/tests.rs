@@ -330,6 +330,7 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
         let original = call(&mut controller, &moved, at(second)).original;
         assert_eq!(original.as_deref(), (second > 0).then_some("b:1"));
         assert_eq!(address(&controller), "b:1");
+        controller.turn(None, Links::default(), at(second));
     }
     let connected = Links { connected: [id(2)].into(), ..Links::default() };
     controller.turn(Some(status()), connected, at(3));
@@ -343,6 +344,23 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     controller.turn(None, Links::default(), at(5));
     assert_eq!(address(&controller), "elsewhere:1", "it need not call again");
     assert_eq!(call(&mut controller, &moved, at(5)).original, None);
+}
+
+#[test]
+fn a_late_answer_of_a_stopped_member_does_not_make_its_successor_a_copy() {
+    let mut controller = controller();
+    hear(&mut controller, "b:1", &member(2, OWN), at(0));
+    controller.turn(Some(status()), Links::default(), at(1));
+    let location = Location { boot: 9, ..Location::at("elsewhere:1") };
+    let moved = Introduction { nonce: 7, location, ..member(2, OWN) };
+    call(&mut controller, &moved, at(2));
+    controller.turn(None, Links::default(), at(2));
+    hear(&mut controller, "b:1", &member(2, OWN), at(5));
+    assert_eq!(call(&mut controller, &moved, at(5)).original, None);
+
+    controller.turn(None, Links::default(), at(5));
+    hear(&mut controller, "b:1", &member(2, OWN), at(6));
+    assert_eq!(call(&mut controller, &moved, at(6)).original.as_deref(), Some("b:1"));
 }
 
 #[test]
