@@ -1,0 +1,68 @@
+//! Clusters without founders, whose instances find each other through an external record
+//! (docs/design/anchor.md).
+
+use std::{future::Future, io};
+
+/// One small record with compare-and-set, through which instances without disks or stable names
+/// find their cluster. Pass it to [`Builder::anchor`](super::Builder::anchor).
+///
+/// The crate `quorate-anchors` has anchors for a Kubernetes Lease and for a PostgreSQL row, and a
+/// conformance test for other implementations.
+///
+/// # Requirements
+///
+/// - The record is text of several lines and less than 16 KiB. It must be stored unchanged.
+/// - [`replace`](Self::replace) must be atomic, and must compare with the latest value.
+/// - The record must never return to an earlier value, as it can after a failover to an
+///   asynchronous replica.
+/// - A member makes one call at a time, and drops a call that has not finished after 5 s. The next
+///   call must work regardless, on a new connection if necessary.
+///
+/// No value is ever written twice, so the text of the record can serve as its version.
+///
+/// # Examples
+///
+/// An anchor for the members of one process:
+///
+/// ```
+/// use std::{io, sync::{Arc, Mutex}};
+///
+/// #[derive(Clone, Default)]
+/// struct InMemory(Arc<Mutex<Option<String>>>);
+///
+/// impl quorate::member::Anchor for InMemory {
+///     async fn read(&mut self) -> io::Result<Option<String>> {
+///         Ok(self.0.lock().unwrap().clone())
+///     }
+///
+///     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+///         let mut record = self.0.lock().unwrap();
+///         if record.as_deref() != old {
+///             return Ok(false);
+///         }
+///         *record = Some(new.to_owned());
+///         Ok(true)
+///     }
+/// }
+/// ```
+pub trait Anchor: Send + 'static {
+    /// Returns the record, or `None` if there is none. The result may be stale.
+    ///
+    /// # Errors
+    ///
+    /// The member tries again after an error, and shows its message to the operator.
+    fn read(&mut self) -> impl Future<Output = io::Result<Option<String>>> + Send;
+
+    /// Stores `new` only if the record is exactly `old`, where `None` means that there is no
+    /// record. Returns `true` only if it is known to have done so.
+    ///
+    /// # Errors
+    ///
+    /// After an error or `false`, the write may still take effect. The member finds that out with
+    /// its next read.
+    fn replace(
+        &mut self,
+        old: Option<&str>,
+        new: &str,
+    ) -> impl Future<Output = io::Result<bool>> + Send;
+}
