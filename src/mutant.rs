@@ -203,6 +203,18 @@ mutants! {
     CutsJobsOff, "cuts-jobs-off", "service", "a shutdown gives the job of a lock no time";
     ClosesUnderJob, "closes-under-job", "service", "a service closes its session while jobs run";
     ReleasesGuard, "releases-guard", "service", "a shutdown releases a lock whose guard is kept";
+    // Anchors, in the order of their rules.
+    DeadVoterStays, "dead-voter-stays", "anchor", "no learner takes the vote of a dead instance";
+    JoinsCopiedRecord, "joins-copied-record", "anchor", "any cluster in the record is joined";
+    IgnoresSuccessor, "ignores-successor", "anchor", "a cluster that was replaced keeps running";
+    NeverRenews, "never-renews", "anchor", "the record keeps the addresses of the first members";
+    LeavesBlankRecord, "leaves-blank-record", "anchor", "a deleted record is not written again";
+    FoundsBeforeExpiry, "founds-before-expiry", "anchor", "a successor skips the record's wait";
+    WorseDataFounds, "worse-data-founds", "anchor", "any instance may found after a rescue";
+    ForgetsRecordedZxid, "forgets-recorded-zxid", "anchor", "an empty cluster repeats the tokens";
+    ClosesUnderLease, "closes-under-lease", "anchor", "a closed record never has a wait";
+    LeaseOutlastsWait, "lease-outlasts-wait", "anchor", "a TTL may exceed the record's wait";
+    RescuesRenewedRecord, "rescues-renewed-record", "anchor", "a rescue ignores renewals";
 }
 
 impl Mutant {

@@ -850,6 +850,9 @@ pub struct SnapshotHead {
     /// Since release 0.5. Whether a session may have a TTL below the minimum.
     #[prost(bool, tag = "16")]
     pub allows_short_sessions: bool,
+    /// Since release 0.6. Whether the cluster was founded through an anchor, which limits its TTLs.
+    #[prost(bool, tag = "17")]
+    pub anchored: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ParametersRecord {
@@ -1506,6 +1509,32 @@ pub struct IntroductionRecord {
     /// that no running member holds. Otherwise empty.
     #[prost(string, optional, tag = "24")]
     pub vacancy: ::core::option::Option<::prost::alloc::string::String>,
+    /// Since release 0.6. Present if the sender has an anchor.
+    #[prost(message, optional, tag = "25")]
+    pub anchored: ::core::option::Option<AnchoredRecord>,
+}
+/// The part of an introduction that concerns the sender's anchor.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnchoredRecord {
+    /// A hash of the kernel's boot id.
+    #[prost(fixed64, optional, tag = "1")]
+    pub machine: ::core::option::Option<u64>,
+    /// The leader that the sender follows, or 0.
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    /// The lineage of the data that it has, and the end of that log. Empty if it has none.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data_lineage: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub data_term: u64,
+    #[prost(uint64, tag = "5")]
+    pub data_index: u64,
+    /// Whether it has entered its nonce among the applicants in its anchor.
+    #[prost(bool, tag = "6")]
+    pub has_applied: bool,
+    /// In a response: whether the nonce of the request is among the applicants in the sender's anchor.
+    #[prost(bool, tag = "7")]
+    pub lists_caller: bool,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

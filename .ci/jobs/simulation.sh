@@ -28,6 +28,7 @@ swarm() {
     "$program" --seeds 240
     "$program" --offender --seeds 90
     "$program" --obstacles --seeds 30
+    "$program" --anchored --seeds 500
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done

@@ -15,26 +15,46 @@ use crate::{cluster::directory, ended::Failure, input, platform, print};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
-    /// Data directory of the running survivor that has the most recent log
+    /// Data directory of the running survivor that has the most recent log. With an anchor, that
+    /// of any running instance
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// Addresses of all permanently lost members. If one of them is only partitioned, this causes
-    /// split brain
-    #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    /// split brain. Required, unless the cluster has an anchor
+    #[arg(value_name = "HOST:PORT", value_delimiter = ',')]
     lost: Vec<String>,
+    /// With an anchor: start with an empty tree if no instance with data answers
+    #[arg(long, conflicts_with = "lost")]
+    allow_empty: bool,
 }
 
 impl Rescue {
     /// Submits the request, and waits for its outcome.
     pub(crate) fn run(&self) -> Result<(), Failure> {
+        let request = self.request()?;
         let dir = directory(&self.data)?;
-        let words = self.lost.iter().flat_map(|list| list.split_whitespace());
-        let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
-        let request = lost.into_iter().collect::<Vec<_>>().join(" ");
         let result = dir.join("RESCUE.result");
         remove(&result)?;
         submit(dir, &request)?;
         follow(&result, &request)
+    }
+
+    /// Returns the text of the request, as the instance repeats it in its reports.
+    fn request(&self) -> Result<String, Failure> {
+        if self.lost.is_empty() {
+            if !self.data.join("ANCHORED").exists() {
+                return Err(Failure::usage(format!(
+                    "{} is not the data directory of an instance with an anchor, so the addresses \
+                     of the lost members are required: add them as HOST:PORT",
+                    self.data.display()
+                )));
+            }
+            // An instance takes an empty file for one that is still being written.
+            return Ok(if self.allow_empty { "allow-empty" } else { "anchor" }.to_owned());
+        }
+        let words = self.lost.iter().flat_map(|list| list.split_whitespace());
+        let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
+        Ok(lost.into_iter().collect::<Vec<_>>().join(" "))
     }
 }
 

@@ -6,7 +6,8 @@
 //! schedules. `--instances`, `--numbered` and `--schedules` run only one of the latter, or with a
 //! value only that seed of it.
 //! `--offender` does the same for a client that overloads the cluster, which runs only on request.
-//! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL.
+//! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL,
+//! and `--anchored`, for instances with an anchor.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -26,6 +27,7 @@
 //! A failure is shrunk and printed with the command that reproduces it. For example,
 //! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
 
+mod anchored;
 mod batch;
 mod coverage;
 mod instances;
@@ -69,6 +71,7 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let only_offender = take_flag(&mut arguments, "--offender");
     let only_obstacles = take_flag(&mut arguments, "--obstacles");
     let only_schedules = take_flag(&mut arguments, "--schedules");
+    let only_anchored = take_flag(&mut arguments, "--anchored");
     let options = Options::parse(&arguments, &OPTIONS)?;
     let batch = Batch::from_options(&options, 1000)?;
     let selected = |name, is_flag: bool| match options.get(name) {
@@ -80,7 +83,10 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let offender = selected("--offender", only_offender)?;
     let obstacles = selected("--obstacles", only_obstacles)?;
     let schedules = selected("--schedules", only_schedules)?;
-    if [&instances, &numbered, &offender, &obstacles, &schedules].into_iter().any(Option::is_some) {
+    let anchored = selected("--anchored", only_anchored)?;
+    let modes = [&instances, &numbered, &offender, &obstacles, &schedules, &anchored];
+    if modes.into_iter().any(Option::is_some) {
+        anchored.iter().try_for_each(anchored::table)?;
         schedules.iter().try_for_each(schedules::table)?;
         obstacles.iter().try_for_each(obstacles::table)?;
         offender.iter().try_for_each(offender::table)?;
@@ -159,7 +165,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 20] = [
+const OPTIONS: [&str; 21] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -180,4 +186,5 @@ const OPTIONS: [&str; 20] = [
     "--offender",
     "--obstacles",
     "--schedules",
+    "--anchored",
 ];

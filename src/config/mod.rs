@@ -1,5 +1,6 @@
 //! The configuration of a member: identity, timing and resource limits.
 
+mod anchored;
 #[cfg(feature = "tracing")]
 mod events;
 mod limits;
@@ -24,11 +25,12 @@ use crate::{
 pub use self::events::tracing_logger;
 #[cfg(feature = "tracing")]
 pub(crate) use self::events::tracing_logger as default_logger;
-pub use self::{limits::Limits, parameters::OtherParameters};
 pub(crate) use self::{
+    anchored::{ANCHORED_TTL_MAX, AnchoredStart},
     limits::Parameters,
     retention::{NEW_HISTORY_BYTES, Retention},
 };
+pub use self::{limits::Limits, parameters::OtherParameters};
 
 /// The validated configuration of a member.
 ///
@@ -52,6 +54,8 @@ pub struct Config {
     pub(crate) backup: Option<Backup>,
     /// Whether `backup` is the state of a rescued member.
     pub(crate) is_rescue: bool,
+    /// The cluster that this member founds, if an anchor has chosen it.
+    pub(crate) anchored: Option<AnchoredStart>,
     /// The number of voters that the deployment is configured with, or 0 if it is unknown.
     pub(crate) configured_voters: usize,
     /// The members that the deployment is configured with. Empty if they are unknown.
@@ -296,6 +300,7 @@ impl ConfigBuilder {
                 founders,
                 backup: None,
                 is_rescue: false,
+                anchored: None,
                 id_modulus: None,
                 configured_voters: 0,
                 tick_interval: Duration::from_millis(50),

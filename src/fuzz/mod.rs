@@ -37,6 +37,8 @@ mod zookeeper_client;
 
 pub use readers::{READERS, Reader, Reading};
 
+#[cfg(all(any(test, fuzzing), feature = "tcp"))]
+use crate::member::anchor::fuzzing as anchor_fuzzing;
 #[cfg(all(any(test, fuzzing), feature = "driver"))]
 use crate::service::schedule_fuzzing;
 
@@ -73,6 +75,8 @@ pub const TARGETS: &[Target] = &[
     target("remote", remote::remote, remote::seeds, (4_000, 200)),
     #[cfg(feature = "driver")]
     target("schedule", schedule_fuzzing::run, schedule_fuzzing::seeds, (2_000, 100)),
+    #[cfg(feature = "tcp")]
+    target("anchor", anchor_fuzzing::run, anchor_fuzzing::seeds, (4_000, 100)),
     target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
     // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
     #[cfg(all(test, feature = "sim"))]
@@ -118,6 +122,9 @@ mod tests {
 
     #[cfg(feature = "driver")]
     takes_mutated_inputs! { remote schedule }
+
+    #[cfg(feature = "tcp")]
+    takes_mutated_inputs! { anchor }
 
     #[cfg(feature = "sim")]
     takes_mutated_inputs! { cluster }

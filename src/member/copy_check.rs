@@ -11,11 +11,18 @@ use super::{
     rescue::Rescue,
     settings::Settings,
 };
-use crate::{id::NodeId, mutant::Mutant, node::bootstrap_check::listening_period, remote::STAGGER};
+use crate::{
+    id::{Lineage, NodeId},
+    mutant::Mutant,
+    node::bootstrap_check::listening_period,
+    remote::STAGGER,
+};
 
 #[derive(Debug)]
 pub(super) struct CopyCheck {
     pub(super) id: NodeId,
+    /// The lineage in the store's snapshot.
+    pub(super) lineage: Lineage,
     pub(super) addresses: BTreeSet<String>,
     /// The time after which an address counts as silent, even if its lookup hangs.
     deadline: Duration,
@@ -32,19 +39,24 @@ pub(super) enum Verdict {
 }
 
 impl CopyCheck {
-    /// Returns `None` if no other process can have the addresses that are recorded for `id`.
+    /// Returns `None` if no other process can have the addresses that are recorded for `id`,
+    /// and there is no anchor to ask either.
     pub(super) fn new(
         id: NodeId,
+        lineage: Lineage,
         settings: &Settings,
         directory: &Directory,
         now: Duration,
     ) -> Option<Self> {
-        let location = directory.get(id)?;
-        let recorded = [&location.address].into_iter().chain(&location.founder);
+        let location = directory.get(id).into_iter();
+        let recorded = location.flat_map(|own| [&own.address].into_iter().chain(&own.founder));
         let addresses: BTreeSet<String> =
             recorded.filter(|address| !settings.is_bound_to(address)).cloned().collect();
         let deadline = now + listening_period(2);
-        (!addresses.is_empty()).then_some(Self { id, addresses, deadline, rescue: None })
+        if addresses.is_empty() && settings.anchor.is_none() {
+            return None;
+        }
+        Some(Self { id, lineage, addresses, deadline, rescue: None })
     }
 
     pub(super) fn verdict(&self, peers: &Peers, directory: &Directory, now: Duration) -> Verdict {

@@ -253,6 +253,12 @@ pub(super) const JOINS: &str = "JOINS";
 pub(super) const REPAIRS: &str = "REPAIRS";
 /// The state from which a rescued cluster starts.
 pub(super) const RESCUED: &str = "RESCUED";
+/// Exists if the instance has an anchor, so that `quorate rescue` needs no addresses.
+pub(super) const ANCHORED: &str = "ANCHORED";
+/// Holds the lineage of the cluster that the instance has tried to found through its anchor.
+pub(super) const FOUNDING: &str = "FOUNDING";
+/// The state of a cluster that the anchor no longer names, until the instance is a member again.
+pub(super) const SURVIVOR: &str = "SURVIVOR";
 /// Holds the number of the subdirectory with the last store of a removed member. An empty file of
 /// this name marks that subdirectory.
 const REMOVED: &str = "REMOVED";

@@ -129,4 +129,49 @@ pub enum MemberError {
         /// Its last state.
         cause: Box<Unhealthy>,
     },
+    /// Both an anchor and founders were given. Remove one of them.
+    #[error("`anchor` and `founders` exclude each other: remove one of them")]
+    AnchorAndFounders,
+    /// The session TTL is too long for a cluster with an anchor. Lower it.
+    #[error("invalid session TTL {ttl:?}: must be at most {max:?} in a cluster with an anchor")]
+    #[non_exhaustive]
+    TtlTooLong {
+        /// The TTL that was given.
+        ttl: Duration,
+        /// The maximum.
+        max: Duration,
+    },
+    /// An instance with an anchor listens on all interfaces, and the system has no default route.
+    /// Listen on one address, or set [`Builder::advertise`](super::Builder::advertise).
+    #[error(
+        "cannot tell which address to enter in the anchor, because there is no default route: \
+         listen on one address, or set `advertise`"
+    )]
+    NoOwnAddress,
+    /// The store is that of a cluster with founders, or a restored backup, and an anchor was given,
+    /// or the other way around. Use the earlier options, or an empty directory.
+    #[error(
+        "the store in {} belongs to a cluster {} an anchor, which cannot be converted: start the \
+         instance with its earlier options, or with an empty directory",
+        dir.display(),
+        if *has_anchor { "with" } else { "without" }
+    )]
+    #[non_exhaustive]
+    OtherKindOfCluster {
+        /// The data directory.
+        dir: PathBuf,
+        /// Whether the store's cluster has an anchor.
+        has_anchor: bool,
+    },
+    /// An instance with an anchor has stopped without leaving in an orderly way, which counts as a
+    /// crash. If no quorum remains, the next instances need a [rescue](super::Member::rescue).
+    #[error(
+        "failed to leave the cluster in time, so the next instances may need a rescue. The \
+         instance's last state: {why}"
+    )]
+    #[non_exhaustive]
+    NotLeft {
+        /// What the instance was waiting for.
+        why: String,
+    },
 }

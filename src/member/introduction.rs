@@ -8,6 +8,7 @@ use prost::Message as _;
 use super::directory::{LOCATIONS_MAX, Location};
 use crate::{
     id::{Lineage, NodeId},
+    node::Status,
     proto,
     record::put_delimited,
     tcp::PROBE_BYTES_MAX,
@@ -63,6 +64,23 @@ pub(super) struct Introduction {
     /// In a request, the address to which it was sent, if that is a founder address that no running
     /// member holds. Otherwise it is empty. Releases before 0.6 do not send it.
     pub(super) vacancy: Option<String>,
+    /// `None` if the sender has no anchor.
+    pub(super) anchored: Option<Anchored>,
+}
+
+/// The part of an introduction that concerns the sender's anchor.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Anchored {
+    /// Identifies the sender's machine.
+    pub(super) machine: Option<u64>,
+    /// The leader that it follows.
+    pub(super) leader: Option<NodeId>,
+    /// The lineage and the end of the log of the data that it could bring to a rescue.
+    pub(super) data: Option<(Lineage, LogPosition)>,
+    /// Whether it has entered its nonce among the applicants in its anchor.
+    pub(super) has_applied: bool,
+    /// In a response, whether the caller is among the applicants in the sender's anchor.
+    pub(super) lists_caller: bool,
 }
 
 /// The position of a log entry, ordered as Raft compares logs.
@@ -70,6 +88,12 @@ pub(super) struct Introduction {
 pub(super) struct LogPosition {
     pub(super) term: u64,
     pub(super) index: u64,
+}
+
+impl LogPosition {
+    pub(super) fn end_of(status: &Status) -> Self {
+        Self { term: status.last_term, index: status.last_index }
+    }
 }
 
 /// An entry of the sender's directory.
@@ -96,6 +120,11 @@ impl Introduction {
     /// Returns `false` if the sender is known to have another lineage.
     pub(super) fn may_share(&self, lineage: Option<Lineage>) -> bool {
         self.lineage.zip(lineage).is_none_or(|(theirs, ours)| theirs == ours)
+    }
+
+    /// Returns whether the sender has entered itself among the applicants in its anchor.
+    pub(super) fn has_applied(&self) -> bool {
+        self.anchored.as_ref().is_some_and(|anchored| anchored.has_applied)
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -132,6 +161,7 @@ impl Introduction {
             confirmed: self.confirmed.unwrap_or(0),
             original: self.original.clone().unwrap_or_default(),
             vacancy: self.vacancy.clone(),
+            anchored: self.anchored.as_ref().map(Anchored::to_record),
         };
         record.encode_to_vec()
     }
@@ -178,7 +208,36 @@ impl Introduction {
             confirmed: Some(record.confirmed).filter(|challenge| *challenge != 0),
             original: Some(record.original).filter(|address| !address.is_empty()),
             vacancy: record.vacancy,
+            anchored: record.anchored.map(Anchored::from_record),
         })
+    }
+}
+
+impl Anchored {
+    fn to_record(&self) -> proto::AnchoredRecord {
+        let (lineage, log_end) = self.data.unzip();
+        let log_end = log_end.unwrap_or_default();
+        proto::AnchoredRecord {
+            machine: self.machine,
+            leader: self.leader.map_or(0, NodeId::as_u64),
+            data_lineage: Lineage::encode_list(lineage.as_slice()).into(),
+            data_term: log_end.term,
+            data_index: log_end.index,
+            has_applied: self.has_applied,
+            lists_caller: self.lists_caller,
+        }
+    }
+
+    fn from_record(record: proto::AnchoredRecord) -> Self {
+        let lineage = record.data_lineage[..].try_into().ok().map(Lineage::from_bytes);
+        let log_end = LogPosition { term: record.data_term, index: record.data_index };
+        Self {
+            machine: record.machine,
+            leader: NodeId::new(record.leader),
+            data: lineage.map(|lineage| (lineage, log_end)),
+            has_applied: record.has_applied,
+            lists_caller: record.lists_caller,
+        }
     }
 }
 
@@ -248,6 +307,13 @@ mod tests {
             confirmed: Some(6),
             original: Some("d:1".into()),
             vacancy: Some(String::new()),
+            anchored: Some(Anchored {
+                machine: Some(0),
+                leader: Some(id),
+                data: Some((lineage(4), LogPosition { term: 1, index: 2 })),
+                has_applied: true,
+                lists_caller: true,
+            }),
         };
         let bytes = introduction.encode();
         assert_eq!(Introduction::decode(&bytes), Some(introduction));

@@ -102,8 +102,11 @@ impl OwnAddress {
         let mut ips: Vec<IpAddr> = self.paths.values().flatten().copied().collect();
         // A sidecar proxy connects to its application from a loopback address.
         ips.sort_by_key(IpAddr::is_loopback);
-        let bound = Some(settings.listen.ip()).filter(|ip| !ip.is_unspecified());
-        bound.into_iter().chain(ips).collect()
+        let own = settings.anchor.map_or(settings.listen.ip(), |anchor| anchor.ip);
+        if !own.is_unspecified() {
+            ips.insert(0, own);
+        }
+        ips
     }
 }
 

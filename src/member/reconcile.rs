@@ -41,6 +41,8 @@ pub(super) struct Membership<'a> {
     pub(super) may_demote: bool,
     /// Whether a restored cluster is waiting for a majority of its voters.
     pub(super) needs_voters: bool,
+    /// Whether a voter without a founder address has been removed, and not replaced yet.
+    pub(super) lacks_stand_in: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -75,7 +77,11 @@ impl MemberState<'_> {
 impl<'a> Membership<'a> {
     /// Returns the changes that the cluster needs now, the most urgent first.
     pub(super) fn changes(&self) -> Vec<Change> {
-        let voters = [self.fill_vacancy(), self.replace_dead_voter(), self.release_leaving_voter()];
+        let voters = [
+            self.fill_vacancy().or_else(|| self.replace_stand_in()),
+            self.replace_dead_voter(),
+            self.release_leaving_voter(),
+        ];
         let applicants = self.applicants.iter().map(|id| Change::Add(*id));
         let optional = [self.demote_surplus_voter(), self.return_vote_to_founder()];
         let changes = voters.into_iter().flatten().chain(self.dead_learners()).chain(applicants);
@@ -134,6 +140,26 @@ impl<'a> Membership<'a> {
         is_useful.then_some(Change::Promote(first.id))
     }
 
+    /// Gives the vacant vote of a stand-in to any healthy learner.
+    fn replace_stand_in(&self) -> Option<Change> {
+        if !self.lacks_stand_in || self.voters().count() >= self.founders {
+            return None;
+        }
+        self.next_stand_in(None).map(|learner| Change::Promote(learner.id))
+    }
+
+    /// Returns a healthy learner that could vote once the voter `dead` has been removed.
+    fn next_stand_in(&self, dead: Option<NodeId>) -> Option<&MemberState<'a>> {
+        // Only founders may end the wait after a restore: a second restore can find learners too.
+        if self.needs_voters {
+            return None;
+        }
+        self.learners().find(|learner| {
+            learner.is_available()
+                && self.voters().all(|voter| Some(voter.id) == dead || !voter.overlaps(learner))
+        })
+    }
+
     /// Removes a voter that is gone, before its replacement is promoted.
     ///
     /// In the opposite order, the failure of the replacement would leave two of four voters.
@@ -155,7 +181,14 @@ impl<'a> Membership<'a> {
         let is_free = |candidate: &&MemberState<'a>| {
             self.voters().all(|voter| voter.id == dead.id || !voter.overlaps(candidate))
         };
-        let replacement = self.candidates().find(is_free)?;
+        let replacement = match self.candidates().find(is_free) {
+            Some(founder) => founder,
+            // A stand-in has no address at which it could return. A founder keeps its vote.
+            None if dead.claim.is_none() && dead.silent_for >= UNLISTED => {
+                self.next_stand_in(Some(dead.id))?
+            }
+            None => return None,
+        };
         Some(if Mutant::PromotesFirst.active() {
             Change::Promote(replacement.id)
         } else {
@@ -233,7 +266,7 @@ const VERIFIED_MIN: Duration = Duration::from_millis(500);
 const STABLE: Duration = Duration::from_secs(4);
 /// The silence after which a member whose address another member holds is removed.
 const GONE: Duration = Duration::from_secs(3);
-/// The silence after which a voter without a founder address is replaced by a founder.
+/// The silence after which a voter without a founder address is replaced by a healthy learner.
 pub(super) const UNLISTED: Duration = Duration::from_secs(30);
 /// The silence after which any learner is removed, so that dead ones do not fill the member limit.
 const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(600);
@@ -278,6 +311,7 @@ mod tests {
             founders: 3,
             may_demote: true,
             needs_voters: false,
+            lacks_stand_in: false,
         }
     }
 
@@ -370,6 +404,24 @@ mod tests {
         assert_eq!(changes(&[learner(4, "c"), dead.clone()]), [Remove(id(5))]);
         assert_eq!(changes(&[voter(4, "c"), dead.clone()]), [Remove(id(5))]);
         assert_eq!(changes(&[dead]), []);
+    }
+
+    #[test]
+    fn any_healthy_learner_replaces_a_dead_stand_in_but_no_founder() {
+        let dead = |address, time| [silent(voter(5, address), time), learner(4, "x")];
+        assert_eq!(changes(&dead("old", UNLISTED)), [Remove(id(5))]);
+        assert_eq!(changes(&dead("x", UNLISTED)), [Remove(id(5))], "at the same address");
+        assert_eq!(changes(&dead("x", GONE)), []);
+        assert_eq!(changes(&dead("c", UNLISTED)), []);
+
+        let vacant = |lacks_stand_in, needs_voters, other| {
+            Membership { lacks_stand_in, needs_voters, ..cluster(&[other]) }.changes()
+        };
+        assert_eq!(vacant(true, false, learner(4, "x")), [Promote(id(4))]);
+        assert_eq!(vacant(false, false, learner(4, "x")), [], "as after a rescue");
+        assert_eq!(vacant(true, true, learner(4, "x")), [], "after a restore");
+        assert_eq!(vacant(true, false, silent(learner(4, "x"), GONE)), []);
+        assert_eq!(vacant(true, false, learner(4, "b")), [], "one machine would vote twice");
     }
 
     #[test]

@@ -72,6 +72,30 @@ pub enum RescueError {
     /// outcome.
     #[error("another rescue is in progress on this instance: wait for its result")]
     InProgress,
+    /// A voter that knows a leader still renews the record in the anchor. Repair the connections to
+    /// the cluster instead.
+    #[error(
+        "the cluster is alive, because it still renews the record in the anchor: check that this \
+         instance can connect to its members"
+    )]
+    Renewed,
+    /// No instance with data of the anchor's cluster answers. Start one, or accept an empty tree
+    /// with [`Member::rescue_allowing_empty`](super::Member::rescue_allowing_empty).
+    #[error(
+        "no instance with data answers: start one, or accept an empty tree with `--allow-empty`"
+    )]
+    NoSurvivor,
+    /// The anchor names no running cluster. Wait for the instances to found one.
+    #[error("the anchor names no running cluster, so the instances found one without a rescue")]
+    NoCluster,
+    /// The rescue of a cluster with an anchor has timed out. Unlike after the other errors, it may
+    /// still take effect. Correct the cause, and repeat the request.
+    #[error("the rescue has not finished, because {why}")]
+    #[non_exhaustive]
+    Unfinished {
+        /// The cause.
+        why: String,
+    },
 }
 
 /// The channel on which a requester receives the outcome of a rescue.
@@ -167,8 +191,7 @@ impl Rescue {
                 Ok(false)
             }
             Phase::Waiting(ttl) => {
-                // The margin covers clock drift, and responses that were in flight.
-                let expiry = self.last_renewal + ttl + ttl / 50 + Duration::from_secs(1);
+                let expiry = self.last_renewal + with_drift(ttl);
                 if now < expiry && !Mutant::RescuesEarly.active() {
                     return Ok(false);
                 }
@@ -237,7 +260,7 @@ impl Rescue {
             return Err(RescueError::Majority);
         }
         // The id breaks ties, so that exactly one survivor may proceed.
-        let own = LogPosition { term: status.last_term, index: status.last_index };
+        let own = LogPosition::end_of(status);
         let rank = |(id, peer): &&(NodeId, &Introduction)| (peer.log_end, Reverse(*id));
         match heard.iter().max_by_key(rank).filter(|peer| rank(peer) > (own, Reverse(status.id))) {
             Some((_, ahead)) => Err(RescueError::Behind { place: ahead.location.name().clone() }),
@@ -269,16 +292,24 @@ impl Survivor<'_> {
     }
 }
 
+/// Returns the time after which `wait` has passed on every machine. The margin covers clock drift,
+/// and responses that were in flight.
+pub(super) fn with_drift(wait: Duration) -> Duration {
+    wait + wait / 50 + Duration::from_secs(1)
+}
+
 /// Returns whether the member has lost the tail of its log, and so does not vote.
 pub(super) fn cannot_vote(status: &Status) -> bool {
     matches!(status.waiting, Some(Waiting::CatchUp | Waiting::CutTail))
 }
 
 /// The time that members have to respond.
-const PROBING: Duration = Duration::from_secs(5);
+pub(super) const PROBING: Duration = Duration::from_secs(5);
 /// A survivor that has not responded for longer may have started a rescue of its own.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
-const REQUESTERS_MAX: usize = 64;
+pub(super) const REQUESTERS_MAX: usize = 64;
+/// The word in a request that lets a cluster with an anchor continue with an empty tree.
+pub(crate) const ALLOW_EMPTY: &str = "allow-empty";
 
 #[cfg(test)]
 mod tests {

@@ -79,7 +79,8 @@ impl RescueFile {
                 }
                 _ => {
                     info!(logger, "rescued the cluster");
-                    report(dir, "done", &request.lost, DONE)
+                    let has_anchor = controller.lock().settings().anchor.is_some();
+                    report(dir, "done", &request.lost, if has_anchor { FOUNDED } else { DONE })
                 }
             };
         }
@@ -130,6 +131,8 @@ fn report(
 }
 
 const DONE: &str = "a new cluster has started from this data";
+const FOUNDED: &str =
+    "a new cluster has started; `/quorate/founded` says whether it has the old data";
 const REQUEST: &str = "RESCUE";
 const RESULT: &str = "RESCUE.result";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -13,6 +13,7 @@ use slog::{error, warn};
 
 use super::{
     MemberError,
+    anchor::AnchorTask,
     controller::{Links, TransportAction},
     instance::Instance,
 };
@@ -33,6 +34,7 @@ pub(super) struct Runtime {
     pub(super) instance: Instance,
     pub(super) hosts: HostSequence,
     pub(super) transport: TcpHandle,
+    pub(super) anchor: Option<AnchorTask>,
     pub(super) clock: SystemClock,
 }
 
@@ -123,6 +125,9 @@ impl Runtime {
                     }
                 }
                 TransportAction::Disconnect(id) => self.transport.disconnect(id),
+                TransportAction::CallAnchor(call) => {
+                    self.anchor.as_ref().expect("the settings have an anchor").call(call);
+                }
             }
         }
         Ok(())

@@ -1,6 +1,10 @@
 //! The configuration of an instance, as the controller needs it.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use crate::id::{ClusterId, NodeId};
 
@@ -21,6 +25,16 @@ pub(crate) struct Settings {
     pub(crate) session_ttl: Duration,
     /// A random number that identifies this process.
     pub(crate) nonce: u64,
+    /// `None` unless the instance has an anchor, in which case it has no founders.
+    pub(crate) anchor: Option<AnchorSettings>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AnchorSettings {
+    /// The IP address that the instance enters in the record, unless `advertise` is set.
+    pub(crate) ip: IpAddr,
+    /// Identifies the machine, if the system can tell.
+    pub(crate) machine: Option<u64>,
 }
 
 impl Settings {

@@ -23,6 +23,7 @@ use crate::{
     driver::probes::reserved::ReservedZnodes,
     driver::{Host, Inbox, Log, MemoryNetwork},
     id::{Lineage, NodeId},
+    node::{Ended, Status},
     op::{CreateMode, reserved},
     path::Path,
     service::Followed,
@@ -42,8 +43,8 @@ pub(super) struct RescuedState {
 
 impl RescuedState {
     /// Applies the whole log of a store. Entries that are not known to be committed count as well,
-    /// because a lost member may have acknowledged them.
-    pub(super) fn extract(config: Config, store: Store) -> Result<Self, MemberError> {
+    /// because a lost member may have acknowledged them. Also returns the resulting status.
+    pub(super) fn extract(config: Config, store: Store) -> Result<(Self, Status), MemberError> {
         let Store { id, log: _locked, mut restored } = store;
         let last = restored.entries.last().map_or(0, |entry| entry.index);
         let last = last.max(restored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
@@ -53,13 +54,17 @@ impl RescuedState {
         let network = MemoryNetwork::new().connect(id, inbox.clone());
         let mut host = Host::new(config, Log::Memory, restored, network, inbox)?;
         while host.node().status().applied < last {
-            if let Some(ended) = host.turn(Now { mono: Duration::ZERO, wall_ms: 0 }).ended {
-                return Err(ended.into());
+            match host.turn(Now { mono: Duration::ZERO, wall_ms: 0 }).ended {
+                None => {}
+                // The quorum was lost while this member was leaving. Its data is still good.
+                Some(Ended::Removed { .. }) => break,
+                Some(ended) => return Err(ended.into()),
             }
         }
         let mut image = BytesMut::new();
         host.node().image().chunks().for_each(|chunk| image.extend_from_slice(&chunk));
-        Ok(Self { old_id: id, lineage: host.node().status().lineage, image: image.freeze() })
+        let status = host.node().status();
+        Ok((Self { old_id: id, lineage: status.lineage, image: image.freeze() }, status))
     }
 
     pub(super) fn save(&self, dir: &DataDir) -> Result<(), WalError> {

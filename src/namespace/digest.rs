@@ -87,6 +87,9 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     if head.allows_short_sessions {
         hash.word(1);
     }
+    if head.ancestry.is_anchored {
+        hash.word(2);
+    }
     let parts = parts.into_iter().map(Sum::value);
     let value = parts.fold(hash.end(), u64::wrapping_add);
     Digest { version: Digest::VERSION, value }

@@ -11,6 +11,7 @@
 //!   state is O(1).
 
 mod access;
+mod anchored;
 #[cfg(feature = "driver")]
 mod contents;
 mod digest;
@@ -77,7 +78,9 @@ pub use self::{
 };
 #[cfg(feature = "driver")]
 pub(crate) use self::{
-    restore::may_have_been_restored, scans::SNAPSHOTS_MAX, session::outcome_bytes,
+    restore::{RESTORE_JUMP, may_have_been_restored},
+    scans::SNAPSHOTS_MAX,
+    session::outcome_bytes,
 };
 
 use crate::{
@@ -477,8 +480,9 @@ impl Namespace {
     /// Sets new limits. Existing state that exceeds them is kept, except that the history is
     /// trimmed.
     fn set_limits(&mut self, limits: &Parameters) {
+        self.state.parameters = limits.with_intervals_of(&self.state.parameters);
+        self.limit_ttls();
         let state = &mut self.state;
-        state.parameters = limits.with_intervals_of(&state.parameters);
         state.widest = state.widest.widest(&state.parameters);
         state.tree.set_limits(&state.parameters);
         self.keep_changes();

@@ -11,7 +11,7 @@ use crate::{
     release::Release,
 };
 
-/// The origin of a restored or rescued cluster. The default value is that of any other cluster.
+/// The origin of a restored, rescued or anchored cluster. The default value is that of any other.
 ///
 /// Invariant: any other value exists only under the rules of 0.3 or later.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,6 +21,8 @@ pub(crate) struct Ancestry {
     /// The number of voters that the cluster needs before it serves clients, or 0 if no leader has
     /// set one. `None` once the cluster is in service.
     pub(crate) awaited_voters: Option<u32>,
+    /// Whether the cluster was founded through an anchor. Needs the rules of 0.6.
+    pub(crate) is_anchored: bool,
 }
 
 /// The reason why a cluster begins with the state of another one.
@@ -63,6 +65,9 @@ impl Namespace {
         while let Some((id, _)) = self.state.sessions.after(None) {
             self.end_session(id);
         }
+        if self.state.ancestry.is_anchored && kind == RestoreKind::Backup {
+            self.forget_founding().map_err(|_| "`/quorate/founded` cannot be deleted")?;
+        }
         if self.state.zxid.as_u64() >= COUNTER_MAX - 2 * CLOCK_JUMP_MAX {
             return Err("zxids are exhausted");
         }
@@ -72,6 +77,7 @@ impl Namespace {
         state.ancestry = Ancestry {
             predecessors: predecessors.take(Lineage::PREDECESSORS_MAX).collect(),
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
+            is_anchored: false,
         };
         state.release = state.release.max(Release::V0_3);
         state.sessions = Sessions::starting_at(next_id);
@@ -109,6 +115,6 @@ pub(crate) fn may_have_been_restored(earlier: Zxid, later: Zxid) -> bool {
 
 /// The number of zxids, session ids and lease ids that a restored cluster leaves to its
 /// predecessor.
-pub(super) const RESTORE_JUMP: u64 = 1 << 40;
+pub(crate) const RESTORE_JUMP: u64 = 1 << 40;
 /// The most that the wall clock adds to the zxid. In microseconds, this is the year 2255.
 pub(super) const CLOCK_JUMP_MAX: u64 = 1 << 53;

@@ -537,8 +537,8 @@ impl Node {
         self.namespace.view()
     }
 
-    /// Returns the replicated state, for the simulator's checks.
-    #[cfg(feature = "sim")]
+    /// Returns the replicated state.
+    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn namespace(&self) -> &Namespace {
         &self.namespace
     }

@@ -9,6 +9,8 @@ pub(crate) const ROOT: &str = "/quorate";
 pub(crate) const STOPPING: &str = "/quorate/stopping";
 /// Has one child for each cluster that this one replaced in a rescue, named by its lineage.
 pub(crate) const SUCCEEDED: &str = "/quorate/succeeded";
+/// In a cluster with an anchor, holds its lineage and the origin of its data.
+pub(crate) const FOUNDED: &str = "/quorate/founded";
 /// Has the records in which services describe their sessions, each named by its session.
 pub(crate) const SESSIONS: &str = "/quorate/sessions";
 
@@ -18,7 +20,7 @@ pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zo
 /// Returns whether `path` is at or below a reserved znode.
 pub(crate) fn contains(path: &str) -> bool {
     let is_below = |top| path.strip_prefix(top).is_some_and(|rest: &str| rest.starts_with('/'));
-    [STOPPING, SUCCEEDED].into_iter().any(|top| path == top || is_below(top))
+    [STOPPING, SUCCEEDED, FOUNDED].into_iter().any(|top| path == top || is_below(top))
 }
 
 /// Returns the path of `op` if it changes a reserved znode or could keep members from doing so.
@@ -105,8 +107,8 @@ pub(super) fn deletes_root(op: &Op) -> bool {
 }
 
 /// Returns the guards that hold while the members have no znode below [`ROOT`].
-pub(super) fn absence_guards() -> [Guard; 2] {
-    [STOPPING, SUCCEEDED].map(|path| Guard {
+pub(super) fn absence_guards() -> [Guard; 3] {
+    [STOPPING, SUCCEEDED, FOUNDED].map(|path| Guard {
         path: Path::new(path).expect("reserved paths are valid"),
         check: Check::Exists(false),
     })
@@ -118,7 +120,7 @@ fn within(range: &ChildRange) -> Option<&str> {
     if contains(parent) {
         return Some(parent);
     }
-    [ROOT, STOPPING, SUCCEEDED].into_iter().chain(ZOOKEEPER).find(|path| {
+    [ROOT, STOPPING, SUCCEEDED, FOUNDED].into_iter().chain(ZOOKEEPER).find(|path| {
         path.rsplit_once('/').is_some_and(|(above, name)| {
             above == parent.trim_end_matches('/') && range.bounds().contains(name)
         })

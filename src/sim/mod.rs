@@ -118,6 +118,8 @@
 //! - **Machines** can be added with [`Cluster::join`]. [`FaultKind::Churn`] simulates an operator
 //!   who adds, promotes and removes members, and [`Builder::learners`] an autoscaler.
 
+#[cfg(feature = "tcp")]
+mod anchored;
 mod application;
 mod builder;
 pub mod check;
@@ -159,6 +161,9 @@ pub mod swarm;
 mod tests;
 mod world;
 
+#[cfg(feature = "tcp")]
+#[doc(hidden)]
+pub use anchored::run_anchored;
 pub use application::{Application, Instance};
 pub use builder::Builder;
 pub use cluster::Cluster;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate::{
     mutant::Mutant,
     sim::{
-        Cluster, FaultKind, Faults, Plan, Violation, run_deployment, run_instances, run_numbered,
+        Cluster, FaultKind, Faults, Plan, Violation, run_anchored, run_deployment, run_instances,
+        run_numbered,
         swarm::{MachineKind, Swarm, run_offender, run_schedules},
     },
 };
@@ -29,6 +30,7 @@ pub(super) enum Scenario {
     Deployments,
     Offender,
     Schedules,
+    Anchored,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -81,6 +83,7 @@ impl Scenario {
             | Mutant::OnePermitAtATime
             | Mutant::TrustsRestarts => return Self::Instances,
             _ if mutant.source() == "flow-control" => return Self::Offender,
+            _ if mutant.source() == "anchor" => return Self::Anchored,
             _ if mutant.source() == "schedules" => return Self::Schedules,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
@@ -122,6 +125,7 @@ impl Scenario {
                 Some(failed(&violation.check, violation.why.into()))
             }
             Self::Instances => Some(failed("instances", run_instances(seed).err()?)),
+            Self::Anchored => Some(failed("anchored", run_anchored(seed).err()?)),
             Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
             Self::Deployments => Some(failed("deployments", run_deployment(seed).err()?)),
         });

@@ -1,7 +1,30 @@
 //! Clusters without founders, whose instances find each other through an external record
 //! (docs/design/anchor.md).
 
+mod facts;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
+mod protocol;
+mod record;
+mod register;
+mod rescue;
+mod task;
+mod votes;
+
 use std::{future::Future, io};
+
+pub(super) use self::{
+    facts::{Facts, KeptData, MemberFacts, Standing, Step},
+    protocol::{Protocol, running_record},
+    task::{AnchorTask, OnReply, Unspawned},
+    votes::{Electorate, Seat},
+};
+pub(crate) use self::{
+    protocol::PATIENCE,
+    record::{Record, State},
+    register::{Call, Reply, Request},
+    votes::VOTERS,
+};
 
 /// One small record with compare-and-set, through which instances without disks or stable names
 /// find their cluster. Pass it to [`Builder::anchor`](super::Builder::anchor).

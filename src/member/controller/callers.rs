@@ -20,12 +20,18 @@ pub(super) struct Callers {
     configured: BTreeSet<Option<Lineage>>,
     /// The address of the first member of any other cluster that has called.
     stranger: Option<String>,
+    /// A configured address at which a member of a cluster with an anchor has responded.
+    anchored: Option<String>,
 }
 
 impl Controller {
     /// Notes the response of `peer` at `address`.
     pub(super) fn note_response(&mut self, address: &str, peer: &Introduction) {
+        self.note_proof(peer);
         if self.settings.addresses().any(|configured| configured == address) {
+            if peer.anchored.is_some() && peer.stage == Stage::Member {
+                self.callers.anchored = Some(address.to_owned());
+            }
             self.allow_cluster_of(peer);
         }
     }
@@ -59,6 +65,9 @@ impl Controller {
 
     /// Returns whether this instance has no data, and `peer` is of a cluster that it may not join.
     pub(super) fn is_stranger(&self, peer: &Introduction) -> bool {
+        if self.anchor.is_some() {
+            return false;
+        }
         if peer.stage != Stage::Member || self.lifecycle.is_member() || self.is_verifying() {
             return false;
         }
@@ -74,6 +83,12 @@ impl Controller {
 
     /// Returns the reason to wait, if the only cluster that this instance has met is a stranger.
     pub(super) fn waits_for_stranger(&self) -> Option<String> {
+        if let Some(address) = &self.callers.anchored {
+            return Some(format!(
+                "the cluster at {address} has an anchor, and admits only instances with the same \
+                 one: set `anchor` in place of `founders`"
+            ));
+        }
         let caller = self.callers.stranger.as_ref()?;
         if !self.callers.configured.is_empty() || self.directory.lineage().is_some() {
             return None;
@@ -100,7 +115,10 @@ impl Controller {
     }
 
     fn allow_cluster_of(&mut self, peer: &Introduction) {
-        if peer.stage == Stage::Member && self.callers.configured.len() < MEMBERS_MAX {
+        if peer.stage == Stage::Member
+            && peer.anchored.is_none()
+            && self.callers.configured.len() < MEMBERS_MAX
+        {
             self.callers.configured.insert(peer.lineage);
         }
     }

@@ -37,6 +37,12 @@ impl Controller {
         let Some(status) = self.status().filter(|_| self.lifecycle.is_member()) else {
             return report;
         };
+        // With an anchor, other clusters at reused addresses are expected. The record shows whether
+        // one of them is a rival.
+        if self.anchor.is_some() {
+            report.warnings = self.copy_warnings(now);
+            return report;
+        }
         let recent = self.peers.recent(Stage::Member, now);
         for peer in recent.filter(|peer| self.is_foreign(peer, status)) {
             let is_predecessor = self.is_predecessor(peer, status);

@@ -55,6 +55,7 @@ impl Controller {
             }
             discovery::report(&mut self.check, &self.settings, None, &request, now);
             self.note_request(source, &request);
+            self.answer_applicant(&request, &mut response);
             self.learn(request, now);
         }
         response.encode()
@@ -114,9 +115,17 @@ impl Controller {
     /// Returns the instances that ask this cluster to add them.
     pub(super) fn applicants(&self, now: Duration) -> impl Iterator<Item = NodeId> {
         let joining = self.peers.recent(Stage::Joining, now);
-        let joining =
-            joining.filter(|peer| peer.may_share(self.lineage()) && !peer.location.leaves);
+        let joining = joining.filter(|peer| self.is_of_own_cluster(peer) && !peer.location.leaves);
         joining.filter_map(|peer| peer.id)
+    }
+
+    /// Returns whether `peer` may be a member of this instance's cluster, or an applicant to it.
+    fn is_of_own_cluster(&self, peer: &Introduction) -> bool {
+        match (&self.anchor, &peer.anchored) {
+            (None, None) => peer.may_share(self.lineage()),
+            (Some(_), Some(_)) => peer.lineage.is_some() && peer.lineage == self.lineage(),
+            _ => false,
+        }
     }
 
     pub(super) fn introduction(&self) -> Introduction {
@@ -137,8 +146,7 @@ impl Controller {
         let entries =
             self.directory.iter().filter(|(id, _)| members.is_none_or(|all| all.contains_key(id)));
         let node = self.node.as_ref().filter(|_| self.lifecycle.is_member());
-        let log_end = status
-            .map(|current| LogPosition { term: current.last_term, index: current.last_index });
+        let log_end = status.map(LogPosition::end_of);
         Introduction {
             nonce: self.settings.nonce,
             stage: self.stage(),
@@ -167,6 +175,7 @@ impl Controller {
             confirmed: None,
             original: None,
             vacancy: None,
+            anchored: self.anchored_introduction(),
         }
     }
 
@@ -195,7 +204,7 @@ impl Controller {
     fn stage(&self) -> Stage {
         // An instance that is not a founder must not keep the founders from their first start.
         let is_forbidden = self.settings.never_found && self.address.founder().is_some();
-        let may_bootstrap = !is_forbidden && !self.check.has_met_cluster();
+        let may_bootstrap = self.anchor.is_none() && !is_forbidden && !self.check.has_met_cluster();
         match self.lifecycle {
             Lifecycle::Discovering(_) if may_bootstrap => Stage::Empty,
             Lifecycle::Bootstrapping => Stage::Bootstrapping,
@@ -213,7 +222,7 @@ impl Controller {
         // An instance without data may belong to another environment, and so may its addresses.
         let is_member = introduction.stage == Stage::Member;
         // Another cluster with the same founders has the same member ids, at other addresses.
-        if introduction.may_share(self.lineage()) && !self.is_verifying() {
+        if self.is_of_own_cluster(&introduction) && !self.is_verifying() {
             if !introduction.founders.is_empty() && is_member {
                 self.learned_founders.clone_from(&introduction.founders);
             }

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Controller, NodeStart};
 use crate::{
+    driver::probes::stopping::voters,
     id::NodeId,
     member::{
+        anchor::{Electorate, Seat},
         directory::Location,
-        introduction::Introduction,
+        introduction::{Introduction, Stage},
         reconcile::{Change, MemberState, Membership},
     },
     node::{MemberEntry, Role, Status, Waiting},
@@ -30,6 +32,16 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
+    /// Returns whether no change of the membership can be in progress.
+    pub(super) fn knows_membership(&self) -> bool {
+        self.barrier.is_none() && self.pending.is_none()
+    }
+
+    /// Returns the time for which a member that is not synced has been absent.
+    fn absent_for(&self, id: NodeId, now: Duration) -> Duration {
+        self.last_seen.get(&id).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.barrier.is_none()
             && self.pending.is_none()
@@ -62,10 +74,14 @@ impl Controller {
         self.observe_members(now);
         let leader = &self.node.as_ref()?.leader;
         let status = self.status().filter(|status| status.role == Role::Leader)?;
-        if leader.barrier.is_some() || leader.pending.is_some() {
+        if !leader.knows_membership() {
             return None;
         }
-        let changes = self.membership(status, leader, now).changes();
+        let changes = if self.anchor.is_some() {
+            self.electorate(status, leader, now).changes()
+        } else {
+            self.membership(status, leader, now).changes()
+        };
         let change = changes.into_iter().find(|change| !leader.delayed.contains_key(change))?;
         self.node.as_mut()?.leader.pending = Some((change, now + CHANGE_TIMEOUT));
         Some(change)
@@ -80,6 +96,9 @@ impl Controller {
         let Some(leader) = status.leader.filter(|_| is_learner && !self.is_leaving) else {
             return false;
         };
+        if self.anchor.is_some() {
+            return self.is_due_to_vote(status);
+        }
         let is_undecided = |address: &String| self.peers.result(address).is_none();
         // After a restart, the directory tells whether the instance is a founder.
         let is_new =
@@ -127,6 +146,7 @@ impl Controller {
             founders: founders.len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
             needs_voters: false,
+            lacks_stand_in: false,
         };
         is_founder && membership.will_promote(status.id)
     }
@@ -157,11 +177,58 @@ impl Controller {
         leader.last_seen = last_seen.collect();
         let contacts = self.peers.contacts();
         for contact in contacts.filter(|contact| contact.introduction.may_share(lineage)) {
-            if let Some(seen) = contact.introduction.id.and_then(|id| leader.last_seen.get_mut(&id))
-            {
+            let Some(id) = contact.introduction.id else { continue };
+            // With an anchor, a voter that answers probes but does not keep up is replaced as well.
+            if self.anchor.is_some() && status.members.get(&id).is_some_and(|entry| entry.voter) {
+                continue;
+            }
+            if let Some(seen) = leader.last_seen.get_mut(&id) {
                 *seen = contact.at.max(*seen);
             }
         }
+    }
+
+    /// Notes whether the vote of a stand-in has become vacant since the `previous` status, or has
+    /// been filled. Every member does so, because the leader may change between the two steps.
+    pub(super) fn track_stand_ins(&mut self, previous: &Status) {
+        let Some(status) = self.status() else { return };
+        let count = voters(status).count();
+        let has_lost_stand_in = voters(previous).any(|id| {
+            let name = self.directory.get(id).map(Location::name);
+            !status.members.contains_key(&id)
+                && name.is_none_or(|name| !self.founders().contains(name))
+        });
+        let previous_count = voters(previous).count().min(self.founders().len());
+        let Some(node) = &mut self.node else { return };
+        if has_lost_stand_in {
+            node.voters_with_stand_in = node.voters_with_stand_in.max(Some(previous_count));
+        }
+        node.voters_with_stand_in.take_if(|wanted| count >= *wanted);
+    }
+
+    fn electorate(&self, status: &Status, leader: &LeaderState, now: Duration) -> Electorate {
+        let mut seats = Vec::new();
+        for (&id, entry) in &status.members {
+            let contact = self.contact(id);
+            // An instance that does not know of its admission yet may stop without leaving.
+            let is_admitted =
+                entry.voter || contact.is_some_and(|peer| peer.stage == Stage::Member);
+            let machine = if id == status.id {
+                self.settings.anchor.and_then(|anchor| anchor.machine)
+            } else {
+                contact.and_then(|peer| peer.anchored.as_ref()?.machine)
+            };
+            seats.push(Seat {
+                id,
+                is_voter: entry.voter,
+                is_healthy: id == status.id || is_admitted && status.synced.contains(&id),
+                absent_for: leader.absent_for(id, now),
+                leaves: self.directory.get(id).is_some_and(|location| location.leaves),
+                machine,
+            });
+        }
+        let applicants = self.applicants(now).filter(|id| !status.members.contains_key(id));
+        Electorate { leader: status.id, seats, applicants: applicants.collect() }
     }
 
     fn membership<'a>(
@@ -178,10 +245,7 @@ impl Controller {
                 id,
                 is_voter,
                 is_synced: id == status.id || status.synced.contains(&id),
-                silent_for: leader
-                    .last_seen
-                    .get(&id)
-                    .map_or(Duration::ZERO, |at| now.saturating_sub(*at)),
+                silent_for: leader.absent_for(id, now),
                 leaves: location.is_some_and(|location| location.leaves),
                 address: location.map(|location| location.address.as_str()),
                 claim: claim.map(String::as_str),
@@ -207,6 +271,10 @@ impl Controller {
             founders: self.founders().len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
             needs_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
+            lacks_stand_in: self
+                .node
+                .as_ref()
+                .is_some_and(|node| node.voters_with_stand_in.is_some()),
         }
     }
 

@@ -10,6 +10,7 @@ use super::{Action, Controller, LocalNode, NodeStart};
 use crate::{
     id::NodeId,
     member::{
+        anchor::Call,
         directory::Location,
         introduction::{Introduction, Stage},
         lifecycle::Lifecycle,
@@ -35,6 +36,8 @@ pub(crate) enum TransportAction {
     /// Use this address for new connections to the member.
     Dial(NodeId, String),
     Disconnect(NodeId),
+    /// Make this call to the anchor, and report the result with [`Controller::anchor_replied`].
+    CallAnchor(Call),
 }
 
 impl Controller {
@@ -129,6 +132,7 @@ impl Controller {
         }
         let others = self.directory.iter().filter(|(id, _)| Some(*id) != self.id());
         let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
+        let addresses = addresses.chain(self.recorded_addresses());
         let addresses: BTreeSet<&String> =
             self.founders().iter().chain(&self.settings.seeds).chain(addresses).collect();
         addresses
@@ -152,7 +156,8 @@ impl Controller {
     fn probe_interval(&self, address: &String) -> Duration {
         // An instance that has not heard of any founders must assume that its seeds are.
         let founders = Some(self.founders()).filter(|founders| !founders.is_empty());
-        let is_founder = founders.unwrap_or(&self.settings.seeds).contains(address);
+        let is_founder =
+            self.anchor.is_none() && founders.unwrap_or(&self.settings.seeds).contains(address);
         let status = self.status().filter(|_| matches!(self.lifecycle, Lifecycle::Active));
         let Some(status) = status else {
             return if is_founder { FOUNDER_SEARCH } else { SEARCH };

@@ -1,6 +1,7 @@
 //! The membership controller: all decisions of an instance, without I/O, so that the simulator runs
 //! them unchanged. See docs/design/instances.md.
 
+mod anchored;
 mod callers;
 mod conflicts;
 mod copies;
@@ -20,6 +21,7 @@ pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
 use self::{callers::Callers, copies::Copies, leader::LeaderState};
 use super::{
+    anchor::{Protocol, Record},
     copy_check::{CopyCheck, Verdict},
     directory::{Directory, Location},
     discovery::{self, Cluster, Decision, Discovery, find_cluster},
@@ -29,7 +31,7 @@ use super::{
     peers::Peers,
     reconcile::Change,
     repair::{Challenges, Repair},
-    rescue::{Requester, Rescue, RescueError, Survivor},
+    rescue::{ALLOW_EMPTY, Requester, Rescue, RescueError, Survivor},
     settings::Settings,
 };
 use crate::{
@@ -65,6 +67,14 @@ pub(super) enum Action {
     ConfirmQuorum,
     /// Call [`Controller::set_longest_ttl`]. Repeated until that is done.
     MeasureLeases,
+    /// Keep the data of the store that has waited for its check, and do not start its node.
+    KeepData,
+    /// Delete the kept data.
+    DiscardData,
+    /// Record durably that this instance may be the founder of the cluster with this lineage.
+    SaveIntent(Lineage),
+    /// Start the first node of the cluster that this record of the anchor describes.
+    Found(Record),
 }
 
 /// The purpose for which a node was started.
@@ -95,6 +105,8 @@ pub(crate) struct Controller {
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
     check: BootstrapCheck,
+    /// If the instance has an anchor, this decides in place of `check` and `callers`.
+    anchor: Option<Protocol>,
     callers: Callers,
     copies: Copies,
     /// Whether the data directory shows that the instance has met its cluster.
@@ -120,6 +132,12 @@ struct LocalNode {
     succeeded: BTreeSet<Lineage>,
     /// The time since which the responsive voters have not been a quorum.
     isolated_since: Option<Duration>,
+    /// The time since which the node has known no leader.
+    leaderless_since: Option<Duration>,
+    /// With an anchor, whether the node has been a voter, or a learner beside enough voters.
+    has_had_role: bool,
+    /// While the vote of a former stand-in is vacant, the number of voters that there were with it.
+    voters_with_stand_in: Option<usize>,
     leader: LeaderState,
     challenges: Challenges,
     refused_rescue: Option<RescueError>,
@@ -149,6 +167,7 @@ impl Controller {
         }
         Self {
             check: discovery::new_check(&settings),
+            anchor: settings.anchor.map(|_| Protocol::new(&settings)),
             settings,
             lifecycle: Lifecycle::Starting,
             node: None,
@@ -221,7 +240,7 @@ impl Controller {
 
     /// Returns the time at which an idle controller needs a turn.
     pub(super) fn next_probe_at(&self) -> Duration {
-        self.next_probe_at
+        self.next_probe_at.min(self.anchor.as_ref().map_or(Duration::MAX, Protocol::next_turn_at))
     }
 
     /// Returns whether the instance has a member's data, and has not started its node yet.
@@ -231,8 +250,8 @@ impl Controller {
 
     /// Records that the store has the data of member `id`. Returns whether its node must wait for
     /// [`Action::Resume`].
-    pub(super) fn store_found(&mut self, id: NodeId, now: Duration) -> bool {
-        if let Some(check) = CopyCheck::new(id, &self.settings, &self.directory, now) {
+    pub(super) fn store_found(&mut self, id: NodeId, lineage: Lineage, now: Duration) -> bool {
+        if let Some(check) = CopyCheck::new(id, lineage, &self.settings, &self.directory, now) {
             self.transition(Event::StoreFound(check));
         }
         self.is_verifying()
@@ -281,6 +300,9 @@ impl Controller {
             status: None,
             succeeded: BTreeSet::new(),
             isolated_since: None,
+            leaderless_since: None,
+            has_had_role: false,
+            voters_with_stand_in: None,
             leader: LeaderState::default(),
             challenges: Challenges::default(),
             refused_rescue: None,
@@ -297,14 +319,25 @@ impl Controller {
 
     /// Records that the instance has stopped. The first reason is kept.
     pub(super) fn stopped(&mut self, reason: String, has_left: bool) {
+        if let Some(anchor) = &mut self.anchor {
+            anchor.abort_rescue(RescueError::Ended { why: reason.clone() });
+        }
         self.transition(Event::Stopped { reason, has_left });
     }
 
-    /// Asks the leader to remove this instance.
+    /// Like [`leave`](Self::leave), for an instance that stops after `patience` in any case.
+    pub(crate) fn leave_within(&mut self, patience: Duration, now: Duration) {
+        let Some(anchor) = &mut self.anchor else { return self.leave() };
+        anchor.leave(patience, now);
+        self.is_leaving = true;
+        self.refresh();
+    }
+
+    /// Asks the leader to remove this instance, which has no anchor.
     pub(crate) fn leave(&mut self) {
         self.is_leaving = true;
         if matches!(self.lifecycle, Lifecycle::Discovering(_)) {
-            self.stopped("the instance has left".to_owned(), true);
+            self.stopped(HAS_LEFT.to_owned(), true);
         }
         self.refresh();
     }
@@ -334,7 +367,14 @@ impl Controller {
         requester: Requester,
         now: Duration,
     ) {
-        self.transition(Event::RescueRequested(Rescue::new(lost, requester, now)));
+        let is_running = self.has_left().is_none();
+        match &mut self.anchor {
+            Some(anchor) if is_running => {
+                anchor.request_rescue(lost.contains(ALLOW_EMPTY), requester, now);
+                self.refresh();
+            }
+            _ => self.transition(Event::RescueRequested(Rescue::new(lost, requester, now))),
+        }
     }
 
     /// Returns whether the node is being stopped so that a new cluster can start from its data.
@@ -386,6 +426,7 @@ impl Controller {
         self.report = self.conflict_report(now);
         self.update_check(&mut actions, now);
         self.report.waiting = self.act(&mut actions, now);
+        self.consult_anchor(&mut actions, now);
         if let Some(node) = &mut self.node {
             actions.extend(node.challenges.start_read(now).then_some(Action::ConfirmQuorum));
         }
@@ -444,11 +485,16 @@ impl Controller {
         node.refused_rescue.take_if(|_| status.leader.is_some());
         if status.leader.is_some() {
             self.copies.note_leader();
+            node.leaderless_since = None;
+        } else {
+            node.leaderless_since.get_or_insert(now);
         }
         if status.belongs && status.lineage != Lineage::NONE {
             self.directory.set_lineage(status.lineage);
         }
-        node.status = Some((status, now));
+        if let Some((previous, _)) = node.status.replace((status, now)) {
+            self.track_stand_ins(&previous);
+        }
         true
     }
 
@@ -459,6 +505,8 @@ impl Controller {
             Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
                 self.transition(Event::Admitted);
             }
+            // The anchor decides which cluster is the right one, whatever peers say.
+            _ if self.anchor.is_some() => {}
             Lifecycle::Bootstrapping => {
                 let mut members = self.peers.recent(Stage::Member, now);
                 if members.any(|peer| peer.lineage.is_some() && !peer.lists(self.id())) {
@@ -511,7 +559,9 @@ impl Controller {
 
     /// Gives the bootstrap check the facts that do not come with an introduction.
     fn update_check(&mut self, actions: &mut Vec<Action>, now: Duration) {
-        if !matches!(self.lifecycle, Lifecycle::Discovering(_) | Lifecycle::Bootstrapping) {
+        let may_found =
+            matches!(self.lifecycle, Lifecycle::Discovering(_) | Lifecycle::Bootstrapping);
+        if !may_found || self.anchor.is_some() {
             return;
         }
         discovery::report_silence(&mut self.check, &self.settings, &self.peers);
@@ -541,13 +591,18 @@ impl Controller {
             Lifecycle::Verifying(check) => {
                 actions.extend(match check.verdict(&self.peers, &self.directory, now) {
                     Verdict::Undecided => None,
-                    Verdict::Start => Some(Action::Resume),
+                    Verdict::Start => self.resume_unless_replaced(check.lineage),
                     Verdict::Copy(address) => Some(Action::RejectCopy(address)),
                 });
                 Some(STARTING.to_owned())
             }
             Lifecycle::Discovering(since) if now < *since => {
                 Some("waiting before rejoining the cluster with an empty store".to_owned())
+            }
+            Lifecycle::Discovering(_) | Lifecycle::Bootstrapping | Lifecycle::Joining(_)
+                if self.anchor.is_some() =>
+            {
+                self.node_waiting()
             }
             Lifecycle::Discovering(_) => {
                 actions.push(match self.discovery(now).decide() {
@@ -606,6 +661,7 @@ impl Controller {
     }
 }
 
+const HAS_LEFT: &str = "the instance has left";
 const STARTING: &str = "the instance is starting";
 /// The time without a quorum after which a member joins the cluster that has replaced its own.
 const ISOLATION_MAX: Duration = Duration::from_secs(10);

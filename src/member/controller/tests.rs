@@ -41,6 +41,7 @@ fn settings() -> Settings {
         listen: ([0, 0, 0, 0], 1).into(),
         session_ttl: at(10),
         nonce: 1,
+        anchor: None,
     }
 }
 

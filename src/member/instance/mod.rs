@@ -1,6 +1,7 @@
 //! Carries out the controller's decisions on the data directory and the node. The caller provides
 //! the threads and the sockets.
 
+mod anchored;
 mod stores;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -12,7 +13,7 @@ use self::stores::Stores;
 use super::{
     MemberError,
     controller::{Action, Controller, Links, Report, TransportAction},
-    data_dir::{DataDir, JOINS, MEMBERS},
+    data_dir::{DataDir, JOINS, MEMBERS, SURVIVOR},
     reconcile::Change,
     rescue_file::RescueFile,
     succession::Succession,
@@ -42,6 +43,9 @@ pub(crate) struct Instance {
     configure: Configure,
     make_host: MakeHost,
     stores: Stores,
+    has_anchor: bool,
+    /// Whether the file `SURVIVOR` or `FOUNDING` must be deleted once the instance is a member.
+    has_anchor_files: bool,
     calls: Calls,
     succession: Succession,
     rescue_file: RescueFile,
@@ -83,6 +87,8 @@ impl Instance {
         logger: Logger,
     ) -> Self {
         Self {
+            has_anchor: controller.settings().anchor.is_some(),
+            has_anchor_files: false,
             controller: Arc::new(Mutex::new(controller)),
             waiting: Arc::default(),
             logger,
@@ -107,6 +113,9 @@ impl Instance {
         match self.dir.read_text(MEMBERS) {
             Ok(text) => self.controller.lock().directory().load(&text.unwrap_or_default()),
             Err(error) => warn!(self.logger, "ignored the saved addresses"; "why" => %error),
+        }
+        if self.has_anchor {
+            self.prepare_for_anchor()?;
         }
         let host = self.resume(now)?;
         if let Err(error) = RescueFile::discard_stale(&self.dir, &self.logger) {
@@ -155,6 +164,7 @@ impl Instance {
             output.host = self.node_ended(ended, now)?;
         }
         self.check_stores(now)?;
+        self.clear_saved_once_member()?;
         let status = self.poll_calls(now);
         let mut controller = self.controller.lock();
         controller.set_succeeded(self.succession.lineages());
@@ -174,6 +184,10 @@ impl Instance {
                 Action::RejectCopy(address) => return Err(self.reject_copy(address)),
                 Action::Join(cluster) => output.host = Some(self.join(&cluster, now)?),
                 Action::ReplaceStore => self.replace_damaged_store(now)?,
+                Action::KeepData => self.keep_data(now)?,
+                Action::DiscardData => self.discard_saved(SURVIVOR)?,
+                Action::SaveIntent(lineage) => self.save_intent(lineage)?,
+                Action::Found(record) => output.host = Some(self.found(&record, now)?),
                 Action::Change(change) => self.request_change(change),
                 Action::StopNode(id) => {
                     self.calls.stop.get_or_insert_with(|| self.client.succeed(id));

@@ -12,7 +12,7 @@ use crate::{
     member::{
         MemberError,
         controller::NodeStart,
-        data_dir::{DataDir, JOINS, REPAIRS, RESCUED, Store},
+        data_dir::{DataDir, FOUNDING, JOINS, REPAIRS, RESCUED, Store},
         discovery,
         succession::RescuedState,
     },
@@ -36,16 +36,28 @@ pub(super) struct Stores {
     replaced: u32,
 }
 
+impl Stores {
+    /// Closes the stores on which no node runs, which releases the lock of the directory.
+    pub(super) fn close(&mut self) {
+        self.blank = None;
+        self.unverified = None;
+    }
+}
+
 impl Instance {
     /// Starts a node on the existing store, if that has the data of a member.
     pub(super) fn resume(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
         if let Some(state) = RescuedState::load(&self.dir)? {
+            if self.has_anchor {
+                let dir = self.dir.path.clone();
+                return Err(MemberError::OtherKindOfCluster { dir, has_anchor: false });
+            }
             return self.start_rescued_cluster(state, now).map(Some);
         }
         let result = match self.dir.open_store() {
             Ok(Some(store)) if store.restored.has_state() => {
                 let config = self.config_for(&store);
-                self.open_node(store, config, now).map(|node| self.verify(node, now))
+                self.open_node(store, config, now).and_then(|node| self.verify(node, now))
             }
             Ok(blank) => {
                 self.stores.blank = blank;
@@ -72,10 +84,19 @@ impl Instance {
     }
 
     /// Returns the node of an existing store, unless that must be checked first.
-    fn verify(&mut self, (host, boot): (Host, u64), now: Duration) -> Option<Host> {
-        let must_wait = self.controller.lock().store_found(host.id(), now);
+    fn verify(
+        &mut self,
+        (host, boot): (Host, u64),
+        now: Duration,
+    ) -> Result<Option<Host>, MemberError> {
+        let namespace = host.node().namespace();
+        let has_anchor = namespace.ancestry().is_anchored;
+        if has_anchor != self.has_anchor {
+            return Err(MemberError::OtherKindOfCluster { dir: self.dir.path.clone(), has_anchor });
+        }
+        let must_wait = self.controller.lock().store_found(host.id(), namespace.lineage(), now);
         self.stores.unverified = Some((host, boot));
-        if must_wait { None } else { self.resume_verified(now) }
+        Ok(if must_wait { None } else { self.resume_verified(now) })
     }
 
     pub(super) fn bootstrap(
@@ -135,6 +156,7 @@ impl Instance {
         drop(controller);
         match ended {
             Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
+            Ended::Succeeded if self.has_anchor => self.keep_data(now)?,
             _ if is_leaving => return Err(ended.into()),
             Ended::Removed { .. } => {
                 self.rejoin(&ended.to_string(), DataDir::set_aside_removed, now)?
@@ -178,7 +200,7 @@ impl Instance {
         }
         // The damage may be in the manifest.
         let id = self.dir.owner().unwrap_or(None);
-        if !self.controller.lock().may_have_peers(id) {
+        if !self.has_anchor && !self.controller.lock().may_have_peers(id) {
             return Err(error);
         }
         let attempts = self.dir.read_text(REPAIRS)?.map_or(0, |text| text.lines().count());
@@ -190,6 +212,12 @@ impl Instance {
         self.controller.lock().store_damaged(error.to_string(), now);
         self.stores.damage = Some(error);
         self.stores.forgive_at = None;
+        if self.has_anchor {
+            // The anchor keeps an empty instance from founding, so no peer needs to agree. The
+            // intent must go, or the instance could found the same lineage a second time.
+            self.discard_saved(FOUNDING)?;
+            return self.replace_damaged_store(now);
+        }
         Ok(())
     }
 
@@ -218,7 +246,7 @@ impl Instance {
         let missing = WalError::Missing { file: self.dir.path.join(crate::wal::MANIFEST) };
         let store = self.dir.open_store()?.ok_or(missing)?;
         let config = (self.configure)(self.config_for(&store)).build()?;
-        let state = RescuedState::extract(config, store)?;
+        let (state, _) = RescuedState::extract(config, store)?;
         state.save(&self.dir)?;
         self.start_rescued_cluster(state, now)
     }
@@ -245,7 +273,7 @@ impl Instance {
     }
 
     /// Returns the kind of configuration that the store was created with.
-    fn config_for(&self, store: &Store) -> ConfigBuilder {
+    pub(super) fn config_for(&self, store: &Store) -> ConfigBuilder {
         if store.is_founders() != Some(true) {
             return Config::joining(self.dir.cluster, store.id);
         }
@@ -254,7 +282,7 @@ impl Instance {
         Config::founding(self.dir.cluster, store.id, founders)
     }
 
-    fn start_node(
+    pub(super) fn start_node(
         &mut self,
         store: Store,
         config: ConfigBuilder,
@@ -280,8 +308,11 @@ impl Instance {
         let founders = self.controller.lock().settings().founders.len();
         // Founders are configured by address, so the controller compares them with the voters.
         let config = config.configured_voters(founders).configured_members([]);
-        let config = config.voters_chosen_by_owner();
-        let host = (self.make_host)((self.configure)(config).build()?, log, restored)?;
+        let mut config = (self.configure)(config.voters_chosen_by_owner());
+        if self.has_anchor {
+            config = config.anchored_ttls();
+        }
+        let host = (self.make_host)(config.build()?, log, restored)?;
         // The new node has not been told of these.
         self.published.conflict = None;
         self.published.warnings.clear();

@@ -1,6 +1,7 @@
 //! Tests of instances on loopback that bootstrap or join a cluster, lose their disks, and leave.
 #![expect(clippy::disallowed_methods, reason = "real instances need real time")]
 
+mod anchored;
 mod founding;
 mod readiness;
 #[cfg(target_os = "linux")]

@@ -92,7 +92,12 @@ impl Body {
         let ancestry = Ancestry {
             predecessors: predecessors.ok_or("the predecessors are not valid")?.into(),
             awaited_voters: head.awaited_voters,
+            is_anchored: head.anchored,
         };
+        check(
+            !head.anchored || release >= Release::V0_6,
+            "a cluster with an anchor must use the rules of release 0.6 or later",
+        )?;
         check(
             !ancestry.is_restored() || release >= Release::V0_3,
             "a restored cluster must use the rules of release 0.3 or later",

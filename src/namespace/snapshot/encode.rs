@@ -190,6 +190,7 @@ pub(super) fn encode_head(
         widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,
+        anchored: state.ancestry.is_anchored,
         allows_short_sessions: state.allows_short_sessions,
     };
     let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };

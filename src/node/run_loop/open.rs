@@ -154,10 +154,15 @@ impl Node {
         let was_used = restored.local.is_some();
         let of_backup = backup.as_ref().map(|backup| backup.crc);
         let begin = |founders| {
-            let namespace = match backup.as_ref().filter(|_| !was_used) {
+            let mut namespace = match backup.as_ref().filter(|_| !was_used) {
                 Some(backup) => read_backup(&config, backup)?,
                 None => Namespace::new(config.parameters()),
             };
+            if let Some(start) = &config.anchored {
+                let why = |error| format!("cannot write `/quorate/founded`: {error}");
+                let anchored = namespace.into_anchored(start);
+                namespace = anchored.map_err(|error| OpenError::Backup { why: why(error) })?;
+            }
             Ok::<_, OpenError>(Founding::new(&config, founders, namespace))
         };
         let founding = config.founders.as_ref().map(begin).transpose()?;

@@ -20,6 +20,7 @@ fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
     let refused = [
         create("/quorate/stopping"),
         create("/quorate/succeeded/00"),
+        create("/quorate/founded"),
         create_as("/quorate/succeeded/", CreateMode::PersistentSequential),
         create_as("/quorate", CreateMode::Ephemeral),
         Txn::new(put("/quorate/stopping/below")),
@@ -51,7 +52,7 @@ fn the_subtree_of_the_members_can_be_deleted_only_while_they_have_nothing_in_it(
         cluster.reply(id(1), ticket).is_ok()
     };
     let delete_tree = || Op::DeleteTree { path: path("/quorate") };
-    for reserved in ["/quorate/stopping", "/quorate/succeeded"] {
+    for reserved in ["/quorate/stopping", "/quorate/succeeded", "/quorate/founded"] {
         assert!(run(create("/quorate")) && run(create("/quorate/sessions")));
         assert!(run(create(reserved).internal()));
         assert!(!run(Txn::new(delete_tree())) && !run(Txn::all([delete_tree()])));

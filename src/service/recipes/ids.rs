@@ -1,6 +1,15 @@
 //! Unique ids, reserved in blocks.
 
-use std::{fmt, ops::Range, str, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    ops::Range,
+    str,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,6 +21,8 @@ use super::{
 use crate::{
     client::Error,
     mutant::Mutant,
+    namespace::RESTORE_JUMP,
+    op::reserved,
     path::Path,
     request::Consistency,
     service::{
@@ -31,7 +42,14 @@ impl Service {
     #[doc(alias = "sequence", alias = "allocator", alias = "unique_id")]
     pub fn ids(&self, path: impl AsRef<str>, block: u32) -> Ids {
         let path = check_range("block size", block, u32::MAX).and(parse_path(path));
-        Ids { service: Arc::clone(&self.inner), path, block, first: 1, state: Arc::default() }
+        Ids {
+            service: Arc::clone(&self.inner),
+            path,
+            block,
+            first: 1,
+            state: Arc::default(),
+            lacks_anchor: Arc::default(),
+        }
     }
 }
 
@@ -44,6 +62,10 @@ impl Service {
 /// restored, or a rescue continues from a member that lacks the latest writes. Before ids are used
 /// again after that, continue above the highest that may have been reserved, with
 /// [`starting_at`](Self::starting_at). Fencing tokens do not repeat after a restore or rescue.
+///
+/// In a cluster with an [anchor](crate::member::Builder::anchor), ids do not repeat after a rescue
+/// or in an empty tree either. They start at the first fencing token of the cluster, which is at
+/// least 2^40, and each cluster has 2^39 of them for each path.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -58,6 +80,8 @@ pub struct Ids {
     block: u32,
     first: u64,
     state: Arc<Mutex<State>>,
+    /// Whether the cluster is known to have no anchor. It can never gain one.
+    lacks_anchor: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -117,6 +141,36 @@ impl Ids {
     }
 
     async fn reserve(&self) -> Result<Range<u64>, Error> {
+        let mut allotment = self.allotment().await?;
+        loop {
+            let block = self.reserve_within(&allotment).await;
+            // If the cluster was replaced meanwhile, the block may come from the allotment of its
+            // predecessor, whose reservations are forgotten.
+            let current = self.allotment().await?;
+            if current == allotment {
+                return block;
+            }
+            allotment = current;
+        }
+    }
+
+    /// Returns the ids that this cluster may issue. With an anchor, they lie between the first zxid
+    /// of the cluster and that of any successor.
+    async fn allotment(&self) -> Result<Range<u64>, Error> {
+        if !self.lacks_anchor.load(Ordering::Relaxed) {
+            let founded = Path::new(reserved::FOUNDED).expect("reserved paths are valid");
+            match self.service.client.exists(&founded, Consistency::Linearizable).await? {
+                Some(stat) => {
+                    let first = stat.mzxid.as_u64();
+                    return Ok(first..first.saturating_add(RESTORE_JUMP / 2));
+                }
+                None => self.lacks_anchor.store(true, Ordering::Relaxed),
+            }
+        }
+        Ok(0..u64::MAX)
+    }
+
+    async fn reserve_within(&self, allotment: &Range<u64>) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
         let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
         if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
@@ -127,17 +181,19 @@ impl Ids {
                 Some(old) => parse(&old).ok_or_else(|| conflict(&path, &old, "a source of ids"))?,
                 None => 0,
             };
-            let start = start.max(self.first);
-            let left = || {
-                Error::invalid(
-                    "block size",
-                    self.block,
-                    format!("at most the {} ids that are left", u64::MAX - start),
-                )
-            };
+            let start = start.max(self.first).max(allotment.start);
+            if self.first > allotment.end {
+                let limit = format!("below {}, in this cluster with an anchor", allotment.end);
+                return Err(Error::invalid("first id", self.first, limit));
+            }
+            let left = allotment.end.saturating_sub(start);
             let size = u64::from(self.block);
+            if size > left {
+                let limit = format!("at most the {left} ids that are left");
+                return Err(Error::invalid("block size", self.block, limit));
+            }
             let needed = self.state.lock().waiting.next_multiple_of(size).max(size);
-            let end = start.checked_add(needed).or(start.checked_add(size)).ok_or_else(left)?;
+            let end = start + if needed <= left { needed } else { size };
             let block = start..end + u64::from(Mutant::BlocksOverlap.active());
             Ok((format!("{MARKER}{end}").into(), block))
         };

@@ -46,6 +46,7 @@ scenarios! {
     grow_to_three_founders: 1, 2;
     replace_all_founders: 1, 1;
     lose_a_replacement: 3, 0;
+    lose_a_stand_in: 3, 2;
     reuse_the_address_of_a_founder: 3, 1;
     swap_addresses: 1, 1;
     damage_a_store_without_a_quorum: 3, 0;
@@ -110,6 +111,25 @@ impl Run {
             self.world.cluster.machines[at].empty_disk();
         }
         self.world.run_for(self.rng.exponential(Duration::from_secs(5)))
+    }
+
+    /// The learner that has taken the vote of a founder crashes, and another one replaces it.
+    fn lose_a_stand_in(&mut self) -> Result<(), String> {
+        let controller = self.world.cluster.machines[0].controller().ok_or("a founder is down")?;
+        controller.lock().leave();
+        self.wait("a founder has left", |_| controller.lock().has_left())?;
+        self.shut_down(0);
+        self.world.cluster.machines[0].empty_disk();
+        let running_stand_in = |world: &mut super::World| {
+            let status = world.status(world.leader()?)?;
+            (world.founders()..world.size).find(|at| {
+                let machine = &world.cluster.machines[*at];
+                machine.node().is_some() && machine.votes_in(&status)
+            })
+        };
+        let stand_in = self.wait("a learner stands in", running_stand_in)?;
+        self.shut_down(stand_in);
+        self.wait("another learner stands in", running_stand_in).map(drop)
     }
 
     /// A founder loses its disk, and its replacement or the leader fails during the handover.

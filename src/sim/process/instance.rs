@@ -18,8 +18,8 @@ use crate::{
     driver::{Host, HostContext, HostError, Inbox, Log, PlaceholderEndpoint},
     id::NodeId,
     member::{
-        Controller, DataDir, Instance, Links, MemberError, Settings, TransportAction, readiness,
-        stop_request,
+        AnchorSettings, Controller, DataDir, Instance, Links, MemberError, Settings,
+        TransportAction, anchor::Call, readiness, stop_request,
     },
     node::{Ended, Peer},
     sim::{
@@ -41,6 +41,8 @@ pub(in crate::sim) struct InstanceSettings {
     pub(in crate::sim) never_found: bool,
     /// Whether it is configured to advertise its IP address.
     pub(in crate::sim) advertises: bool,
+    /// If the instance has an anchor, the physical machine that it shares with other instances.
+    pub(in crate::sim) anchored_on: Option<u64>,
 }
 
 pub(in crate::sim) struct InstanceLoop {
@@ -57,6 +59,8 @@ pub(in crate::sim) struct InstanceLoop {
     pub(in crate::sim) links: Links,
     /// The names and socket addresses of the probes in flight.
     pub(in crate::sim) probes: BTreeSet<(String, SocketAddr)>,
+    /// The calls to the anchor that the scenario has not taken yet.
+    pub(in crate::sim) anchor_calls: Vec<Call>,
     /// The time of the controller's next turn. `None` once the instance has stopped.
     due: Option<Duration>,
     /// The time until which the controller's thread waits for the disk.
@@ -83,6 +87,7 @@ impl InstanceSettings {
             seeds: BTreeSet::new(),
             never_found: false,
             advertises: false,
+            anchored_on: None,
         }
     }
 
@@ -157,6 +162,9 @@ impl Machine {
             listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             session_ttl: Duration::from_secs(4),
             nonce: rng.next(),
+            anchor: own
+                .anchored_on
+                .map(|machine| AnchorSettings { ip: own.ip.into(), machine: Some(machine) }),
         };
         let mut random = Rng::new(rng.next());
         let dir = DataDir {
@@ -206,6 +214,7 @@ impl Machine {
             connections: BTreeMap::new(),
             links: Links::default(),
             probes: BTreeSet::new(),
+            anchor_calls: Vec::new(),
             due: Some(now),
             busy_until: now,
         }));
@@ -247,6 +256,7 @@ impl Machine {
             match action {
                 TransportAction::Probe(address, request) => probes.push((address, request)),
                 TransportAction::Dial(id, address) => drop(own.dials.insert(id, address)),
+                TransportAction::CallAnchor(call) => own.anchor_calls.push(call),
                 TransportAction::Disconnect(id) => {
                     own.dials.remove(&id);
                     own.connections.remove(&id);

@@ -1,5 +1,7 @@
 //! The options of an instance, and its startup.
 
+mod anchor;
+
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use crossbeam_channel::Sender;
@@ -8,6 +10,7 @@ use slog::Logger;
 
 use super::{
     Member, MemberError, Running,
+    anchor::{OnReply, PATIENCE, Unspawned},
     controller::Controller,
     data_dir::DataDir,
     directory::LOCATIONS_MAX,
@@ -55,8 +58,8 @@ impl Member {
 /// The options of a [`Member`]. Use the same ones on every instance, and for every start.
 ///
 /// [`Member::builder`] returns one. An instance needs a [`data`](Self::data) directory, an address
-/// to [`listen`](Self::listen) on, and the [`founders`](Self::founders) or some
-/// [`seeds`](Self::seeds). Then call [`start`](Self::start).
+/// to [`listen`](Self::listen) on, and the [`founders`](Self::founders), some
+/// [`seeds`](Self::seeds) or an [`anchor`](Self::anchor). Then call [`start`](Self::start).
 ///
 /// The other options have defaults. They control [discovery](#discovery-and-membership),
 /// [failover](#failover), [security](#security), [logging and tuning](#logging-and-tuning), and
@@ -91,6 +94,7 @@ pub struct Builder {
     advertise: Option<String>,
     founders: BTreeSet<String>,
     seeds: BTreeSet<String>,
+    anchor: Option<Unspawned>,
     found_at_once: bool,
     never_found: bool,
     session_ttl: Duration,
@@ -123,6 +127,7 @@ impl Builder {
             advertise: None,
             founders: BTreeSet::new(),
             seeds: BTreeSet::new(),
+            anchor: None,
             found_at_once: false,
             never_found: false,
             session_ttl: Service::TTL,
@@ -227,13 +232,18 @@ impl Builder {
         let host_context = HostContext::new(inbox);
         let clock = host_context.clock;
         let client = host_context.client();
-        let mut instance = self.instance(nonce, &transport, &host_context);
+        let mut instance = self.instance(nonce, &transport, &host_context)?;
         let controller = Arc::clone(&instance.controller);
         let (signals, received) = crossbeam_channel::bounded(1);
         transport.receive(discovery_handler(&controller, clock, signals.clone()));
         let first = instance.start(clock.now().mono)?;
 
-        let joining = (self.configure)(Config::joining(cluster, temporary_id)).build()?;
+        let mut joining = (self.configure)(Config::joining(cluster, temporary_id));
+        if self.anchor.is_some() {
+            joining = joining.anchored_ttls();
+            self.leaves.get_or_insert(PATIENCE);
+        }
+        let joining = joining.build()?;
         // There may be no host yet, which would set these.
         *host_context.shared.fast_takeover.lock() = joining.fast_takeover;
         host_context.shared.set_logger(self.logger.clone());
@@ -249,7 +259,10 @@ impl Builder {
             hosts.put(host).map_err(MemberError::Thread)?;
         }
         transport.move_to(hosts.sockets()).map_err(MemberError::Thread)?;
-        let runtime = Runtime { instance, hosts, transport: transport.clone(), clock };
+        let anchor = self.anchor.take();
+        let anchor =
+            anchor.map(|anchor| anchor.spawn(anchor_handler(&controller, clock, &signals)));
+        let runtime = Runtime { instance, hosts, transport: transport.clone(), anchor, clock };
         let wake = signals.clone();
         let thread = thread::Builder::new()
             .name(format!("quorate-{}-controller", self.cluster))
@@ -296,7 +309,7 @@ impl Builder {
     }
 
     /// Lets empty founders bootstrap without first listening for an existing cluster, which takes
-    /// 3 s, or 5 s for a sole founder. Default: false.
+    /// 3 s, 5 s for a sole founder, or 15 s with an [anchor](Self::anchor). Default: false.
     ///
     /// Use this only in tests: founders that have lost their disks then start a second cluster.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
@@ -310,6 +323,9 @@ impl Builder {
     /// empty directories while all instances with data are down would otherwise start a
     /// [second cluster](crate::manual::split_brain). It has no effect on an instance that has data,
     /// on one that is not a founder, or on a restore or a rescue.
+    ///
+    /// With an [anchor](Self::anchor) it is not needed. It then makes every start with an empty
+    /// tree wait for [`Member::rescue_allowing_empty`].
     #[doc(alias("initial_cluster_state", "no_bootstrap", "join_only"))]
     pub fn never_found(mut self, never: bool) -> Self {
         self.never_found = never;
@@ -482,7 +498,12 @@ impl Builder {
 }
 
 impl Builder {
-    fn instance(&self, nonce: u64, transport: &TcpHandle, host_context: &HostContext) -> Instance {
+    fn instance(
+        &self,
+        nonce: u64,
+        transport: &TcpHandle,
+        host_context: &HostContext,
+    ) -> Result<Instance, MemberError> {
         let listen = transport.local_addr();
         let with_port = |address: &String| match host_without_port(address) {
             Some(host) => format!("{host}:{}", listen.port()),
@@ -499,6 +520,7 @@ impl Builder {
             listen,
             session_ttl: self.session_ttl.max(self.fast_takeover.unwrap_or_default()),
             nonce,
+            anchor: self.anchor_settings(listen)?,
         };
         let dir = DataDir {
             fs: Arc::clone(&self.fs),
@@ -517,14 +539,14 @@ impl Builder {
             Host::with_context(config, log, restored, transport.shared_transport(), &shared)
         });
         let controller = Controller::new(settings);
-        Instance::new(
+        Ok(Instance::new(
             controller,
             host_context.client(),
             dir,
             configure,
             make_host,
             self.logger.clone(),
-        )
+        ))
     }
 
     fn check_no_address(&self) -> Result<(), MemberError> {
@@ -533,6 +555,7 @@ impl Builder {
             ("advertise", self.advertise.is_some()),
             ("founders", !self.founders.is_empty()),
             ("seeds", !self.seeds.is_empty()),
+            ("anchor", self.anchor.is_some()),
             ("streams", self.transport.streams.is_some()),
         ];
         let given = options.into_iter().find(|(_, is_set)| *is_set);
@@ -546,6 +569,9 @@ impl Builder {
         }
         if self.data.as_os_str().is_empty() {
             return Err(MemberError::NoDirectory);
+        }
+        if self.anchor.is_some() {
+            return self.check_anchor();
         }
         let without_port =
             self.founders.iter().find(|founder| host_without_port(founder).is_some());
@@ -601,6 +627,21 @@ fn discovery_handler(
             let _ = signals.try_send(Signal::Wake);
         }),
     }
+}
+
+/// Passes the replies of the anchor to the controller, on the application's runtime.
+fn anchor_handler(
+    controller: &Arc<Mutex<Controller>>,
+    clock: SystemClock,
+    signals: &Sender<Signal>,
+) -> OnReply {
+    let controller = Arc::clone(controller);
+    let signals = signals.clone();
+    Box::new(move |number, reply| {
+        controller.lock().anchor_replied(number, reply, clock.now().mono);
+        // A full channel already has a signal.
+        let _ = signals.try_send(Signal::Wake);
+    })
 }
 
 fn random() -> Result<[u8; 16], MemberError> {

@@ -1,0 +1,35 @@
+//! The configuration of the first member of a cluster with an anchor (docs/design/anchor.md).
+
+use std::{sync::Arc, time::Duration};
+
+use crate::id::{Lineage, Zxid};
+
+/// The identity that the anchor's record has given to a new cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct AnchoredStart {
+    pub(crate) lineage: Lineage,
+    /// Newest first.
+    pub(crate) predecessors: Arc<[Lineage]>,
+    /// The least zxid of the new cluster.
+    pub(crate) zxid: Zxid,
+}
+
+#[cfg(feature = "tcp")]
+impl super::ConfigBuilder {
+    /// Makes a sole founder start the cluster that an anchor names.
+    pub(crate) fn anchored(mut self, start: AnchoredStart) -> Self {
+        self.config.anchored = Some(start);
+        self
+    }
+
+    /// Lowers the configured limit of a TTL to the one that a cluster with an anchor enforces.
+    pub(crate) fn anchored_ttls(mut self) -> Self {
+        let limits = &mut self.config.limits;
+        limits.session_ttl_max = limits.session_ttl_max.min(ANCHORED_TTL_MAX);
+        self
+    }
+}
+
+/// The longest TTL of a session or lease in a cluster with an anchor. A successor that knows
+/// nothing of that cluster waits this long for its leases to expire.
+pub(crate) const ANCHORED_TTL_MAX: Duration = Duration::from_secs(30);

@@ -1,0 +1,133 @@
+//! The inputs and the outputs of a turn of the [`Protocol`](super::Protocol).
+
+use std::{cmp::Reverse, time::Duration};
+
+use super::{Call, Record};
+use crate::{
+    id::{Lineage, NodeId},
+    member::introduction::{Introduction, LogPosition},
+    node::Status,
+};
+
+/// What the instance knows from other sources than its anchor.
+#[derive(Debug)]
+pub(in crate::member) struct Facts<'a> {
+    pub(in crate::member) standing: Standing<'a>,
+    /// The address at which others reach this instance.
+    pub(in crate::member) address: String,
+    /// The other instances with an anchor that were heard recently. They may use another anchor.
+    pub(in crate::member) peers: Vec<&'a Introduction>,
+    /// A seed at which a member of any cluster with this name answers.
+    pub(in crate::member) seed_with_data: Option<&'a str>,
+    pub(in crate::member) now: Duration,
+}
+
+/// The state of the instance, as far as the protocol distinguishes it.
+#[derive(Debug)]
+pub(in crate::member) enum Standing<'a> {
+    /// The node is starting or stopping, so nothing can be decided.
+    InTransition,
+    /// No node runs. The instance has last been a member of this cluster, if of any.
+    Outside {
+        former: Option<Lineage>,
+    },
+    /// The node waits to be added to this cluster.
+    Joining(Lineage),
+    Member(MemberFacts<'a>),
+}
+
+#[derive(Debug)]
+pub(in crate::member) struct MemberFacts<'a> {
+    pub(in crate::member) status: &'a Status,
+    /// The addresses of all members, those of the voters first.
+    pub(in crate::member) addresses: Vec<String>,
+    /// Whether the member has been without a quorum for much longer than an election takes.
+    pub(in crate::member) is_isolated: bool,
+    /// Whether the member is the only voter, and no change of the membership is in progress.
+    pub(in crate::member) is_last_voter: bool,
+    /// Whether an instance that is not leaving is on its way to a vote.
+    pub(in crate::member) expects_successor: bool,
+}
+
+/// The data of a cluster that has ended, which this instance keeps until it is a member again.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(in crate::member) struct KeptData {
+    /// The record that describes the cluster. It is closed if this instance was the last member.
+    pub(in crate::member) record: Record,
+    pub(in crate::member) log_end: LogPosition,
+}
+
+/// A step that the instance must carry out before it sends the call of the same turn.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(in crate::member) enum Step {
+    /// Stop the node, and keep its data.
+    Retire,
+    /// Delete the kept data, because its cluster has closed.
+    DiscardData,
+    /// Record durably that this instance is the one to found the cluster with this lineage.
+    SaveIntent(Lineage),
+    /// Start the first node of the cluster that this record describes.
+    Found(Record),
+    Join(Lineage),
+    /// Stop the instance, which has left.
+    Stop,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::member) struct Decision {
+    pub(in crate::member) step: Option<Step>,
+    pub(in crate::member) call: Option<Call>,
+    /// The reason why the instance cannot serve, with the remedy.
+    pub(in crate::member) waiting: Option<String>,
+    /// A problem that does not keep the instance from serving.
+    pub(in crate::member) warning: Option<String>,
+}
+
+impl Decision {
+    pub(super) fn step(step: Step) -> Self {
+        Self { step: Some(step), ..Self::default() }
+    }
+
+    pub(super) fn wait(reason: impl Into<String>) -> Self {
+        Self { waiting: Some(reason.into()), ..Self::default() }
+    }
+}
+
+/// The quality of an instance's data. The instance with the highest rank continues in a rescue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Rank {
+    /// The position of the data's lineage in the record, where the newest comes first.
+    age: Reverse<usize>,
+    log_end: LogPosition,
+}
+
+impl Rank {
+    /// Returns `None` if the data is of a cluster that the record does not continue.
+    pub(super) fn of(record: &Record, (lineage, log_end): (Lineage, LogPosition)) -> Option<Self> {
+        let age = record.lineages.iter().position(|listed| *listed == lineage)?;
+        Some(Self { age: Reverse(age), log_end })
+    }
+}
+
+impl Facts<'_> {
+    /// Returns the leader of the cluster `lineage`, if this instance or a peer follows one.
+    pub(super) fn leader_of(&self, lineage: Option<Lineage>) -> Option<NodeId> {
+        let lineage = lineage?;
+        if let Standing::Member(MemberFacts { status, .. }) = self.standing {
+            if status.lineage == lineage && status.leader.is_some() {
+                return status.leader;
+            }
+        }
+        let mut members = self.peers.iter().filter(|peer| peer.lineage == Some(lineage));
+        members.find_map(|peer| peer.anchored.as_ref()?.leader)
+    }
+
+    /// Returns the peer with the best data from which the cluster of `record` could continue.
+    pub(super) fn best_peer(&self, record: &Record) -> Option<(Rank, &Introduction)> {
+        let survivors = self.peers.iter().filter_map(|&peer| {
+            let data = peer.anchored.as_ref()?.data?;
+            Some((Rank::of(record, data)?, peer))
+        });
+        survivors.max_by_key(|(rank, _)| *rank)
+    }
+}

@@ -1,0 +1,37 @@
+//! The fuzz target for the record of an anchor.
+
+use std::time::Duration;
+
+use super::{Record, State};
+use crate::id::Lineage;
+
+/// Parses `input` as a record.
+///
+/// # Panics
+///
+/// Panics if a record changes when it is written and read again, or an error is not plain text.
+pub(crate) fn run(input: &[u8]) {
+    match Record::parse(&String::from_utf8_lossy(input), CLUSTER) {
+        Ok(record) => assert_eq!(Record::parse(&record.to_text(CLUSTER), CLUSTER), Ok(record)),
+        Err(error) => assert!(!error.to_string().contains(char::is_control), "{error}"),
+    }
+}
+
+/// Returns records as instances write them.
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let lineages = vec![Lineage::from_bytes([2; 16]), Lineage::from_bytes([1; 16])];
+    let running = Record {
+        members: vec!["10.0.0.1:7001".to_owned(), "[::1]:7001".to_owned()],
+        applicants: vec![7, u64::MAX],
+        ..Record::new(State::Running, lineages, 1 << 41)
+    };
+    let wait = Some(Duration::from_secs(30));
+    let records = [
+        Record { wait, ..Record::new(State::Blank, Vec::new(), 0) },
+        Record { wait, state: State::Rescuing { allows_empty: true }, ..running.clone() },
+        running,
+    ];
+    records.iter().map(|record| record.to_text(CLUSTER).into_bytes()).collect()
+}
+
+const CLUSTER: &str = "orders";

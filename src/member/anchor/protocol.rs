@@ -1,0 +1,582 @@
+//! The decisions that depend on the anchor, without I/O (docs/design/anchor.md, "The rules").
+//!
+//! A read may be stale, so every decision is either a compare-and-set, or follows from a fact that
+//! stays true once any record has stated it.
+
+use std::{iter, time::Duration};
+
+use super::{
+    facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
+    record::{Record, Relation, State},
+    register::{CALL_TIMEOUT, Reading, Register, Reply},
+    rescue::Rescue,
+};
+use crate::{
+    id::Lineage,
+    member::{
+        introduction::{LogPosition, Stage},
+        rescue::{Requester, RescueError, with_drift},
+        settings::Settings,
+    },
+    mutant::Mutant,
+    namespace::RESTORE_JUMP,
+    node::Status,
+};
+
+/// One instance's part in the protocol.
+#[derive(Debug)]
+pub(in crate::member) struct Protocol {
+    register: Register,
+    /// Identifies this process among the applicants.
+    nonce: u64,
+    found_at_once: bool,
+    never_found: bool,
+    kept: Option<KeptData>,
+    /// The cluster that this instance has tried to found. The write may take effect at any time.
+    intent: Option<Lineage>,
+    /// The zxid of the record that this write has tried to replace.
+    contested_zxid: u64,
+    /// A cluster that has found this process among the applicants, and so has the same anchor.
+    proven: Option<Lineage>,
+    /// The last time at which the record's cluster was known to have a leader.
+    leader_heard_at: Duration,
+    departure: Option<Departure>,
+    rescue: Option<Rescue>,
+}
+
+/// An orderly stop in progress.
+#[derive(Clone, Copy, Debug)]
+struct Departure {
+    since: Duration,
+    /// The time after which the process stops, whether or not it has left.
+    patience: Duration,
+    /// Whether this instance has stopped its node as the last member.
+    closes: bool,
+}
+
+impl Protocol {
+    pub(in crate::member) fn new(settings: &Settings) -> Self {
+        Self {
+            register: Register::new(settings.cluster.clone(), settings.nonce),
+            nonce: settings.nonce,
+            found_at_once: settings.found_at_once,
+            never_found: settings.never_found,
+            kept: None,
+            intent: None,
+            contested_zxid: 0,
+            proven: None,
+            leader_heard_at: Duration::ZERO,
+            departure: None,
+            rescue: None,
+        }
+    }
+
+    pub(in crate::member) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
+        self.register.receive(number, reply, now);
+    }
+
+    /// Sets the data and the intent that the data directory holds.
+    pub(in crate::member) fn set_saved(&mut self, kept: Option<KeptData>, intent: Option<Lineage>) {
+        self.kept = kept;
+        self.intent = intent;
+        self.register.read_soon();
+    }
+
+    /// Records that a member of `lineage` has found this process in its own anchor.
+    pub(in crate::member) fn set_proven(&mut self, lineage: Lineage) {
+        self.proven = Some(lineage);
+    }
+
+    pub(in crate::member) fn read_soon(&mut self) {
+        self.register.read_soon();
+    }
+
+    pub(in crate::member) fn leave(&mut self, patience: Duration, now: Duration) {
+        self.departure.get_or_insert(Departure { since: now, patience, closes: false });
+    }
+
+    /// Starts a rescue. The requester receives exactly one outcome.
+    pub(in crate::member) fn request_rescue(
+        &mut self,
+        allows_empty: bool,
+        requester: Requester,
+        now: Duration,
+    ) {
+        let request = Rescue::new(allows_empty, self.never_found, requester, now);
+        match &mut self.rescue {
+            Some(rescue) => rescue.merge(request),
+            None => self.rescue = Some(request),
+        }
+    }
+
+    pub(in crate::member) fn abort_rescue(&mut self, error: RescueError) {
+        if let Some(rescue) = self.rescue.take() {
+            rescue.finish(&Err(error));
+        }
+    }
+
+    /// Decides what the instance does next.
+    pub(in crate::member) fn turn(&mut self, facts: &Facts<'_>) -> Decision {
+        self.register.expire(facts.now);
+        if facts.leader_of(self.register.record().and_then(Record::lineage)).is_some() {
+            self.leader_heard_at = facts.now;
+        }
+        if self.read_interval(facts) == Duration::MAX {
+            self.register.forget();
+        }
+        self.advance_rescue(facts);
+        let mut decision = match &facts.standing {
+            Standing::InTransition => Decision::default(),
+            Standing::Outside { former } => self.as_outsider(*former, facts),
+            Standing::Joining(lineage) => self.as_applicant(*lineage, facts),
+            Standing::Member(member) => self.as_member(member, facts),
+        };
+        if let Some(reason) = &mut decision.waiting {
+            if let Some(error) = self.register.error() {
+                *reason = format!("waiting for the anchor, which cannot be used: {error}");
+            } else if self.rescue.as_ref().is_some_and(Rescue::is_checking) {
+                *reason = "rescuing: checking that the cluster is dead".to_owned();
+            }
+        } else if let Some(error) = self.register.error() {
+            decision.warning =
+                Some(format!("new instances may have to wait, because the anchor fails: {error}"));
+        }
+        decision.call = self.register.next_call(self.read_interval(facts), facts.now);
+        decision
+    }
+
+    /// Returns whether the record names a successor of the cluster `lineage`, or `None` until the
+    /// first read has ended.
+    pub(in crate::member) fn is_replaced(&self, lineage: Lineage) -> Option<bool> {
+        if self.register.reading().is_none() && self.register.error().is_none() {
+            return None;
+        }
+        Some(self.relation(&[lineage]) == Some(Relation::Replaced))
+    }
+
+    /// Returns whether the process with this nonce has entered itself in this instance's anchor.
+    pub(in crate::member) fn lists_applicant(&self, nonce: u64) -> bool {
+        self.register.record().is_some_and(|record| record.applicants.contains(&nonce))
+    }
+
+    /// Returns the addresses in the record.
+    pub(in crate::member) fn addresses(&self) -> &[String] {
+        self.register.record().map_or(&[], |record| &record.members)
+    }
+
+    /// Returns the lineage and the end of the log of the data that a rescue could continue from.
+    pub(in crate::member) fn data(
+        &self,
+        member: Option<&Status>,
+    ) -> Option<(Lineage, LogPosition)> {
+        match member {
+            Some(status) => Some((status.lineage, LogPosition::end_of(status))),
+            None => {
+                self.kept.as_ref().and_then(|kept| Some((kept.record.lineage()?, kept.log_end)))
+            }
+        }
+    }
+
+    /// Returns whether the node is being stopped as the last one of its cluster.
+    pub(in crate::member) fn is_closing(&self) -> bool {
+        self.departure.is_some_and(|departure| departure.closes)
+    }
+
+    pub(in crate::member) fn next_turn_at(&self) -> Duration {
+        self.register.next_turn_at()
+    }
+
+    fn as_member(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
+        if let Some(departure) = &mut self.departure {
+            if member.is_last_voter && facts.now >= departure.closes_at(member.expects_successor) {
+                departure.closes = true;
+                return Decision::step(Step::Retire);
+            }
+        }
+        let status = member.status;
+        let mut own = running_record(status);
+        own.members.clone_from(&member.addresses);
+        let Some(relation) = self.relation(&own.lineages) else { return Decision::default() };
+        let has_leader = status.leader.is_some();
+        let is_vacant = self.register.record().is_some_and(Record::is_vacant);
+        match relation {
+            Relation::Replaced if Mutant::IgnoresSuccessor.active() => {}
+            Relation::Replaced => return Decision::step(Step::Retire),
+            // Even without a leader: an empty cluster must not take the place of this data.
+            Relation::Outdated if !Mutant::LeavesBlankRecord.active() => {
+                self.register.replace(own);
+            }
+            Relation::Outdated => {}
+            Relation::Unrelated if has_leader && !is_vacant => {
+                return Decision { warning: Some(self.split_brain()), ..Decision::default() };
+            }
+            Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
+                self.renew(own, facts);
+            }
+            Relation::Current => {
+                self.enter_in_record(false, facts);
+                if member.is_isolated {
+                    return Decision::wait(self.lost_quorum());
+                }
+            }
+            Relation::Rescuing => return self.contend(facts),
+            Relation::Unrelated if member.is_isolated => {
+                if is_vacant || self.joinable(None, facts).is_some() {
+                    return Decision::step(Step::Retire);
+                }
+                self.enter_in_record(true, facts);
+                return Decision::wait(self.split_brain());
+            }
+            Relation::Unrelated => {}
+        }
+        Decision::default()
+    }
+
+    fn as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
+        // The leader gives no vote to an instance that has not called itself a member yet.
+        if self.departure.is_some() {
+            return Decision::step(Step::Stop);
+        }
+        match self.relation(&[lineage]) {
+            Some(Relation::Replaced) => Decision::step(Step::Retire),
+            _ if facts.leader_of(Some(lineage)).is_some() => Decision::default(),
+            None | Some(Relation::Current) => Decision::wait(self.lost_quorum()),
+            // This may be the only instance left to found the next cluster.
+            Some(_) => Decision::step(Step::Retire),
+        }
+    }
+
+    fn as_outsider(&mut self, former: Option<Lineage>, facts: &Facts<'_>) -> Decision {
+        if let Some(decision) = self.account_for_kept_data(facts) {
+            return decision;
+        }
+        if self.departure.is_some() && !self.may_have_won() {
+            return Decision::step(Step::Stop);
+        }
+        if let Some(lineage) = self.joinable(former, facts) {
+            return Decision::step(Step::Join(lineage));
+        }
+        let Some(reading) = self.register.reading().cloned() else {
+            return Decision::wait(READING);
+        };
+        let Some(record) = reading.record else {
+            let blank = Record::new(State::Blank, Vec::new(), 0);
+            if self.register.replace(Record { wait: Some(BLANK_WAIT), ..blank }) {
+                self.register.read_soon();
+            }
+            return Decision::wait(READING);
+        };
+        if record.is_vacant() {
+            return self.contend(facts);
+        }
+        if record.state == State::Founding && record.lineage() == self.intent {
+            if reading.is_own_write && facts.now < reading.received_at + CALL_TIMEOUT {
+                return Decision::step(Step::Found(record));
+            }
+            // A stale read could show this record after a rescue has replaced it.
+            self.register.replace(record);
+            return Decision::wait(FOUNDING);
+        }
+        self.enter_in_record(true, facts);
+        let is_renewed = facts.now < reading.since + 2 * RENEWAL_INTERVAL;
+        let members = record.members.join(", ");
+        Decision::wait(if facts.leader_of(record.lineage()).is_some() {
+            format!(
+                "waiting for the cluster at {members} to find this instance in its anchor: if \
+                 this persists, that cluster cannot reach the anchor, or uses another one. Only \
+                 if the record was copied from another environment, delete it here"
+            )
+        } else if is_renewed {
+            format!(
+                "looking for the cluster at {members}: if this persists, check that this instance \
+                 can connect to these addresses, and has the same secret"
+            )
+        } else {
+            self.lost_quorum()
+        })
+    }
+
+    /// Makes the record reflect the cluster whose data this instance keeps. Returns `None` if the
+    /// record needs no change, or the instance need not wait for one.
+    fn account_for_kept_data(&mut self, facts: &Facts<'_>) -> Option<Decision> {
+        let mut own = self.kept.as_ref()?.record.clone();
+        let is_closed = self.register.record().is_some_and(|record| record.state == State::Closed);
+        match self.relation(&own.lineages) {
+            Some(Relation::Replaced | Relation::Unrelated) => {
+                if is_closed || own.state == State::Closed {
+                    return Some(Decision::step(Step::DiscardData));
+                }
+                None
+            }
+            _ if own.state == State::Closed => {
+                self.register.replace(own);
+                Some(Decision::wait("recording in the anchor that the cluster has closed"))
+            }
+            Some(Relation::Outdated) => {
+                own.members = vec![facts.address.clone()];
+                self.register.replace(own);
+                Some(Decision::wait(READING))
+            }
+            None | Some(Relation::Current | Relation::Rescuing) => None,
+        }
+    }
+
+    /// Tries to become the founder in place of a vacant record.
+    fn contend(&mut self, facts: &Facts<'_>) -> Decision {
+        let reading = self.register.reading().expect("the record is vacant");
+        let vacant = reading.record.clone().expect("the record is vacant");
+        if let Some(reason) = self.reason_not_to_found(&vacant, reading, facts) {
+            self.enter_in_record(false, facts);
+            return Decision::wait(reason);
+        }
+        // An earlier attempt may still take effect, so its lineage is kept until it has been used.
+        let lineage = match self.intent {
+            Some(lineage) if !vacant.lineages.contains(&lineage) => lineage,
+            _ => Lineage::from_bytes(self.register.random_bytes()),
+        };
+        let own_zxid = match &facts.standing {
+            Standing::Member(member) => member.status.zxid.as_u64(),
+            _ => self.kept.as_ref().map_or(0, |kept| kept.record.zxid),
+        };
+        // The record gets the first zxid now, because the founder may die before any renewal.
+        let zxid = self.register.highest_zxid().max(own_zxid) + RESTORE_JUMP;
+        let lineages = iter::once(lineage).chain(vacant.lineages).collect();
+        let mut record = Record::new(State::Founding, lineages, zxid);
+        let others = vacant.members.into_iter().filter(|address| *address != facts.address);
+        record.members = iter::once(facts.address.clone()).chain(others).collect();
+
+        let mut decision = Decision::wait(FOUNDING);
+        if self.register.replace(record) {
+            self.contested_zxid = vacant.zxid;
+            if self.intent.replace(lineage) != Some(lineage) {
+                decision.step = Some(Step::SaveIntent(lineage));
+            }
+        }
+        decision
+    }
+
+    fn reason_not_to_found(
+        &self,
+        record: &Record,
+        reading: &Reading,
+        facts: &Facts<'_>,
+    ) -> Option<String> {
+        if let State::Rescuing { allows_empty } = record.state {
+            if let Some(reason) = self.reason_not_to_continue(record, allows_empty, facts) {
+                return Some(reason);
+            }
+        } else if self.never_found {
+            return Some(format!(
+                "the anchor names no running cluster, and `never_found` forbids an empty one: to \
+                 start one, run `{RESCUE} --allow-empty` on any instance"
+            ));
+        }
+        let Some(wait) = record.wait else {
+            return Some("the anchor's record has an endless wait: delete the record".to_owned());
+        };
+        if record.state == State::Blank {
+            if let Some(seed) = facts.seed_with_data {
+                return Some(format!(
+                    "the anchor names no cluster, but a member answers at the seed {seed}: give \
+                     that cluster access to this anchor, or stop it, or remove the seed"
+                ));
+            }
+            if self.found_at_once || reading.abandoned_for() >= with_drift(wait) {
+                return None;
+            }
+            return Some(format!(
+                "the anchor names no cluster: founding one, unless a running cluster writes the \
+                 record within {wait:?}"
+            ));
+        }
+        // A leader may have renewed leases for as long as it was heard.
+        let expiry = reading.since.max(self.leader_heard_at) + with_drift(wait);
+        if wait.is_zero() || facts.now >= expiry || Mutant::FoundsBeforeExpiry.active() {
+            return None;
+        }
+        Some(format!("waiting {wait:?} for the leases of the previous cluster to expire"))
+    }
+
+    /// Returns the reason why a rescue must not continue from this instance's data.
+    fn reason_not_to_continue(
+        &self,
+        record: &Record,
+        allows_empty: bool,
+        facts: &Facts<'_>,
+    ) -> Option<String> {
+        let own = self.own_rank(record, facts);
+        match facts.best_peer(record) {
+            Some((rank, peer)) if Some(rank) > own && !Mutant::WorseDataFounds.active() => {
+                Some(format!(
+                    "rescuing: the instance at {} has the most recent data, and starts the new \
+                     cluster once the old leases have expired",
+                    peer.location.name()
+                ))
+            }
+            _ if own.is_none() && !allows_empty => Some(format!(
+                "rescuing: no instance with data answers; if none will return, run \
+                 `{RESCUE} --allow-empty`"
+            )),
+            _ => None,
+        }
+    }
+
+    /// Returns the cluster that this instance may join now.
+    fn joinable(&self, former: Option<Lineage>, facts: &Facts<'_>) -> Option<Lineage> {
+        let named = self.register.record().and_then(Record::lineage);
+        let proven = if Mutant::JoinsCopiedRecord.active() { named } else { self.proven };
+        let lineage = match self.register.record() {
+            Some(record) if record.is_vacant() => None,
+            Some(_) if named == proven || named == former => named,
+            Some(_) => None,
+            // A member that was removed during an absence returns even if the anchor is down.
+            None if self.register.error().is_some() => former,
+            None => None,
+        }?;
+        // This instance has retired from that cluster, so the record that names it is stale.
+        if self.kept.as_ref().is_some_and(|kept| kept.record.lineages.contains(&lineage)) {
+            return None;
+        }
+        facts.leader_of(Some(lineage))?;
+        Some(lineage)
+    }
+
+    fn renew(&mut self, mut own: Record, facts: &Facts<'_>) {
+        let record = self.register.record().expect("a missing record is outdated");
+        if record.state == State::Running && Mutant::NeverRenews.active() {
+            return;
+        }
+        for &nonce in &record.applicants {
+            let mut members = facts.peers.iter().filter(|peer| peer.stage == Stage::Member);
+            let has_joined =
+                members.any(|peer| peer.nonce == nonce && peer.lineage == own.lineage());
+            if nonce != self.nonce && !has_joined {
+                own.applicants.push(nonce);
+            }
+        }
+        self.register.replace(own);
+    }
+
+    /// Adds the address of this instance to the record if it has data, so that its peers and a
+    /// rescue find it. If it `applies`, also adds its nonce to the applicants.
+    fn enter_in_record(&mut self, applies: bool, facts: &Facts<'_>) {
+        let Some(record) = self.register.record() else { return };
+        let mut amended = record.clone();
+        if applies && !record.applicants.contains(&self.nonce) {
+            amended.applicants.push(self.nonce);
+        }
+        if self.own_rank(record, facts).is_some() && !record.members.contains(&facts.address) {
+            amended.members.insert(0, facts.address.clone());
+        }
+        if amended != *record {
+            self.register.amend(amended);
+        }
+    }
+
+    fn advance_rescue(&mut self, facts: &Facts<'_>) {
+        let Some(mut rescue) = self.rescue.take() else { return };
+        let has_survivor = self.register.record().is_some_and(|record| {
+            self.own_rank(record, facts).is_some() || facts.best_peer(record).is_some()
+        });
+        match rescue.poll(&mut self.register, has_survivor, facts) {
+            Ok(false) => self.rescue = Some(rescue),
+            outcome => rescue.finish(&outcome.map(drop)),
+        }
+    }
+
+    /// Returns whether the record may name this instance as the founder, now or later. If the
+    /// instance stopped then, the next ones would need a rescue.
+    fn may_have_won(&self) -> bool {
+        let Some(intent) = self.intent else { return false };
+        // Every founding raises the zxid, which tells a rival's record from a stale one.
+        self.register.record().is_none_or(|record| {
+            let is_own = record.state == State::Founding && record.lineage() == Some(intent);
+            is_own || record.zxid <= self.contested_zxid
+        })
+    }
+
+    /// Returns the interval of the reads, or `Duration::MAX` if this instance makes none.
+    fn read_interval(&self, facts: &Facts<'_>) -> Duration {
+        let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
+        let status = member.status;
+        if status.leader.is_none() || self.rescue.is_some() {
+            return POLL_INTERVAL;
+        }
+        if !status.members.get(&status.id).is_some_and(|entry| entry.voter) {
+            return Duration::MAX;
+        }
+        // New instances and a rescue find the members only at the addresses in the record.
+        let is_behind = self.register.record().is_some_and(|record| {
+            record.lineage() == Some(status.lineage)
+                && (record.state != State::Running || record.members != member.addresses)
+        });
+        if status.leader == Some(status.id) && (is_behind || self.register.error().is_some()) {
+            return POLL_INTERVAL;
+        }
+        RENEWAL_INTERVAL
+    }
+
+    /// Returns what the anchor says about a cluster, or `None` if it has not been read.
+    fn relation(&self, lineages: &[Lineage]) -> Option<Relation> {
+        let record = self.register.reading()?.record.as_ref();
+        Some(record.map_or(Relation::Outdated, |record| record.relation(lineages)))
+    }
+
+    fn own_rank(&self, record: &Record, facts: &Facts<'_>) -> Option<Rank> {
+        let status = match &facts.standing {
+            Standing::Member(member) => Some(member.status),
+            _ => None,
+        };
+        Rank::of(record, self.data(status)?)
+    }
+
+    fn lost_quorum(&self) -> String {
+        format!(
+            "no leader answers for the cluster in the anchor, whose members were at {}: if a \
+             majority of its voters is gone for good, run `{RESCUE}` on any instance",
+            self.addresses().join(", ")
+        )
+    }
+
+    fn split_brain(&self) -> String {
+        format!(
+            "possible split brain: the anchor names another cluster, at {}; stop all instances of \
+             one of the two clusters, unless they belong to another environment, and then delete \
+             the record",
+            self.addresses().join(", ")
+        )
+    }
+}
+
+impl Departure {
+    /// Returns the time until which the last voter waits for another instance to take the tree. The
+    /// rest of the patience is left for the write to the anchor.
+    fn closes_at(self, expects_successor: bool) -> Duration {
+        let wait = if expects_successor {
+            self.patience / 4 * 3
+        } else {
+            SUCCESSOR_WAIT.min(self.patience / 2)
+        };
+        self.since.saturating_add(wait)
+    }
+}
+
+/// Returns the record, without addresses, of the cluster that a member with `status` belongs to.
+pub(in crate::member) fn running_record(status: &Status) -> Record {
+    let lineages = iter::once(status.lineage).chain(status.predecessors.iter().copied());
+    Record::new(State::Running, lineages.collect(), status.zxid.as_u64())
+}
+
+/// The interval at which each voter that knows a leader renews the record.
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which an instance without a leader reads the record.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time that a cluster has to write its deleted record again: an interval and two calls.
+const BLANK_WAIT: Duration = Duration::from_secs(15);
+/// The time that an orchestrator has to start a replacement for the last instance.
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(20);
+/// The default time for leaving a cluster.
+pub(crate) const PATIENCE: Duration = SUCCESSOR_WAIT.saturating_mul(2);
+const READING: &str = "reading the anchor";
+const FOUNDING: &str = "founding a new cluster";
+const RESCUE: &str = "quorate rescue --data DIR";

@@ -1,0 +1,337 @@
+//! The record in an anchor, and its text format (docs/design/anchor.md, "The record").
+
+use std::{collections::BTreeMap, time::Duration};
+
+use thiserror::Error;
+
+use crate::{config::MEMBERS_MAX, id::Lineage, tcp::is_address};
+
+/// The contents of an anchor.
+///
+/// Invariant: `lineages` is not empty, unless the state is `Blank` or `Rescuing`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Record {
+    pub(crate) state: State,
+    /// The cluster that the record describes, followed by its predecessors, newest first.
+    pub(crate) lineages: Vec<Lineage>,
+    /// The highest zxid that any writer of the record has known of.
+    pub(crate) zxid: u64,
+    /// The time for which the record must stay the same before an instance may found a cluster in
+    /// its place. `None` is endless.
+    pub(crate) wait: Option<Duration>,
+    /// The addresses of the instances that have data.
+    pub(crate) members: Vec<String>,
+    /// The nonces of the processes that ask to join, oldest first.
+    pub(crate) applicants: Vec<u64>,
+    /// Changes with every write, except one that only adds an applicant or an address.
+    pub(crate) renewal: u64,
+    /// Changes with every write.
+    pub(crate) nonce: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum State {
+    /// The record was missing, and no cluster has replaced this one yet.
+    Blank,
+    /// An instance has won the right to found the cluster.
+    Founding,
+    Running,
+    /// An operator has declared the cluster dead.
+    Rescuing {
+        allows_empty: bool,
+    },
+    /// The last member has stopped in an orderly way.
+    Closed,
+}
+
+/// What a record says about one particular cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Relation {
+    /// The record is blank, or describes a predecessor of the cluster.
+    Outdated,
+    Current,
+    /// The cluster will be replaced, unless it renews the record first.
+    Rescuing,
+    /// The cluster has closed, or has a successor.
+    Replaced,
+    /// The record describes a cluster that knows nothing of this one.
+    Unrelated,
+}
+
+/// The reason why an instance neither uses nor overwrites the text in its anchor.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub(crate) enum RecordError {
+    #[error(
+        "its record has {0} bytes, but must have less than {BYTES_MAX}: give the cluster an anchor \
+         that nothing else writes"
+    )]
+    TooLong(usize),
+    #[error(
+        "its record starts with {0:?} instead of {HEADER:?}: upgrade this instance if a later \
+         release wrote the record, or else give the cluster an anchor that nothing else writes"
+    )]
+    Format(String),
+    #[error("its record belongs to the cluster {0:?}: give each cluster an anchor of its own")]
+    OtherCluster(String),
+    #[error("its record has no valid line `{0}`: delete the record, which is then written again")]
+    Field(&'static str),
+}
+
+impl Record {
+    /// Returns a record without a wait, members or applicants.
+    pub(in crate::member) fn new(state: State, lineages: Vec<Lineage>, zxid: u64) -> Self {
+        Self {
+            state,
+            lineages,
+            zxid,
+            wait: None,
+            members: Vec::new(),
+            applicants: Vec::new(),
+            renewal: 0,
+            nonce: 0,
+        }
+    }
+
+    /// Returns the cluster that the record describes.
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.lineages.first().copied()
+    }
+
+    /// Returns whether a new cluster may take the place of the record after its wait.
+    pub(super) fn is_vacant(&self) -> bool {
+        match self.state {
+            State::Blank | State::Rescuing { .. } | State::Closed => true,
+            State::Founding | State::Running => false,
+        }
+    }
+
+    /// Returns what the record says about the cluster whose own `lineages` these are.
+    pub(super) fn relation(&self, lineages: &[Lineage]) -> Relation {
+        let (own, predecessors) = lineages.split_first().expect("a cluster has a lineage");
+        let position = self.lineages.iter().position(|lineage| lineage == own);
+        match (position, self.state) {
+            (_, State::Blank) => Relation::Outdated,
+            (Some(0), State::Founding | State::Running) => Relation::Current,
+            (Some(0), State::Rescuing { .. }) => Relation::Rescuing,
+            (Some(_), _) => Relation::Replaced,
+            (None, _) if self.lineage().is_none_or(|other| predecessors.contains(&other)) => {
+                Relation::Outdated
+            }
+            (None, _) => Relation::Unrelated,
+        }
+    }
+
+    /// Formats the record. It leaves out the oldest lineages and applicants, and the last members,
+    /// if they would make the text too long.
+    pub(crate) fn to_text(&self, cluster: &str) -> String {
+        let (state, _) =
+            STATES.iter().find(|(_, state)| *state == self.state).expect("all states are listed");
+        let wait = self.wait.map_or(ENDLESS.to_owned(), |wait| wait.as_secs().to_string());
+        let mut text = format!(
+            "{HEADER}\ncluster {}\nstate {state}\nzxid {}\nwait {wait}\nrenewal {}\nnonce {}",
+            escape(cluster),
+            self.zxid,
+            self.renewal,
+            self.nonce
+        );
+        text.push_str("\nlineages");
+        for lineage in self.lineages.iter().take(LINEAGES_MAX) {
+            text.push_str(&format!(" {lineage}"));
+        }
+        text.push_str("\napplicants");
+        for nonce in &self.applicants[self.applicants.len().saturating_sub(MEMBERS_MAX)..] {
+            text.push_str(&format!(" {nonce}"));
+        }
+        text.push_str("\nmembers");
+        for address in self.members.iter().take(ADDRESSES_MAX) {
+            // One bad address from a peer must not make the record unreadable for all.
+            if is_listable(address) && text.len() + 1 + address.len() < BYTES_MAX {
+                text.extend([" ", address]);
+            }
+        }
+        text
+    }
+
+    /// Parses the record of `cluster`. Lines with unknown keys are ignored.
+    pub(crate) fn parse(text: &str, cluster: &str) -> Result<Self, RecordError> {
+        if text.len() >= BYTES_MAX {
+            return Err(RecordError::TooLong(text.len()));
+        }
+        let mut lines = text.lines();
+        let header = lines.next().unwrap_or_default();
+        if header != HEADER {
+            return Err(RecordError::Format(header.chars().take(QUOTED_MAX).collect()));
+        }
+        let fields = Fields(lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect());
+        let name = fields.one("cluster", Some)?;
+        if name != escape(cluster) {
+            return Err(RecordError::OtherCluster(name.chars().take(QUOTED_MAX).collect()));
+        }
+        let record = Self {
+            state: fields.one("state", parse_state)?,
+            lineages: fields.list("lineages", LINEAGES_MAX, Lineage::from_hex)?,
+            zxid: fields.one("zxid", |word| word.parse().ok())?,
+            wait: fields.one("wait", parse_wait)?,
+            members: fields.list("members", ADDRESSES_MAX, |word| Some(word.to_owned()))?,
+            applicants: fields.list("applicants", MEMBERS_MAX, |word| word.parse().ok())?,
+            renewal: fields.one("renewal", |word| word.parse().ok())?,
+            nonce: fields.one("nonce", |word| word.parse().ok())?,
+        };
+        let needs_lineage = !matches!(record.state, State::Blank | State::Rescuing { .. });
+        if needs_lineage && record.lineages.is_empty() || record.lineages.contains(&Lineage::NONE) {
+            return Err(RecordError::Field("lineages"));
+        }
+        if record.zxid > ZXID_MAX {
+            return Err(RecordError::Field("zxid"));
+        }
+        if !record.members.iter().all(|address| is_listable(address)) {
+            return Err(RecordError::Field("members"));
+        }
+        Ok(record)
+    }
+}
+
+/// The lines of a record, by their first words.
+struct Fields<'a>(BTreeMap<&'a str, &'a str>);
+
+impl<'a> Fields<'a> {
+    fn one<T>(
+        &self,
+        key: &'static str,
+        parse: impl FnOnce(&'a str) -> Option<T>,
+    ) -> Result<T, RecordError> {
+        self.0.get(key).copied().and_then(parse).ok_or(RecordError::Field(key))
+    }
+
+    fn list<T>(
+        &self,
+        key: &'static str,
+        length_max: usize,
+        parse: impl FnMut(&'a str) -> Option<T>,
+    ) -> Result<Vec<T>, RecordError> {
+        let items: Vec<T> = self.one(key, |line| line.split_whitespace().map(parse).collect())?;
+        if items.len() > length_max {
+            return Err(RecordError::Field(key));
+        }
+        Ok(items)
+    }
+}
+
+fn parse_state(word: &str) -> Option<State> {
+    STATES.iter().find(|(name, _)| *name == word).map(|(_, state)| *state)
+}
+
+fn parse_wait(word: &str) -> Option<Option<Duration>> {
+    if word == ENDLESS {
+        return Some(None);
+    }
+    let seconds: u32 = word.parse().ok()?;
+    Some(Some(Duration::from_secs(seconds.into())))
+}
+
+fn is_listable(address: &str) -> bool {
+    is_address(address) && address.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Returns the name of a cluster as one line of limited length.
+fn escape(cluster: &str) -> String {
+    cluster.escape_default().take(NAME_BYTES_MAX).collect()
+}
+
+const HEADER: &str = "quorate-anchor 1";
+const ENDLESS: &str = "endless";
+const STATES: [(&str, State); 6] = [
+    ("blank", State::Blank),
+    ("founding", State::Founding),
+    ("running", State::Running),
+    ("rescuing", State::Rescuing { allows_empty: false }),
+    ("rescuing-or-empty", State::Rescuing { allows_empty: true }),
+    ("closed", State::Closed),
+];
+const BYTES_MAX: usize = 16 << 10;
+const NAME_BYTES_MAX: usize = 1024;
+/// The number of characters of a foreign record that an error quotes.
+const QUOTED_MAX: usize = 64;
+const LINEAGES_MAX: usize = 1 + Lineage::PREDECESSORS_MAX;
+/// Leaves room for members that have restarted at new addresses while there is no leader.
+const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
+/// Half of the range of a zxid, which lasts for two million foundings.
+const ZXID_MAX: u64 = 1 << 61;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "quorate-anchor 1\ncluster orders\nstate closed\nzxid 7\nwait 30\n\
+        renewal 4\nnonce 5\nlineages 01010101010101010101010101010101\napplicants 8 9\n\
+        members 10.0.0.1:7001 [::1]:2";
+
+    fn lineages(bytes: &[u8]) -> Vec<Lineage> {
+        bytes.iter().map(|byte| Lineage::from_bytes([*byte; 16])).collect()
+    }
+
+    #[test]
+    fn the_format_is_stable_and_leaves_room_for_further_lines() {
+        let record = Record {
+            wait: Some(Duration::from_secs(30)),
+            members: vec!["10.0.0.1:7001".into(), "[::1]:2".into()],
+            applicants: vec![8, 9],
+            renewal: 4,
+            nonce: 5,
+            ..Record::new(State::Closed, lineages(&[1]), 7)
+        };
+        assert_eq!(record.to_text("orders"), TEXT);
+        assert_eq!(Record::parse(&format!("{TEXT}\nlater 1\n"), "orders"), Ok(record));
+    }
+
+    #[test]
+    fn foreign_and_damaged_records_are_refused() {
+        let one = "01010101010101010101010101010101";
+        for (old, new, error) in [
+            ("anchor 1", "anchor 2", RecordError::Format("quorate-anchor 2".into())),
+            ("orders", "bills", RecordError::OtherCluster("bills".into())),
+            ("closed", "open", RecordError::Field("state")),
+            ("zxid 7", "zxid 9223372036854775807", RecordError::Field("zxid")),
+            ("wait 30", "wait 99999999999", RecordError::Field("wait")),
+            (one, "", RecordError::Field("lineages")),
+            (one, &"0".repeat(32), RecordError::Field("lineages")),
+            ("8 9", &"8 ".repeat(65), RecordError::Field("applicants")),
+            ("[::1]:2", "nowhere", RecordError::Field("members")),
+            ("[::1]:2", "\u{1b}:2", RecordError::Field("members")),
+            (TEXT, &" ".repeat(BYTES_MAX), RecordError::TooLong(BYTES_MAX)),
+        ] {
+            assert_eq!(Record::parse(&TEXT.replace(old, new), "orders"), Err(error));
+        }
+    }
+
+    #[test]
+    fn any_record_is_written_so_that_it_can_be_read() {
+        let cluster = "a\nstate closed".repeat(999);
+        let mut record = Record::new(State::Running, lineages(&[1; 99]), 7);
+        record.applicants = (0..99).collect();
+        record.members = vec![format!("{}:1", "a".repeat(250)); 99];
+        record.members.insert(0, "a b\n:1".into());
+        let parsed = Record::parse(&record.to_text(&cluster), &cluster).unwrap();
+        assert_eq!(parsed.state, State::Running);
+        assert_eq!(parsed.applicants, Vec::from_iter(35..99));
+        assert!(parsed.members.len() > 40);
+    }
+
+    #[test]
+    fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
+        use Relation::*;
+        let rescuing = State::Rescuing { allows_empty: false };
+        for (listed, expected) in [
+            (&[2, 1][..], [Current, Current, Rescuing, Replaced]),
+            (&[3, 2, 1], [Replaced; 4]),
+            (&[1], [Outdated; 4]),
+            (&[3, 1], [Unrelated; 4]),
+        ] {
+            let relation =
+                |state| Record::new(state, lineages(listed), 0).relation(&lineages(&[2, 1]));
+            let states = [State::Founding, State::Running, rescuing, State::Closed];
+            assert_eq!(states.map(relation), expected, "{listed:?}");
+            assert_eq!(relation(State::Blank), Outdated);
+        }
+    }
+}

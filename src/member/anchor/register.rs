@@ -1,0 +1,282 @@
+//! The calls of one instance to its anchor, and what they have shown.
+//!
+//! One call is in flight at a time. A write is sent only in the turn that follows a read, so the
+//! interval of the reads also limits the writes.
+
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+
+use super::record::Record;
+use crate::mutant::Mutant;
+
+/// A call to the anchor. It cancels the previous one, if that is still running.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Call {
+    /// Identifies the call in its reply.
+    pub(crate) number: u64,
+    pub(crate) request: Request,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Request {
+    Read,
+    Replace { old: Option<String>, new: String },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Reply {
+    Read(Option<String>),
+    Replaced(bool),
+    Failed(String),
+}
+
+/// The latest known contents of the anchor.
+#[derive(Clone, Debug)]
+pub(super) struct Reading {
+    text: Option<String>,
+    /// `None` if the record is missing.
+    pub(super) record: Option<Record>,
+    /// Whether this process has just written the record, so that it cannot be stale.
+    pub(super) is_own_write: bool,
+    pub(super) received_at: Duration,
+    /// The time at which this renewal of the record was first received.
+    pub(super) since: Duration,
+    /// The same, but not before the last failure or gap in the reads.
+    watched_since: Duration,
+}
+
+impl Reading {
+    /// Returns the time for which the anchor has worked and no member has renewed the record.
+    pub(super) fn abandoned_for(&self) -> Duration {
+        self.received_at.saturating_sub(self.watched_since)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Register {
+    cluster: String,
+    /// The nonce of this process, from which all its random values are derived.
+    seed: u64,
+    draws: u64,
+    reading: Option<Reading>,
+    /// The reason why the last read has failed.
+    read_error: Option<String>,
+    /// The reason why the last write has failed.
+    write_error: Option<String>,
+    /// Whether a read has succeeded since the last turn.
+    may_write: bool,
+    /// The highest zxid in any record so far. It outlasts a deletion of the record.
+    highest_zxid: u64,
+    /// The write that this turn has decided on.
+    write: Option<Request>,
+    /// The call in flight, and its deadline.
+    in_flight: Option<(Call, Duration)>,
+    calls: u64,
+    last_read_at: Duration,
+    /// The time of a read that is due regardless of the interval.
+    extra_read_at: Duration,
+    next_turn_at: Duration,
+}
+
+impl Register {
+    pub(super) fn new(cluster: String, seed: u64) -> Self {
+        Self {
+            cluster,
+            seed,
+            draws: 0,
+            reading: None,
+            read_error: None,
+            write_error: None,
+            may_write: false,
+            highest_zxid: 0,
+            write: None,
+            in_flight: None,
+            calls: 0,
+            last_read_at: Duration::ZERO,
+            extra_read_at: Duration::ZERO,
+            next_turn_at: Duration::ZERO,
+        }
+    }
+
+    /// Handles the reply to call `number`, unless that call has been given up.
+    pub(super) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
+        // After a pause of this process, the reply may no longer describe the record.
+        self.expire(now);
+        let Some((call, _)) = self.in_flight.take_if(|(call, _)| call.number == number) else {
+            return;
+        };
+        match (call.request, reply) {
+            (request, Reply::Failed(why)) => self.fail(&request, why),
+            (_, Reply::Read(text)) => self.observe(text, false, now),
+            (Request::Replace { new, .. }, Reply::Replaced(true)) => {
+                self.write_error = None;
+                self.observe(Some(new), true, now);
+            }
+            (_, Reply::Replaced(_)) => {
+                self.write_error = None;
+                // A random delay keeps the same writers from colliding again.
+                let slots = 1 + (self.random_number() % RETRY_SLOTS) as u32;
+                self.extra_read_at = now + RETRY_SLOT * slots;
+            }
+        }
+    }
+
+    /// Gives up the call in flight if it has taken too long.
+    pub(super) fn expire(&mut self, now: Duration) {
+        if let Some((call, _)) = self.in_flight.take_if(|(_, deadline)| now >= *deadline) {
+            self.fail(&call.request, format!("no answer within {CALL_TIMEOUT:?}"));
+            // The next call cancels the one that hangs.
+            self.extra_read_at = now;
+        }
+    }
+
+    /// Replaces the record that has just been read, and restarts its wait. Returns `false` if no
+    /// read has just finished, in which case the caller decides again after the next one.
+    pub(super) fn replace(&mut self, mut record: Record) -> bool {
+        record.renewal = self.random_number();
+        self.amend(record)
+    }
+
+    /// Like [`replace`](Self::replace), but the write does not count as a sign of a living cluster.
+    pub(super) fn amend(&mut self, mut record: Record) -> bool {
+        if !std::mem::take(&mut self.may_write) {
+            return false;
+        }
+        record.nonce = self.random_number();
+        record.zxid = record.zxid.max(self.highest_zxid());
+        let old = self.reading.as_ref().and_then(|reading| reading.text.clone());
+        self.write = Some(Request::Replace { old, new: record.to_text(&self.cluster) });
+        true
+    }
+
+    /// Makes a read due at once, or shortly after the previous one.
+    pub(super) fn read_soon(&mut self) {
+        self.extra_read_at = self.extra_read_at.min(self.last_read_at + READ_GAP_MIN);
+    }
+
+    /// Forgets what the anchor has shown, because this instance stops reading it.
+    pub(super) fn forget(&mut self) {
+        self.reading = None;
+        self.read_error = None;
+        self.write_error = None;
+        self.may_write = false;
+    }
+
+    /// Ends a turn. Returns its write, or a read if none has been sent for `interval`.
+    pub(super) fn next_call(&mut self, interval: Duration, now: Duration) -> Option<Call> {
+        if std::mem::take(&mut self.may_write) {
+            // The write that has failed is no longer needed.
+            self.write_error = None;
+        }
+        if self.in_flight.is_some() {
+            return None;
+        }
+        self.next_turn_at = self.last_read_at.saturating_add(interval).min(self.extra_read_at);
+        let request = match self.write.take() {
+            Some(write) => write,
+            None if now < self.next_turn_at => return None,
+            None => {
+                self.last_read_at = now;
+                self.extra_read_at = Duration::MAX;
+                Request::Read
+            }
+        };
+        self.calls += 1;
+        let call = Call { number: self.calls, request };
+        self.next_turn_at = now + CALL_TIMEOUT;
+        self.in_flight = Some((call.clone(), self.next_turn_at));
+        Some(call)
+    }
+
+    /// Returns bytes that differ from those of every other call and process.
+    pub(super) fn random_bytes(&mut self) -> [u8; 16] {
+        self.draws += 1;
+        let hash = Sha256::digest([self.seed.to_le_bytes(), self.draws.to_le_bytes()].concat());
+        hash[..16].try_into().expect("the hash has 32 bytes")
+    }
+
+    pub(super) fn reading(&self) -> Option<&Reading> {
+        self.reading.as_ref()
+    }
+
+    pub(super) fn record(&self) -> Option<&Record> {
+        self.reading.as_ref()?.record.as_ref()
+    }
+
+    /// Returns the reason why the anchor cannot be used at present.
+    pub(super) fn error(&self) -> Option<&str> {
+        self.read_error.as_deref().or(self.write_error.as_deref())
+    }
+
+    pub(super) fn highest_zxid(&self) -> u64 {
+        if Mutant::ForgetsRecordedZxid.active() { 0 } else { self.highest_zxid }
+    }
+
+    /// Returns the time at which the next read or a timeout is due.
+    pub(super) fn next_turn_at(&self) -> Duration {
+        self.next_turn_at
+    }
+
+    fn observe(&mut self, text: Option<String>, is_own_write: bool, now: Duration) {
+        // An operator may clear the record by emptying it.
+        let content = text.as_deref().filter(|text| !text.trim().is_empty());
+        let record = match content.map(|text| Record::parse(text, &self.cluster)).transpose() {
+            Ok(record) => record,
+            Err(error) => {
+                self.reading = None;
+                self.read_error = Some(error.to_string());
+                return;
+            }
+        };
+        let renewal = record.as_ref().map(|record| record.renewal);
+        self.highest_zxid = self.highest_zxid.max(record.as_ref().map_or(0, |record| record.zxid));
+        let mut reading = Reading {
+            text,
+            record,
+            is_own_write,
+            received_at: now,
+            since: now,
+            watched_since: now,
+        };
+        if let Some(last) = &self.reading {
+            if last.record.as_ref().map(|record| record.renewal) == renewal {
+                reading.since = last.since;
+                // While the anchor may have been down, a living cluster could not renew the record.
+                if self.read_error.is_none() && now <= last.received_at + CALL_TIMEOUT {
+                    reading.watched_since = last.watched_since;
+                }
+            }
+        }
+        self.reading = Some(reading);
+        self.read_error = None;
+        self.may_write = !is_own_write;
+    }
+
+    fn fail(&mut self, request: &Request, why: String) {
+        // The message comes from a server, and ends up in logs and in files of one line per field.
+        let why: String = why.chars().take(ERROR_CHARS_MAX).collect();
+        let why = why.replace(char::is_control, " ");
+        match request {
+            Request::Read => self.read_error = Some(why),
+            Request::Replace { .. } => {
+                self.write_error = Some(why);
+                // An anchor that only refuses writes keeps a cluster from renewing the record too.
+                if let Some(reading) = &mut self.reading {
+                    reading.watched_since = reading.received_at;
+                }
+            }
+        }
+    }
+
+    fn random_number(&mut self) -> u64 {
+        u128::from_le_bytes(self.random_bytes()) as u64
+    }
+}
+
+/// The libraries for Kubernetes and PostgreSQL set no limit on a response.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_GAP_MIN: Duration = Duration::from_millis(200);
+const RETRY_SLOT: Duration = Duration::from_millis(100);
+const RETRY_SLOTS: u64 = 8;
+const ERROR_CHARS_MAX: usize = 1000;

@@ -1,0 +1,212 @@
+//! The membership changes by which votes follow the healthy instances (docs/design/anchor.md,
+//! "Votes").
+//!
+//! These rules only choose a change. The node refuses any change that would cost the quorum.
+
+use std::time::Duration;
+
+use crate::{config::ANCHORED_TTL_MAX, id::NodeId, member::reconcile::Change, mutant::Mutant};
+
+/// The leader's view of its cluster.
+#[derive(Clone, Debug)]
+pub(in crate::member) struct Electorate {
+    pub(in crate::member) leader: NodeId,
+    pub(in crate::member) seats: Vec<Seat>,
+    /// The instances that ask to be added, and are not members yet.
+    pub(in crate::member) applicants: Vec<NodeId>,
+}
+
+/// The leader's view of one member.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::member) struct Seat {
+    pub(in crate::member) id: NodeId,
+    pub(in crate::member) is_voter: bool,
+    /// Whether it is responsive and has caught up.
+    pub(in crate::member) is_healthy: bool,
+    /// The time for which a voter has not been healthy, or a learner has not been heard at all.
+    pub(in crate::member) absent_for: Duration,
+    pub(in crate::member) leaves: bool,
+    /// Identifies the machine on which it runs, if that is known.
+    pub(in crate::member) machine: Option<u64>,
+}
+
+impl Seat {
+    fn is_available(&self) -> bool {
+        self.is_healthy && !self.leaves
+    }
+}
+
+impl Electorate {
+    /// Returns the changes that the cluster needs now, the most urgent first.
+    pub(in crate::member) fn changes(&self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        changes.extend(self.demote_absent_voter());
+        changes.extend(self.promote());
+        changes.extend(self.release_leaving_voter());
+        changes.extend(self.demote_surplus_voter());
+        for learner in self.seats.iter().filter(|seat| !seat.is_voter) {
+            if learner.leaves || learner.absent_for >= LEARNER_ABSENCE_MAX {
+                changes.push(Change::Remove(learner.id));
+            }
+        }
+        changes.extend(self.applicants.iter().map(|id| Change::Add(*id)));
+        changes
+    }
+
+    /// Takes the vote of an absent member before its replacement is promoted. In the opposite
+    /// order, the failure of the replacement would leave two of four voters.
+    fn demote_absent_voter(&self) -> Option<Change> {
+        let absent = self.voters().find(|voter| voter.absent_for >= VOTER_ABSENCE_MAX)?;
+        // A healthy voter can leave only if those that remain are a quorum.
+        let is_in_the_way =
+            self.voters().count() > VOTERS || self.voters().any(|voter| voter.leaves);
+        let is_replaceable = self.candidate().is_some() && !Mutant::DeadVoterStays.active();
+        if is_in_the_way || is_replaceable { Some(Change::Demote(absent.id)) } else { None }
+    }
+
+    /// Fills a vacancy, or adds a fourth voter in place of one that leaves or shares its machine.
+    fn promote(&self) -> Option<Change> {
+        let candidate = self.candidate()?;
+        let voters = self.voters().count();
+        if voters < VOTERS {
+            return Some(Change::Promote(candidate.id));
+        }
+        if voters > VOTERS || !self.voters().all(|voter| voter.is_healthy) {
+            return None;
+        }
+        let spreads = candidate.machine.is_some()
+            && self.neighbors(candidate) == 0
+            && self.voters().any(|voter| self.neighbors(voter) > 0);
+        if spreads || self.voters().any(|voter| voter.leaves) {
+            return Some(Change::Promote(candidate.id));
+        }
+        None
+    }
+
+    /// Removes a voter that leaves, even if no other instance takes its vote.
+    fn release_leaving_voter(&self) -> Option<Change> {
+        let leaving = self.voters().filter(|voter| voter.leaves);
+        let voter = leaving.min_by_key(|voter| (voter.id == self.leader, voter.is_healthy))?;
+        if voter.id != self.leader {
+            return Some(Change::Remove(voter.id));
+        }
+        let successor = self.voters().find(|voter| voter.is_available())?;
+        Some(Change::HandOver(successor.id))
+    }
+
+    fn demote_surplus_voter(&self) -> Option<Change> {
+        if self.voters().filter(|voter| voter.is_available()).count() <= VOTERS {
+            return None;
+        }
+        let followers = self.voters().filter(|voter| voter.id != self.leader);
+        followers.max_by_key(|voter| self.neighbors(voter)).map(|voter| Change::Demote(voter.id))
+    }
+
+    /// Returns the learner that gets the next vote.
+    fn candidate(&self) -> Option<&Seat> {
+        let learners = self.seats.iter().filter(|seat| !seat.is_voter && seat.is_available());
+        learners.min_by_key(|learner| (self.neighbors(learner), learner.machine.is_none()))
+    }
+
+    /// Returns the number of other voters that stay, and run on the machine of `seat`.
+    fn neighbors(&self, seat: &Seat) -> usize {
+        if seat.machine.is_none() {
+            return 0;
+        }
+        let others = self.voters().filter(|voter| voter.id != seat.id && !voter.leaves);
+        others.filter(|voter| voter.machine == seat.machine).count()
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Seat> {
+        self.seats.iter().filter(|seat| seat.is_voter)
+    }
+}
+
+/// The number of voters, if there are that many instances.
+pub(crate) const VOTERS: usize = 3;
+const VOTER_ABSENCE_MAX: Duration = Duration::from_secs(5);
+/// By then its sessions have expired, so a learner that returns loses nothing by joining anew.
+const LEARNER_ABSENCE_MAX: Duration = ANCHORED_TTL_MAX;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Returns one of the 18 kinds of member: voter or learner; healthy, leaving or dead; and on
+    /// one of three machines.
+    fn seat(number: u64, kind: u64) -> Seat {
+        let is_dead = kind / 2 % 3 == 2;
+        Seat {
+            id: NodeId::new(number).unwrap(),
+            is_voter: kind % 2 == 0,
+            is_healthy: !is_dead,
+            absent_for: if is_dead { LEARNER_ABSENCE_MAX } else { Duration::ZERO },
+            leaves: kind / 2 % 3 == 1,
+            machine: Some(kind / 6),
+        }
+    }
+
+    fn has_quorum(cluster: &Electorate) -> bool {
+        cluster.voters().filter(|voter| voter.is_healthy).count() * 2 > cluster.voters().count()
+    }
+
+    fn settle(mut cluster: Electorate) -> Electorate {
+        for _ in 0..20 {
+            let Some(&change) = cluster.changes().first() else { return cluster };
+            assert_ne!(change.member(), cluster.leader, "{cluster:?}");
+            let at = cluster.seats.iter().position(|seat| seat.id == change.member()).unwrap();
+            match change {
+                Change::HandOver(id) => cluster.leader = id,
+                Change::Remove(_) => drop(cluster.seats.remove(at)),
+                _ => cluster.seats[at].is_voter = matches!(change, Change::Promote(_)),
+            }
+            assert!(has_quorum(&cluster) && cluster.voters().count() <= 4, "{cluster:?}");
+            if matches!(change, Change::Promote(_)) {
+                assert!(cluster.voters().all(|voter| voter.is_healthy), "{cluster:?}");
+            }
+        }
+        panic!("the changes never end: {cluster:?}");
+    }
+
+    #[test]
+    fn every_small_cluster_settles_on_healthy_voters_on_different_machines() {
+        for code in 0..2 * 18_u64.pow(4) {
+            let kinds = [0, 1, 2, 3].map(|digit| code / 2 / 18_u64.pow(digit) % 18);
+            if !kinds.is_sorted() {
+                continue;
+            }
+            let mut seats = vec![seat(1, code % 2 * 2)];
+            seats.extend((2..).zip(kinds).map(|(number, kind)| seat(number, kind)));
+            let start = Electorate { leader: seats[0].id, seats, applicants: Vec::new() };
+            if !has_quorum(&start) || start.voters().count() > 4 {
+                continue;
+            }
+            let end = settle(start.clone());
+            let staying: Vec<_> = start.seats.iter().filter(|it| it.is_available()).collect();
+            if staying.is_empty() {
+                assert_eq!(end.seats.len(), 1, "{start:?}");
+                continue;
+            }
+            let voters: Vec<_> = end.voters().filter(|it| it.is_healthy).collect();
+            let machines = |all: &[&Seat]| BTreeSet::from_iter(all.iter().map(|it| it.machine));
+            assert_eq!(voters.len(), staying.len().min(VOTERS), "{start:?}");
+            assert_eq!(machines(&voters), machines(&staying), "{start:?}");
+            assert!(end.voters().count() <= VOTERS, "{start:?}");
+            let is_needed = |it: &Seat| !it.leaves && (it.is_healthy || it.is_voter);
+            assert!(end.seats.iter().all(is_needed), "{start:?}");
+        }
+    }
+
+    #[test]
+    fn a_short_absence_and_an_unknown_machine_move_no_vote() {
+        let changes = |third, fourth| {
+            let seats = vec![seat(1, 0), seat(2, 0), third, fourth];
+            Electorate { leader: seats[0].id, seats, applicants: Vec::new() }.changes()
+        };
+        let restarting = Seat { absent_for: VOTER_ABSENCE_MAX / 2, ..seat(3, 4) };
+        assert_eq!(changes(restarting, seat(4, 7)), []);
+        assert_eq!(changes(seat(3, 0), Seat { machine: None, ..seat(4, 7) }), []);
+    }
+}

@@ -1,0 +1,120 @@
+//! The option that replaces the founders by an anchor, and the settings that follow from it.
+
+use std::{
+    future::Future,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    pin::Pin,
+};
+
+use sha2::{Digest as _, Sha256};
+
+use super::Builder;
+use crate::{
+    config::ANCHORED_TTL_MAX,
+    member::{Anchor, MemberError, anchor::Unspawned, settings::AnchorSettings},
+    platform::system::boot_id,
+};
+
+/// # Instances without disks or names
+impl Builder {
+    /// Finds the cluster through `anchor`, in place of [`founders`](Self::founders). Instances then
+    /// need neither stable addresses nor a data directory that outlives them.
+    ///
+    /// `spawn` must run one future in the background, as `tokio::spawn` does. That future makes the
+    /// calls to the anchor, and ends with the member.
+    ///
+    /// **The tree lives only as long as its instances**, so keep in it only what the application
+    /// can rebuild. When the last instance stops, the next cluster starts with an empty tree. The
+    /// znode `/quorate/founded` then changes: it holds the cluster's lineage, a space, and either
+    /// `empty` or, after a [rescue](crate::Member::rescue), `survivor`. Fencing tokens and
+    /// [ids](crate::service::Ids) keep growing.
+    ///
+    /// - Up to three healthy instances vote, on different machines if possible.
+    /// - The first start takes about 17 s, so wait for [`ready`](crate::Service::ready) before
+    ///   other calls. A running cluster does not depend on the anchor.
+    /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
+    ///   the vote. Dropping the member counts as a crash, and after a majority of the voters has
+    ///   crashed the cluster needs a rescue. The last instance waits 20 s for a successor, and
+    ///   leaving takes at most 40 s unless you set [`leave_on_stop`](Self::leave_on_stop).
+    /// - The TTL of a session or lease is at most 30 s.
+    /// - An instance that listens on all interfaces announces the address of its default route,
+    ///   unless you set [`advertise`](Self::advertise).
+    ///
+    /// [The manual](crate::manual::deploying) has the guarantees and their exceptions.
+    ///
+    /// ```no_run
+    /// # use quorate::member::Anchor;
+    /// # async fn run(anchor: impl Anchor) -> Result<(), Box<dyn std::error::Error>> {
+    /// let member = quorate::Member::builder("orders")
+    ///     .data("/scratch")
+    ///     .listen("0.0.0.0:7001")
+    ///     .anchor(anchor, tokio::spawn)
+    ///     .start()?;
+    /// member.ready().await?;
+    /// // Serve until the process is told to stop.
+    /// member.shutdown().await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "stateless", alias = "Deployment", alias = "discovery")]
+    pub fn anchor<T>(
+        mut self,
+        anchor: impl Anchor,
+        spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>) -> T + Send + 'static,
+    ) -> Self {
+        self.anchor = Some(Unspawned::new(anchor, spawn));
+        self
+    }
+}
+
+impl Builder {
+    /// Checks the other options of an instance that has an anchor.
+    pub(super) fn check_anchor(&self) -> Result<(), MemberError> {
+        if !self.founders.is_empty() {
+            return Err(MemberError::AnchorAndFounders);
+        }
+        let ttl = self.fast_takeover.unwrap_or(self.session_ttl);
+        if ttl > ANCHORED_TTL_MAX {
+            return Err(MemberError::TtlTooLong { ttl, max: ANCHORED_TTL_MAX });
+        }
+        Ok(())
+    }
+
+    pub(super) fn anchor_settings(
+        &self,
+        listen: SocketAddr,
+    ) -> Result<Option<AnchorSettings>, MemberError> {
+        if self.anchor.is_none() {
+            return Ok(None);
+        }
+        let mut ip = listen.ip();
+        // The first instance has no peer that could tell it its address.
+        if ip.is_unspecified() && self.advertise.is_none() {
+            ip = default_source(ip).ok_or(MemberError::NoOwnAddress)?;
+        }
+        let machine = boot_id().ok().map(|id| {
+            u64::from_le_bytes(Sha256::digest(id)[..8].try_into().expect("the hash has 32 bytes"))
+        });
+        Ok(Some(AnchorSettings { ip, machine }))
+    }
+}
+
+/// Returns the source address of the default route, in a family that `listen` accepts.
+fn default_source(listen: IpAddr) -> Option<IpAddr> {
+    let ipv6 = if listen.is_ipv6() { source_towards(listen, REMOTE_IPV6.into()) } else { None };
+    ipv6.or_else(|| source_towards(Ipv4Addr::UNSPECIFIED.into(), REMOTE_IPV4.into()))
+}
+
+/// Connecting a UDP socket only selects a route. It sends nothing.
+fn source_towards(unspecified: IpAddr, remote: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((unspecified, 0)).ok()?;
+    socket.connect((remote, 9)).ok()?;
+    match socket.local_addr().ok()?.ip() {
+        // Peers cannot use such an address without the name of an interface.
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => None,
+        ip => Some(ip),
+    }
+}
+
+/// Addresses that are reserved for documentation, so that only the default route leads there.
+const REMOTE_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+const REMOTE_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);

@@ -1,0 +1,200 @@
+//! The controller's side of a cluster with an anchor: it gives the [`Protocol`] its facts, and
+//! turns its decisions into actions.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{Action, Controller, ISOLATION_MAX, TransportAction};
+use crate::{
+    driver::probes::stopping::voters,
+    id::Lineage,
+    member::{
+        anchor::{Facts, MemberFacts, Protocol, Reply, Standing, Step, VOTERS},
+        discovery::Cluster,
+        introduction::{Anchored, Introduction, Stage},
+        lifecycle::{Event, Lifecycle},
+    },
+    node::{Role, Status, bootstrap_check::RECENT},
+};
+
+impl Controller {
+    /// Handles the reply to a [`TransportAction::CallAnchor`].
+    pub(crate) fn anchor_replied(&mut self, number: u64, reply: Reply, now: Duration) {
+        let nonce = self.settings.nonce;
+        let Some(anchor) = &mut self.anchor else { return };
+        let had_applied = anchor.lists_applicant(nonce);
+        anchor.receive(number, reply, now);
+        if anchor.lists_applicant(nonce) && !had_applied {
+            self.peers.refresh();
+        }
+        self.report.is_idle = false;
+    }
+
+    /// Returns the protocol of an instance that is known to have an anchor.
+    pub(in crate::member) fn anchor(&mut self) -> &mut Protocol {
+        self.anchor.as_mut().expect("only an instance with an anchor takes its steps")
+    }
+
+    /// Gives the protocol its turn, and adds the resulting actions and messages.
+    pub(super) fn consult_anchor(&mut self, actions: &mut Vec<Action>, now: Duration) {
+        if matches!(self.lifecycle, Lifecycle::Starting | Lifecycle::Stopped { .. }) {
+            return;
+        }
+        let Some(mut anchor) = self.anchor.take() else { return };
+        let decision = anchor.turn(&self.facts(now));
+        self.anchor = Some(anchor);
+        match decision.step {
+            None => {}
+            Some(Step::Retire) => self.transition(Event::Superseded),
+            Some(Step::Stop) => self.stopped(super::HAS_LEFT.to_owned(), true),
+            Some(Step::DiscardData) => actions.push(Action::DiscardData),
+            Some(Step::SaveIntent(lineage)) => actions.push(Action::SaveIntent(lineage)),
+            Some(Step::Found(record)) => actions.push(Action::Found(record)),
+            Some(Step::Join(lineage)) => {
+                let cluster = Cluster { lineage: Some(lineage), members: BTreeSet::new() };
+                actions.push(Action::Join(cluster));
+            }
+        }
+        if let Some(call) = decision.call {
+            actions.push(Action::Transport(TransportAction::CallAnchor(call)));
+        }
+        if decision.waiting.is_some() {
+            self.report.waiting = decision.waiting;
+        }
+        self.report.warnings.extend(decision.warning);
+
+        let has_role = self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
+        if let Some(node) = &mut self.node {
+            node.has_had_role |= has_role;
+        }
+    }
+
+    /// Returns whether this instance is a new learner that the leader is going to promote.
+    pub(super) fn is_due_to_vote(&self, status: &Status) -> bool {
+        // Otherwise the death of one voter would make all learners unready at once.
+        if self.node.as_ref().is_some_and(|node| node.has_had_role) {
+            return false;
+        }
+        let leader = status.leader.and_then(|leader| self.contact(leader));
+        let mut lasting_voters = 0;
+        for id in voters(status) {
+            if id == status.id {
+                return false;
+            }
+            let mut reported = leader.iter().flat_map(|leader| &leader.peers);
+            let is_alive = self.links.connected.contains(&id)
+                || reported.any(|entry| entry.id == id && entry.is_synced);
+            if is_alive && self.directory.get(id).is_some_and(|location| !location.leaves) {
+                lasting_voters += 1;
+            }
+        }
+        lasting_voters < VOTERS
+    }
+
+    /// Returns the part of this instance's introduction that concerns its anchor.
+    pub(super) fn anchored_introduction(&self) -> Option<Anchored> {
+        let anchor = self.anchor.as_ref()?;
+        // A survivor that stops its node in order to found must not seem to have lost its data.
+        let with_data = self.status().filter(|status| status.lineage != Lineage::NONE);
+        Some(Anchored {
+            machine: self.settings.anchor.as_ref()?.machine,
+            leader: self.member_status().and_then(|status| status.leader),
+            data: anchor.data(with_data),
+            has_applied: anchor.lists_applicant(self.settings.nonce),
+            lists_caller: false,
+        })
+    }
+
+    /// Tells a caller whether this member has found it among the applicants in its anchor.
+    pub(super) fn answer_applicant(&mut self, caller: &Introduction, response: &mut Introduction) {
+        let (Some(anchor), Some(answer)) = (&mut self.anchor, &mut response.anchored) else {
+            return;
+        };
+        answer.lists_caller = anchor.lists_applicant(caller.nonce);
+        // One extra read for each caller, which may be of another environment and call forever.
+        let mut known = self.peers.contacts().map(|contact| &contact.introduction);
+        let has_asked = known.any(|peer| peer.nonce == caller.nonce && peer.has_applied());
+        let reads_anchor = !anchor.addresses().is_empty();
+        if caller.has_applied() && !answer.lists_caller && !has_asked && reads_anchor {
+            anchor.read_soon();
+        }
+    }
+
+    /// Notes whether a response proves that the responder's cluster has this instance's anchor.
+    pub(super) fn note_proof(&mut self, response: &Introduction) {
+        let (Some(anchor), Some(answer)) = (&mut self.anchor, &response.anchored) else { return };
+        if let (Some(lineage), true) = (response.lineage, answer.lists_caller) {
+            if answer.leader.is_some() {
+                anchor.set_proven(lineage);
+            }
+        }
+    }
+
+    /// Returns the addresses in the record, while this instance has no leader to learn them from.
+    pub(super) fn recorded_addresses(&self) -> &[String] {
+        match &self.anchor {
+            Some(anchor) if self.member_status().is_none_or(|status| status.leader.is_none()) => {
+                anchor.addresses()
+            }
+            _ => &[],
+        }
+    }
+
+    /// Returns the action for a store that is not a copy, or `None` until the anchor has been
+    /// asked. A former sole voter would otherwise serve beside the cluster that has replaced it.
+    pub(super) fn resume_unless_replaced(&self, lineage: Lineage) -> Option<Action> {
+        let is_replaced = match &self.anchor {
+            Some(anchor) => anchor.is_replaced(lineage)?,
+            None => false,
+        };
+        Some(if is_replaced { Action::KeepData } else { Action::Resume })
+    }
+
+    /// Returns the status of the node, if that has the data of a member.
+    pub(in crate::member) fn member_status(&self) -> Option<&Status> {
+        if !self.lifecycle.is_member() {
+            return None;
+        }
+        self.status().filter(|status| status.lineage != Lineage::NONE)
+    }
+
+    fn facts(&self, now: Duration) -> Facts<'_> {
+        let standing = match (&self.lifecycle, self.member_status()) {
+            (_, Some(status)) => Standing::Member(self.member_facts(status, now)),
+            (Lifecycle::Joining(Some(lineage)), _) => Standing::Joining(*lineage),
+            (Lifecycle::Discovering(since), _) if now >= *since || self.is_leaving => {
+                Standing::Outside { former: self.directory.lineage() }
+            }
+            _ => Standing::InTransition,
+        };
+        let recent = self.peers.heard_since(now.saturating_sub(RECENT));
+        let mut seeds = self.settings.seeds.iter().map(String::as_str);
+        Facts {
+            standing,
+            address: self.location().address,
+            peers: recent.filter(|peer| peer.anchored.is_some()).collect(),
+            seed_with_data: seeds
+                .find(|seed| self.peers.responders(seed).any(|peer| peer.stage == Stage::Member)),
+            now,
+        }
+    }
+
+    fn member_facts<'a>(&self, status: &'a Status, now: Duration) -> MemberFacts<'a> {
+        let node = self.node.as_ref().expect("a status belongs to a node");
+        let mut members: Vec<_> = status.members.iter().collect();
+        members.sort_by_key(|(_, entry)| !entry.voter);
+        let locations = members.iter().filter_map(|(id, _)| self.directory.get(**id));
+        let mut recent = self.peers.heard_since(now.saturating_sub(RECENT));
+        MemberFacts {
+            status,
+            addresses: locations.map(|location| location.address.clone()).collect(),
+            is_isolated: node.leaderless_since.is_some_and(|since| now >= since + ISOLATION_MAX),
+            is_last_voter: status.role == Role::Leader
+                && voters(status).eq([status.id])
+                && node.leader.knows_membership(),
+            expects_successor: recent.any(|peer| {
+                !peer.location.leaves
+                    && (peer.lineage == Some(status.lineage) || peer.has_applied())
+            }),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Tests of real instances with an anchor. The protocol's scenarios are in `sim::anchored`.
+
+use std::{io, sync::atomic::AtomicBool};
+
+use super::*;
+use crate::{Identities, Limits};
+
+#[derive(Clone, Default)]
+struct InMemory {
+    record: Arc<Mutex<Option<String>>>,
+    hangs: Arc<AtomicBool>,
+}
+
+impl Anchor for InMemory {
+    async fn read(&mut self) -> io::Result<Option<String>> {
+        if self.hangs.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
+        Ok(self.record.lock().clone())
+    }
+
+    async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        let mut record = self.record.lock();
+        let matches = record.as_deref() == old;
+        if matches {
+            *record = Some(new.to_owned());
+        }
+        Ok(matches)
+    }
+}
+
+fn builder(world: &World, dir: &str, anchor: &InMemory) -> Builder {
+    world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), |calls| {
+        thread::spawn(|| {
+            tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(calls)
+        })
+    })
+}
+
+fn founded(member: &Member) -> (String, u64) {
+    let path = "/quorate/founded".parse().unwrap();
+    let (data, stat) = member.client().get(&path, Consistency::Linearizable).wait().unwrap();
+    (String::from_utf8(data.to_vec()).unwrap(), stat.mzxid.as_u64())
+}
+
+#[test]
+fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
+    let (world, anchor) = (World::new(&[]), InMemory::default());
+    let first = builder(&world, "1", &anchor).start().unwrap();
+    let id = first.ids("/ids", 1).next().wait().unwrap();
+    let (origin, first_zxid) = founded(&first);
+    assert_eq!(id, first_zxid);
+    assert!(first.put("/quorate/founded", "").wait().is_err());
+
+    let second = builder(&world, "2", &anchor).start().unwrap();
+    ready(&[&second]);
+    assert_eq!(members(&second), (2, 2), "it is ready only once it votes");
+    first.stop().unwrap();
+    assert_eq!(second.ids("/ids", 1).next().wait().unwrap(), id + 1);
+    // On a busy machine the time may not suffice. The restart then completes the closing.
+    let _ = second.leave(Duration::from_secs(6));
+    drop((first, second));
+    until("the futures have ended", || (Arc::strong_count(&anchor.record) == 1).then_some(()));
+
+    let next = builder(&world, "2", &anchor).start().unwrap();
+    assert!(next.ids("/ids", 1).next().wait().unwrap() >= id + (1 << 40));
+    assert!(founded(&next).0.ends_with(" empty") && founded(&next).0 != origin);
+    let end = founded(&next).1 + (1 << 39);
+    assert_eq!(next.ids("/ids", 1).starting_at(end - 1).next().wait().unwrap(), end - 1);
+    assert!(next.ids("/ids", 1).next().wait().is_err(), "it could repeat in the next cluster");
+    assert!(next.ids("/other", 1).starting_at(end + 1).next().wait().is_err());
+
+    let admin = next.client().with_identities(Identities::superuser());
+    let limits = Limits { session_ttl_min: Duration::from_secs(40), ..Limits::default() };
+    admin.set_limits(limits).wait().unwrap();
+    let limits = admin.status().wait().unwrap().limits;
+    assert_eq!([limits.session_ttl_min, limits.session_ttl_max], [Duration::from_secs(30); 2]);
+}
+
+#[test]
+fn a_call_that_hangs_is_reported_and_dropped() {
+    let (world, anchor) = (World::new(&[]), InMemory::default());
+    anchor.hangs.store(true, Ordering::SeqCst);
+    let member = builder(&world, "1", &anchor).start().unwrap();
+    until("it says why", || member.waiting().filter(|why| why.contains("no answer within 5s")));
+    anchor.hangs.store(false, Ordering::SeqCst);
+    ready(&[&member]);
+}
+
+#[test]
+fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
+    let (world, anchor) = (World::new(&[]), InMemory::default());
+    let anchored = |dir| builder(&world, dir, &anchor);
+    let with_founder = |dir| world.builder(dir, "127.0.0.1:0").founders(["127.0.0.1:0"]);
+    let refusal = |builder: Builder| builder.start().unwrap_err().to_string();
+    let longest = Duration::from_secs(30);
+    assert!(refusal(anchored("1").founders(["a:1"])).contains("exclude each other"));
+    assert!(refusal(anchored("1").session_ttl(2 * longest)).contains("at most 30s"));
+    assert!(refusal(Member::standalone().anchor(anchor.clone(), drop)).contains("`anchor`"));
+
+    let member = anchored("1").session_ttl(longest).start().unwrap();
+    ready(&[&member, &with_founder("2").start().unwrap()]);
+    let seeds = [member.transport().local_addr()];
+    let unanchored = world.builder("3", "127.0.0.1:0").seeds(seeds).start().unwrap();
+    until("it says why", || unanchored.waiting().filter(|why| why.contains("has an anchor")));
+    let other = builder(&world, "4", &InMemory::default()).found_at_once(false).seeds(seeds);
+    let other = other.start().unwrap();
+    until("it says why", || other.waiting().filter(|why| why.contains("answers at the seed")));
+    assert_eq!(members(&member), (1, 1));
+    drop(member);
+    assert!(refusal(with_founder("1")).contains("a cluster with an anchor"));
+    assert!(refusal(anchored("2")).contains("a cluster without an anchor"));
+}

@@ -1,0 +1,77 @@
+//! The initial state of a cluster with an anchor, and its limit on TTLs (docs/design/anchor.md).
+
+use super::{Ancestry, Namespace, access::Actor, history::History, sessions::Sessions};
+use crate::{
+    config::{ANCHORED_TTL_MAX, AnchoredStart},
+    id::Lineage,
+    mutant::Mutant,
+    op::{Identities, Op, OpError, Txn, reserved},
+    path::Path,
+    release::Release,
+    time::as_micros,
+};
+
+impl Namespace {
+    /// Converts an empty or a rescued state into the initial state of the cluster `start`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the limits leave no room for the znode that describes the founding.
+    pub(crate) fn into_anchored(mut self, start: &AnchoredStart) -> Result<Self, OpError> {
+        let state = &mut self.state;
+        assert!(state.sessions.after(None).is_none(), "a new cluster has no sessions");
+        let origin = if state.ancestry.is_restored() { "survivor" } else { "empty" };
+        state.lineage = start.lineage;
+        let predecessors = start.predecessors.iter().take(Lineage::PREDECESSORS_MAX);
+        state.ancestry = Ancestry {
+            predecessors: predecessors.copied().collect(),
+            awaited_voters: None,
+            is_anchored: true,
+        };
+        state.release = state.release.max(Release::V0_6);
+        state.zxid = state.zxid.max(start.zxid);
+        // A client that follows the successor must not find its session id in use.
+        state.sessions = Sessions::starting_at(1 + start.zxid.as_u64() / ZXIDS_PER_LEASE_ID);
+        self.limit_ttls();
+        let data = format!("{} {origin}", start.lineage).into();
+        self.change_initial_state(Op::Put { path: founded(), data })?;
+        Ok(Self::thaw(self.state))
+    }
+
+    /// Deletes the description of the founding, in a backup that is restored without an anchor.
+    pub(super) fn forget_founding(&mut self) -> Result<(), OpError> {
+        self.change_initial_state(Op::DeleteIfPresent { path: founded() })
+    }
+
+    /// Lowers the limits of a TTL to what the successor of a cluster with an anchor waits for.
+    pub(super) fn limit_ttls(&mut self) {
+        if !self.state.ancestry.is_anchored || Mutant::LeaseOutlastsWait.active() {
+            return;
+        }
+        let parameters = &mut self.state.parameters;
+        parameters.ttl_us_max = parameters.ttl_us_max.min(as_micros(ANCHORED_TTL_MAX));
+        parameters.ttl_us_min = parameters.ttl_us_min.min(parameters.ttl_us_max);
+    }
+
+    /// Applies `op` outside the log, and without an event.
+    fn change_initial_state(&mut self, op: Op) -> Result<(), OpError> {
+        // A full quota must not prevent a rescue.
+        let enforced = self.state.parameters;
+        self.state.parameters.quotas_only_warn = 1;
+        self.state.tree.set_limits(&self.state.parameters);
+        let result =
+            self.execute(&Txn::new(op), &Actor { session: None, who: Identities::superuser() });
+        self.state.parameters = enforced;
+        self.state.tree.set_limits(&enforced);
+        self.changes.clear();
+        self.state.history = History::new(self.state.zxid);
+        result.map(drop)
+    }
+}
+
+fn founded() -> Path {
+    Path::new(reserved::FOUNDED).expect("reserved paths are valid")
+}
+
+/// A zxid has 62 bits, and the id of a session or lease 56.
+const ZXIDS_PER_LEASE_ID: u64 = 1 << 6;

@@ -1,0 +1,91 @@
+//! The application on each pod, which takes a lock, writes and draws ids, and the checks of what
+//! all of them observe.
+
+use std::{
+    cell::RefCell, collections::BTreeSet, future::poll_fn, rc::Rc, task::Poll, time::Duration,
+};
+
+use futures_lite::future::or;
+
+use crate::{
+    client::{Client, Error},
+    id::Zxid,
+    path::Path,
+    service::{Service, Term},
+    sim::sleep,
+};
+
+/// What the applications of one environment have observed, across all its clusters.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) highest_token: Option<Zxid>,
+    ids: BTreeSet<u64>,
+    /// The writes that must survive.
+    pub(super) acknowledged: Vec<Path>,
+    pub(super) failure: Option<String>,
+}
+
+/// The state that a scenario shares with the application of one pod.
+#[derive(Default)]
+pub(super) struct Application {
+    pub(super) observed: Rc<RefCell<Observed>>,
+    pub(super) ttl: Duration,
+    /// Whether it keeps the lock for as long as its lease lasts.
+    pub(super) keeps_lock: bool,
+    pub(super) term: Option<Term>,
+    /// Whether it has been told to stop.
+    pub(super) is_stopping: bool,
+    /// Whether it has closed its service since.
+    pub(super) has_stopped: bool,
+}
+
+pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
+    let service = Service::with_ttl(client.clone(), application.borrow().ttl);
+    let stop =
+        poll_fn(|_| if application.borrow().is_stopping { Poll::Ready(()) } else { Poll::Pending });
+    let work = async {
+        loop {
+            // Faults explain any error. The scenarios check that the work resumes.
+            let _ = work_under_lock(&service, &application).await;
+            application.borrow_mut().term = None;
+            sleep(&client, PAUSE).await;
+        }
+    };
+    or(stop, work).await;
+    application.borrow_mut().term = None;
+    // Without a quorum, the session remains.
+    let _ = service.close().await;
+    application.borrow_mut().has_stopped = true;
+}
+
+async fn work_under_lock(
+    service: &Service,
+    application: &RefCell<Application>,
+) -> Result<(), Error> {
+    let observed = Rc::clone(&application.borrow().observed);
+    let lock = service.lock("/lock").acquire().await?;
+    let term = lock.term();
+    // After a pause, the grant may be long out of date.
+    if term.is_held() {
+        let token = Some(term.token());
+        let highest = std::mem::replace(&mut observed.borrow_mut().highest_token, token);
+        if highest >= token {
+            observed.borrow_mut().failure = Some(format!("token {token:?} follows {highest:?}"));
+        }
+    }
+    application.borrow_mut().term = Some(term.clone());
+    let id = service.ids("/ids", 3).next().await?;
+    if !observed.borrow_mut().ids.insert(id) {
+        observed.borrow_mut().failure = Some(format!("the id {id} was issued twice"));
+    }
+    let path = Path::new(&format!("/write-{id}")).expect("a valid path");
+    term.put(path.as_str(), "").await?;
+    observed.borrow_mut().acknowledged.push(path);
+    sleep(service.client(), PAUSE).await;
+    while application.borrow().keeps_lock && term.is_held() {
+        sleep(service.client(), PAUSE).await;
+    }
+    lock.release().await
+}
+
+const PAUSE: Duration = Duration::from_secs(1);

@@ -1,0 +1,304 @@
+//! The events in the life of a deployment. Each begins with a healthy cluster of any size, and
+//! keeps the assumptions of the protocol. The caller checks that the cluster is then healthy again.
+
+use std::{collections::BTreeSet, mem, time::Duration};
+
+use super::{Deployment, PRODUCTION, STAGING, ensure};
+use crate::{
+    member::{ALLOW_EMPTY, RescueError, anchor::VOTERS},
+    op::reserved,
+    path::Path,
+    wal::Keep,
+};
+
+impl Deployment {
+    pub(super) fn update_with_surge(&mut self) -> Result<(), String> {
+        for old in self.pods_of(PRODUCTION) {
+            let new = self.start(PRODUCTION);
+            self.wait("the new pod is ready", |world| world.is_ready(new))?;
+            self.stop(old);
+        }
+        Ok(())
+    }
+
+    pub(super) fn update_without_surge(&mut self) -> Result<(), String> {
+        // The successor of the only pod has a limited time.
+        if self.pods_of(PRODUCTION).len() == 1 {
+            self.anchor().fault_ppm = 0;
+        }
+        for old in self.pods_of(PRODUCTION) {
+            self.stop(old);
+            self.run_for_up_to(Duration::from_secs(5))?;
+            let new = self.start(PRODUCTION);
+            self.wait("the new pod is ready", |world| world.is_ready(new))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn scale(&mut self) -> Result<(), String> {
+        let replicas = 1 + self.rng.below(5) as usize;
+        self.scale_to(replicas)
+    }
+
+    pub(super) fn scale_to_zero_and_back(&mut self) -> Result<(), String> {
+        // The last pod has a limited time to close the record.
+        let fault_ppm = mem::take(&mut self.anchor().fault_ppm);
+        self.stop_all(PRODUCTION)?;
+        self.anchor().fault_ppm = fault_ppm;
+        self.scale()?;
+        self.check_origin("empty")
+    }
+
+    pub(super) fn kill_a_minority_twice(&mut self) -> Result<(), String> {
+        self.scale_to_at_least(VOTERS)?;
+        for _ in 0..2 {
+            let voter = self.any_of(&self.voters(PRODUCTION));
+            self.kill(voter);
+            self.start(PRODUCTION);
+            self.settle(PRODUCTION)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn kill_a_majority(&mut self) -> Result<(), String> {
+        self.scale_to_at_least(VOTERS)?;
+        let mut voters = self.voters(PRODUCTION);
+        voters.swap_remove(self.rng.below(VOTERS as u64) as usize);
+        // Only the latest writes may be lost.
+        let old = self.environments[PRODUCTION].observed.borrow().acknowledged.len();
+        self.run_for(Duration::from_secs(5))?;
+        for voter in voters {
+            self.kill(voter);
+            self.start(PRODUCTION);
+        }
+        for at in self.pods_of(PRODUCTION) {
+            self.wait("a pod names the remedy", |world| world.waiting(at).contains("rescue"))?;
+        }
+        self.environments[PRODUCTION].observed.borrow_mut().acknowledged.truncate(old);
+        let allows_empty = self.rng.chance(500_000);
+        self.rescue_anywhere(allows_empty)?;
+        self.check_origin("survivor")
+    }
+
+    pub(super) fn kill_all(&mut self) -> Result<(), String> {
+        for at in self.pods_of(PRODUCTION) {
+            self.kill(at);
+            self.start(PRODUCTION);
+        }
+        self.forget_writes(PRODUCTION);
+        self.run_for(Duration::from_secs(25))?;
+        let at = self.any_of(&self.pods_of(PRODUCTION));
+        let outcome = self.rescue(at, false)?;
+        let is_refused =
+            matches!(outcome, Err(RescueError::NoSurvivor | RescueError::Unfinished { .. }));
+        ensure(is_refused, &format!("a rescue without data ends with {outcome:?}"))?;
+        self.rescue_anywhere(true)?;
+        self.check_origin("empty")
+    }
+
+    /// All processes restart with their disks: at new addresses, or while the anchor is down.
+    pub(super) fn restart_all(&mut self) -> Result<(), String> {
+        let moves = self.rng.chance(500_000);
+        self.anchor().is_down = !moves;
+        for at in self.pods_of(PRODUCTION) {
+            let down = self.rng.exponential(Duration::from_secs(3));
+            self.crash(at, down);
+            if moves {
+                self.cluster.machines[at].settings_mut().ip = self.cluster.names.unused_ip();
+            }
+        }
+        self.wait_for_grants()
+    }
+
+    /// The leader dies during an outage of the anchor.
+    pub(super) fn lose_the_anchor(&mut self) -> Result<(), String> {
+        self.scale_to_at_least(VOTERS)?;
+        self.anchor().is_down = true;
+        self.kill(self.leader(PRODUCTION).ok_or("there is no leader")?);
+        let new = self.start(PRODUCTION);
+        self.wait_for_grants()?;
+        self.wait("the new pod blames the anchor", |world| {
+            world.waiting(new).contains("the anchor, which cannot be used")
+        })
+    }
+
+    /// The record is deleted just as a pod starts.
+    pub(super) fn delete_the_record(&mut self) -> Result<(), String> {
+        // The cluster must be able to reach the anchor.
+        self.anchor().fault_ppm = 0;
+        let now = self.cluster.now;
+        self.anchor().set(None, now);
+        self.start(PRODUCTION);
+        Ok(())
+    }
+
+    /// Staging starts with a copy of the record, gets newer copies, and finally deletes it.
+    pub(super) fn copy_the_record(&mut self) -> Result<(), String> {
+        let pod = self.start(STAGING);
+        for _ in 0..3 {
+            let copy = self.anchor().text();
+            self.environments[STAGING].anchor.set(copy, self.cluster.now);
+            self.run_for(Duration::from_secs(6))?;
+        }
+        self.wait("staging names the cause", |world| world.waiting(pod).contains("copied"))?;
+        let outcome = self.rescue(pod, true)?;
+        let is_refused = matches!(outcome, Err(RescueError::HasLeader { .. }));
+        ensure(is_refused, &format!("a rescue of the copy ends with {outcome:?}"))?;
+        // The copy has overwritten the record of any earlier cluster in staging.
+        self.environments[STAGING].observed.take();
+        self.environments[STAGING].anchor.set(None, self.cluster.now);
+        self.settle(STAGING)?;
+        self.stop_all(STAGING)
+    }
+
+    /// Many faults and changes at once. If they leave no quorum, an operator rescues the cluster.
+    pub(super) fn storm(&mut self) -> Result<(), String> {
+        let lineage = self.anchor().record().and_then(|record| record.lineage());
+        for _ in 0..3 + self.rng.below(12) {
+            self.inject_fault();
+            self.run_for_up_to(Duration::from_secs(5))?;
+        }
+        self.heal();
+        self.start(PRODUCTION);
+        // Only a cluster that is dead may be rescued.
+        self.wait("all pods run, or have stopped", |world| {
+            world.pods.iter().all(|(at, pod)| {
+                let machine = &world.cluster.machines[*at];
+                let runs = machine.process().is_some() && machine.paused_until <= world.cluster.now;
+                runs && !pod.application.borrow().is_stopping
+            })
+        })?;
+        if !self.run_until(Duration::from_secs(60), |world| world.is_healthy(PRODUCTION))? {
+            self.rescue_anywhere(true)?;
+        }
+        self.wait("the storm is over", |world| world.is_healthy(PRODUCTION))?;
+        if self.anchor().record().and_then(|record| record.lineage()) != lineage {
+            self.forget_writes(PRODUCTION);
+        }
+        // A dead voter stays until a learner can replace it.
+        self.scale_to_at_least(VOTERS)
+    }
+
+    fn inject_fault(&mut self) {
+        let pods = self.pods_of(PRODUCTION);
+        let Some(at) = self.rng.pick(&pods) else {
+            self.start(PRODUCTION);
+            return;
+        };
+        let id = self.cluster.machines[at].id;
+        let other = self.any_of(&pods);
+        let time = self.rng.exponential(Duration::from_secs(8));
+        match self.rng.below(13) {
+            0 | 1 => drop(self.start(PRODUCTION)),
+            2 | 3 => self.stop(at),
+            4 => self.kill(at),
+            5 => self.crash(at, time),
+            6 => self.cluster.stop(id, Some(Keep::Random { seed: self.rng.next() }), time),
+            7 => self.cluster.suspend(id, time),
+            8 => self.isolate(at),
+            9 if other != at => self.cluster.cut_one_way(id, self.cluster.machines[other].id),
+            10 => drop(self.anchor().unreachable_from.insert(at)),
+            11 => self.anchor().is_down = true,
+            _ => self.heal(),
+        }
+    }
+
+    /// Starts or stops pods, all at once, and waits until the cluster is healthy.
+    pub(super) fn scale_to(&mut self, replicas: usize) -> Result<(), String> {
+        let mut pods = self.pods_of(PRODUCTION);
+        for _ in pods.len()..replicas {
+            self.start(PRODUCTION);
+        }
+        while pods.len() > replicas {
+            let at = pods.swap_remove(self.rng.below(pods.len() as u64) as usize);
+            self.stop(at);
+        }
+        self.settle(PRODUCTION).map(drop)
+    }
+
+    fn scale_to_at_least(&mut self, replicas: usize) -> Result<(), String> {
+        self.scale_to(self.pods_of(PRODUCTION).len().max(replicas))
+    }
+
+    pub(super) fn stop_all(&mut self, environment: usize) -> Result<(), String> {
+        for at in self.pods_of(environment) {
+            self.stop(at);
+        }
+        self.wait("all pods have stopped", |world| world.pods_of(environment).is_empty())?;
+        self.forget_writes(environment);
+        Ok(())
+    }
+
+    /// Requests a rescue on one pod, and returns the channel of its outcome.
+    pub(super) fn request_rescue(
+        &mut self,
+        at: usize,
+        allows_empty: bool,
+    ) -> Result<crossbeam_channel::Receiver<Result<(), RescueError>>, String> {
+        self.wait("the pod runs", |world| world.cluster.machines[at].process().is_some())?;
+        let machine = &self.cluster.machines[at];
+        let words = if allows_empty { [ALLOW_EMPTY.to_owned()].into() } else { BTreeSet::new() };
+        let (requester, outcome) = crossbeam_channel::bounded(1);
+        let controller = machine.controller().expect("the pod runs");
+        controller.lock().request_rescue(words, requester, machine.clock.at(self.cluster.now));
+        Ok(outcome)
+    }
+
+    pub(super) fn rescue(
+        &mut self,
+        at: usize,
+        allows_empty: bool,
+    ) -> Result<Result<(), RescueError>, String> {
+        let outcome = self.request_rescue(at, allows_empty)?;
+        self.wait("the rescue has an outcome", |_| !outcome.is_empty())?;
+        Ok(outcome.recv().expect("it has an outcome"))
+    }
+
+    /// Rescues the cluster on any pod. Only faults of the anchor excuse a refusal.
+    pub(super) fn rescue_anywhere(&mut self, allows_empty: bool) -> Result<(), String> {
+        loop {
+            let at = self.any_of(&self.pods_of(PRODUCTION));
+            match self.rescue(at, allows_empty)? {
+                Ok(()) => return Ok(()),
+                Err(_) if self.leader(PRODUCTION).is_some() => return Ok(()),
+                Err(RescueError::NoCluster) => return Ok(()),
+                Err(_) if self.anchor().fault_ppm > 0 => {
+                    self.anchor().fault_ppm = 0;
+                    self.run_for(Duration::from_secs(20))?;
+                }
+                Err(error) => return Err(format!("the rescue was refused: {error}")),
+            }
+        }
+    }
+
+    /// Checks what the new cluster tells the application about its data.
+    pub(super) fn check_origin(&mut self, origin: &str) -> Result<(), String> {
+        let lineage = self.settle(PRODUCTION)?;
+        let leader = self.leader(PRODUCTION).expect("the cluster is healthy");
+        let view = self.cluster.machines[leader].node().expect("it leads").view();
+        let founded = view.read(&Path::new(reserved::FOUNDED).expect("a valid path"));
+        let (data, _) = founded.map_err(|error| error.to_string())?;
+        let expected = format!("{lineage} {origin}");
+        ensure(data[..] == *expected.as_bytes(), &format!("the cluster was founded as {data:?}"))
+    }
+
+    /// Waits until the lock has been granted twice. The first grant may have been on its way.
+    pub(super) fn wait_for_grants(&mut self) -> Result<(), String> {
+        for _ in 0..2 {
+            let token = self.environments[PRODUCTION].observed.borrow().highest_token;
+            self.wait("the lock is granted", |world| {
+                world.environments[PRODUCTION].observed.borrow().highest_token > token
+            })?;
+        }
+        Ok(())
+    }
+
+    fn run_for_up_to(&mut self, most: Duration) -> Result<(), String> {
+        let time = self.rng.between(Duration::ZERO, most);
+        self.run_for(time)
+    }
+
+    fn any_of(&mut self, pods: &[usize]) -> usize {
+        self.rng.pick(pods).expect("a healthy cluster has pods")
+    }
+}

@@ -1,0 +1,389 @@
+//! Instances with an anchor, under an orchestrator that gives each pod a new address and an empty
+//! disk (docs/design/anchor.md, "Tests").
+
+mod application;
+mod events;
+mod register;
+mod scenarios;
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    rc::Rc,
+    time::Duration,
+};
+
+pub use self::scenarios::run_anchored;
+use self::{
+    application::{Application, Observed},
+    register::Register,
+};
+use crate::{
+    id::{Lineage, NodeId},
+    member::anchor::{self, PATIENCE, VOTERS},
+    node::Status,
+    service::Term,
+    sim::{
+        Cluster, Faults, Program, Rng, builder::MachineKind, machine::State,
+        world::World as Conditions,
+    },
+};
+
+/// Two environments with the same cluster name on one network. Pods are given by the positions of
+/// their simulated machines, which later pods reuse.
+struct Deployment {
+    cluster: Cluster,
+    conditions: Conditions,
+    rng: Rng,
+    pods: BTreeMap<usize, Pod>,
+    environments: [Environment; 2],
+    /// The application that starts with the next process on each simulated machine.
+    applications: Rc<RefCell<BTreeMap<NodeId, Rc<RefCell<Application>>>>>,
+    /// The number of physical machines, which several pods may share.
+    machines: u64,
+    /// The addresses of former pods.
+    free_ips: Vec<Ipv4Addr>,
+}
+
+struct Environment {
+    anchor: Register,
+    observed: Rc<RefCell<Observed>>,
+}
+
+struct Pod {
+    environment: usize,
+    application: Rc<RefCell<Application>>,
+    /// The time that an orderly stop may take.
+    patience: Duration,
+    /// Once the instance has begun to leave, the time at which it is killed.
+    killed_at: Option<Duration>,
+}
+
+impl Deployment {
+    fn new(conditions: Conditions, faults: Faults, seed: u64) -> Self {
+        let applications: Rc<RefCell<BTreeMap<_, Rc<RefCell<Application>>>>> = Rc::default();
+        let shared = Rc::clone(&applications);
+        let mut conditions = conditions;
+        conditions.learner_interval = None;
+        conditions.load = 0;
+        let builder = conditions
+            .configure(Cluster::builder())
+            .seed(seed)
+            .machines(MachineKind::Member)
+            .nodes(1)
+            .faults(faults)
+            .application(move |machine| {
+                let application = Rc::clone(&shared.borrow()[&machine]);
+                application.borrow_mut().term = None;
+                Program::new(|client| application::run(client, application))
+            });
+        let mut cluster = builder.build().expect("the defaults are valid");
+        cluster.machines[0].state = State::Dead(NO_POD.to_owned());
+        cluster.histories.may_be_several = true;
+        cluster.poll_interval = 5 * STEP;
+        let mut rng = Rng::stream(seed, 0x5a << 32);
+        let environments = [(); 2].map(|()| Environment {
+            anchor: Register::new(Rng::new(rng.next())),
+            observed: Rc::default(),
+        });
+        Self {
+            cluster,
+            conditions,
+            machines: 1 + rng.below(5),
+            rng,
+            pods: BTreeMap::new(),
+            environments,
+            applications,
+            free_ips: Vec::new(),
+        }
+    }
+
+    /// Starts a pod with an empty disk, often at the address of a former one.
+    fn start(&mut self, environment: usize) -> usize {
+        let at = (0..).find(|at| !self.pods.contains_key(at)).expect("the pods are finite");
+        if at == self.cluster.machines.len() {
+            self.cluster.join();
+        }
+        let reused = if self.rng.chance(500_000) { self.free_ips.pop() } else { None };
+        let ip = reused.unwrap_or_else(|| self.cluster.names.unused_ip());
+        let machine = &mut self.cluster.machines[at];
+        machine.kill(self.cluster.now + self.rng.between(STEP, Duration::from_secs(1)));
+        machine.empty_disk();
+        let settings = machine.settings_mut();
+        settings.ip = ip;
+        settings.founders.clear();
+        settings.never_found = false;
+        settings.anchored_on = Some(self.rng.below(self.machines));
+        let application = Rc::new(RefCell::new(Application {
+            observed: Rc::clone(&self.environments[environment].observed),
+            ttl: Duration::from_secs([6, 10, 30][self.rng.below(3) as usize]),
+            ..Application::default()
+        }));
+        self.applications.borrow_mut().insert(machine.id, Rc::clone(&application));
+        self.pods.insert(at, Pod { environment, application, patience: PATIENCE, killed_at: None });
+        at
+    }
+
+    /// Begins an orderly stop, as `Member::shutdown` does.
+    fn stop(&mut self, at: usize) {
+        self.pods[&at].application.borrow_mut().is_stopping = true;
+    }
+
+    /// Deletes a pod with its disk.
+    fn kill(&mut self, at: usize) {
+        self.pods.remove(&at);
+        let unused = self.cluster.names.unused_ip();
+        let machine = &mut self.cluster.machines[at];
+        machine.state = State::Dead(NO_POD.to_owned());
+        self.free_ips.push(std::mem::replace(&mut machine.settings_mut().ip, unused));
+    }
+
+    /// Restarts the process of a pod, which keeps its disk and its address.
+    fn crash(&mut self, at: usize, down: Duration) {
+        self.cluster.machines[at].kill(self.cluster.now + down);
+    }
+
+    /// Cuts a pod off from all other pods.
+    fn isolate(&mut self, at: usize) {
+        self.cluster.network.isolated.insert(self.cluster.machines[at].id);
+    }
+
+    /// Ends all partitions and outages.
+    fn heal(&mut self) {
+        self.cluster.network.heal(self.cluster.now);
+        self.anchor().is_down = false;
+        self.anchor().unreachable_from.clear();
+    }
+
+    fn run_for(&mut self, time: Duration) -> Result<(), String> {
+        self.run_until(time, |_| false).map(drop)
+    }
+
+    /// Runs until `is_done`, or for at most `limit`. Returns whether it is done.
+    fn run_until(
+        &mut self,
+        limit: Duration,
+        mut is_done: impl FnMut(&mut Self) -> bool,
+    ) -> Result<bool, String> {
+        let end = self.cluster.now + limit;
+        while self.cluster.now < end {
+            if is_done(self) {
+                return Ok(true);
+            }
+            self.cluster.run_script_for(STEP)?;
+            self.exchange_calls();
+            self.advance_stops();
+            self.check()?;
+        }
+        Ok(false)
+    }
+
+    /// Runs until `is_done`. Fails if that takes unreasonably long.
+    fn wait(
+        &mut self,
+        expectation: &str,
+        is_done: impl FnMut(&mut Self) -> bool,
+    ) -> Result<(), String> {
+        let is_done = self.run_until(TIMEOUT, is_done)?;
+        ensure(is_done, &format!("timed out waiting until {expectation}"))
+    }
+
+    /// Waits until the environment is healthy and its applications work. Checks that no
+    /// acknowledged write is lost, and returns the lineage.
+    fn settle(&mut self, environment: usize) -> Result<Lineage, String> {
+        self.wait("the cluster is healthy", |world| world.is_healthy(environment))?;
+        let observed = Rc::clone(&self.environments[environment].observed);
+        let written = observed.borrow().acknowledged.clone();
+        self.wait("a lock holder writes", |world| {
+            observed.borrow().acknowledged.len() > written.len() && world.is_healthy(environment)
+        })?;
+        let leader = self.leader(environment).expect("the cluster is healthy");
+        let view = self.cluster.machines[leader].node().expect("it leads").view();
+        for path in written {
+            ensure(matches!(view.stat(&path), Ok(Some(_))), &format!("{path} is lost"))?;
+        }
+        Ok(view.lineage())
+    }
+
+    /// Permits the loss of all writes so far.
+    fn forget_writes(&mut self, environment: usize) {
+        self.environments[environment].observed.borrow_mut().acknowledged.clear();
+    }
+
+    fn exchange_calls(&mut self) {
+        let now = self.cluster.now;
+        for (&at, pod) in &self.pods {
+            let machine = &mut self.cluster.machines[at];
+            let caller = (at, machine.lives);
+            let Some(instance) = machine.instance_mut() else { continue };
+            for call in instance.anchor_calls.drain(..) {
+                self.environments[pod.environment].anchor.submit(caller, call, now);
+            }
+        }
+        for environment in &mut self.environments {
+            for ((at, life), number, reply) in environment.anchor.advance(now) {
+                let machine = &mut self.cluster.machines[at];
+                let Some(controller) = machine.controller() else { continue };
+                if machine.lives == life {
+                    controller.lock().anchor_replied(number, reply, machine.clock.at(now));
+                    machine.instance_mut().expect("it has a controller").wake_controller(now);
+                }
+            }
+        }
+    }
+
+    fn advance_stops(&mut self) {
+        let now = self.cluster.now;
+        let mut ended = Vec::new();
+        for (&at, pod) in &mut self.pods {
+            let application = pod.application.borrow();
+            if !application.is_stopping {
+                continue;
+            }
+            let machine = &self.cluster.machines[at];
+            let Some(controller) = machine.controller() else {
+                ended.push(at);
+                continue;
+            };
+            if application.has_stopped && pod.killed_at.is_none() {
+                controller.lock().leave_within(pod.patience, machine.clock.at(now));
+                pod.killed_at = Some(now + pod.patience);
+            }
+            if controller.lock().has_left().is_some() || pod.killed_at.is_some_and(|at| now >= at) {
+                ended.push(at);
+            }
+        }
+        for at in ended {
+            self.kill(at);
+        }
+    }
+
+    /// Checks that each environment has at most one lock holder, and that they share no cluster.
+    fn check(&self) -> Result<(), String> {
+        let mut owners = BTreeMap::new();
+        for (number, environment) in self.environments.iter().enumerate() {
+            if let Some(failure) = environment.observed.borrow_mut().failure.take() {
+                return Err(failure);
+            }
+            let mut holder = None;
+            for at in self.pods_of(number) {
+                if self.holds_lock(at) {
+                    if let Some(other) = holder.replace(at) {
+                        return Err(format!("pods {other} and {at} hold the lock at once"));
+                    }
+                }
+                let Some(node) = self.cluster.machines[at].node() else { continue };
+                let lineage = node.namespace().lineage();
+                if lineage != Lineage::NONE && *owners.entry(lineage).or_insert(number) != number {
+                    return Err(format!("pod {at} is in the cluster of another anchor"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the anchor of production.
+    fn anchor(&mut self) -> &mut Register {
+        &mut self.environments[PRODUCTION].anchor
+    }
+
+    fn pods_of(&self, environment: usize) -> Vec<usize> {
+        let own = self.pods.iter().filter(|(_, pod)| pod.environment == environment);
+        own.map(|(at, _)| *at).collect()
+    }
+
+    fn holds_lock(&self, at: usize) -> bool {
+        self.cluster.machines[at].process().is_some()
+            && self.pods[&at].application.borrow().term.as_ref().is_some_and(Term::is_held)
+    }
+
+    fn status(&self, at: usize) -> Option<Status> {
+        self.cluster.machines[at].node().map(|node| node.status())
+    }
+
+    fn leader(&self, environment: usize) -> Option<usize> {
+        let mut pods = self.pods_of(environment).into_iter();
+        pods.find(|at| self.cluster.machines[*at].node().is_some_and(|node| node.is_leader()))
+    }
+
+    /// Returns the pods that the leader counts as voters.
+    fn voters(&self, environment: usize) -> Vec<usize> {
+        let status = self.leader(environment).and_then(|leader| self.status(leader));
+        let mut pods = self.pods_of(environment);
+        pods.retain(|at| {
+            let machine = &self.cluster.machines[*at];
+            machine.node().is_some() && status.as_ref().is_some_and(|known| machine.votes_in(known))
+        });
+        pods
+    }
+
+    /// Returns the reason why the instance of a pod is not ready, or an empty string.
+    fn waiting(&self, at: usize) -> String {
+        let Some(controller) = self.cluster.machines[at].controller() else { return String::new() };
+        controller.lock().waiting().unwrap_or_default().to_owned()
+    }
+
+    fn is_ready(&self, at: usize) -> bool {
+        self.cluster.machines[at].is_instance_ready()
+    }
+
+    /// Returns whether all pods are ready members of the cluster in the record, which lists them,
+    /// and as many vote as should, on as many machines as possible.
+    fn is_healthy(&self, environment: usize) -> bool {
+        let pods = self.pods_of(environment);
+        let voters = self.voters(environment);
+        let machines = |pods: &[usize]| {
+            let used = pods.iter().map(|at| self.cluster.machines[*at].settings().anchored_on);
+            used.collect::<BTreeSet<_>>().len().min(VOTERS)
+        };
+        if voters.len() != pods.len().clamp(1, VOTERS) || machines(&voters) != machines(&pods) {
+            return false;
+        }
+        let Some(record) = self.environments[environment].anchor.record() else { return false };
+        record.state == anchor::State::Running
+            && pods.iter().all(|&at| {
+                let machine = &self.cluster.machines[at];
+                let address = format!("{}:{}", machine.settings().ip, super::process::PORT);
+                let is_member = machine.node().is_some_and(|node| {
+                    Some(node.namespace().lineage()) == record.lineage()
+                        && node.voters().count() <= VOTERS
+                });
+                is_member
+                    && record.members.contains(&address)
+                    && !self.pods[&at].application.borrow().is_stopping
+                    && self.is_ready(at)
+            })
+    }
+
+    /// Describes every pod and record, for the report of a failure.
+    fn describe(&self) -> String {
+        let mut text = format!("at {:?}, with {}\n", self.cluster.now, self.conditions);
+        for (number, environment) in self.environments.iter().enumerate() {
+            text += &format!("environment {number}: {:?}\n", environment.anchor.text());
+            for at in self.pods_of(number) {
+                let settings = self.cluster.machines[at].settings();
+                let status = self.status(at).map(|status| {
+                    let voters = status.members.iter().filter(|(_, entry)| entry.voter);
+                    let voters: Vec<_> = voters.map(|(id, _)| id.as_u64()).collect();
+                    (status.id, status.role, status.lineage, status.check_ready(), voters)
+                });
+                text += &format!("  {at} at {} on {:?}: ", settings.ip, settings.anchored_on);
+                text += &format!("{:?} {status:?}\n", self.waiting(at));
+            }
+        }
+        text
+    }
+}
+
+fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
+const PRODUCTION: usize = 0;
+const STAGING: usize = 1;
+const NO_POD: &str = "it runs no pod";
+/// The interval at which the anchors work and the checks run.
+const STEP: Duration = Duration::from_millis(50);
+/// Long enough for an unreliable anchor to answer steadily for the wait of a record.
+const TIMEOUT: Duration = Duration::from_secs(300);

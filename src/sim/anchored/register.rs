@@ -1,0 +1,121 @@
+//! A simulated anchor, with late, lost and stale replies, outages and deletions.
+
+use std::{collections::BTreeSet, mem, time::Duration};
+
+use crate::{
+    member::anchor::{Call, Record, Reply, Request},
+    sim::{Rng, builder::CLUSTER},
+};
+
+/// The position of a pod, and the start count of its process.
+pub(super) type Caller = (usize, u64);
+
+pub(super) struct Register {
+    rng: Rng,
+    /// Each value that the record has had, with the time at which it was written.
+    values: Vec<(Duration, Option<String>)>,
+    /// The calls on their way to the anchor, with their times of arrival.
+    requests: Vec<(Duration, Caller, Call)>,
+    /// The replies on their way back, with the numbers of their calls.
+    replies: Vec<(Duration, Caller, u64, Reply)>,
+    /// The probability of each fault of a single call.
+    pub(super) fault_ppm: u32,
+    pub(super) is_down: bool,
+    /// The pods that cannot reach the anchor.
+    pub(super) unreachable_from: BTreeSet<usize>,
+    pub(super) calls: u64,
+}
+
+impl Register {
+    pub(super) fn new(rng: Rng) -> Self {
+        Self {
+            rng,
+            values: vec![(Duration::ZERO, None)],
+            requests: Vec::new(),
+            replies: Vec::new(),
+            fault_ppm: 0,
+            is_down: false,
+            unreachable_from: BTreeSet::new(),
+            calls: 0,
+        }
+    }
+
+    pub(super) fn submit(&mut self, caller: Caller, call: Call, now: Duration) {
+        self.calls += 1;
+        let arrives_at = now + self.delay();
+        self.requests.push((arrives_at, caller, call));
+    }
+
+    /// Executes the calls that have arrived, even those of dead processes. Returns the replies that
+    /// have arrived.
+    pub(super) fn advance(&mut self, now: Duration) -> Vec<(Caller, u64, Reply)> {
+        for (arrives_at, caller, call) in mem::take(&mut self.requests) {
+            if arrives_at > now {
+                self.requests.push((arrives_at, caller, call));
+            } else if let Some(reply) = self.execute(caller, call.request, now) {
+                let arrives_at = now + self.delay();
+                self.replies.push((arrives_at, caller, call.number, reply));
+            }
+        }
+        let mut arrived = Vec::new();
+        for (arrives_at, caller, number, reply) in mem::take(&mut self.replies) {
+            if arrives_at > now {
+                self.replies.push((arrives_at, caller, number, reply));
+            } else {
+                arrived.push((caller, number, reply));
+            }
+        }
+        arrived
+    }
+
+    /// Overwrites or deletes the record, as an operator does.
+    pub(super) fn set(&mut self, text: Option<String>, now: Duration) {
+        self.values.push((now, text));
+    }
+
+    pub(super) fn text(&self) -> Option<String> {
+        self.text_at(Duration::MAX)
+    }
+
+    pub(super) fn record(&self) -> Option<Record> {
+        Record::parse(&self.text()?, CLUSTER).ok()
+    }
+
+    /// Returns `None` if the caller gets no reply.
+    fn execute(&mut self, (pod, _): Caller, request: Request, now: Duration) -> Option<Reply> {
+        let failure = Reply::Failed("the connection was reset".to_owned());
+        if self.is_down || self.unreachable_from.contains(&pod) {
+            return if self.rng.chance(500_000) { Some(failure) } else { None };
+        }
+        let reply = match request {
+            Request::Read if self.rng.chance(self.fault_ppm) => {
+                let age = self.rng.between(Duration::ZERO, LATENESS_MAX);
+                Reply::Read(self.text_at(now.saturating_sub(age)))
+            }
+            Request::Read => Reply::Read(self.text()),
+            Request::Replace { old, new } if old == self.text() => {
+                self.set(Some(new), now);
+                // A library that retries by itself finds its own write, and reports a conflict.
+                Reply::Replaced(!self.rng.chance(self.fault_ppm))
+            }
+            Request::Replace { .. } => Reply::Replaced(false),
+        };
+        if self.rng.chance(self.fault_ppm / 2) {
+            return None;
+        }
+        Some(if self.rng.chance(self.fault_ppm / 2) { failure } else { reply })
+    }
+
+    fn text_at(&self, time: Duration) -> Option<String> {
+        self.values.iter().rev().find(|(written_at, _)| *written_at <= time)?.1.clone()
+    }
+
+    fn delay(&mut self) -> Duration {
+        let most = if self.rng.chance(self.fault_ppm / 2) { LATENESS_MAX } else { LATENCY_MAX };
+        self.rng.between(Duration::ZERO, most)
+    }
+}
+
+const LATENCY_MAX: Duration = Duration::from_millis(50);
+/// The most by which a call or a reply is late, or a read is stale.
+const LATENESS_MAX: Duration = Duration::from_secs(20);

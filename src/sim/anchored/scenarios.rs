@@ -1,0 +1,328 @@
+//! The random runs, and the directed scenarios that need an exact order of events.
+
+use std::{path::Path as FilePath, time::Duration};
+
+use super::{Conditions, Deployment, PRODUCTION, ensure};
+use crate::{
+    config::Limits,
+    id::Lineage,
+    member::{
+        RescueError,
+        anchor::{Record, State},
+    },
+    op::Identities,
+    sim::{FaultKind, Faults, builder::CLUSTER, machine::DIR},
+};
+
+/// A name, and the steps that it stands for.
+type Script = (&'static str, fn(&mut Deployment) -> Result<(), String>);
+
+macro_rules! scripts {
+    ($($list:ident: $($name:ident)*;)*) => {
+        $(const $list: &[Script] = &[$((stringify!($name), Deployment::$name)),*];)*
+
+        #[cfg(test)]
+        mod tests {
+            $($(#[test]
+            fn $name() {
+                for seed in 0..testkit::length::pick(1, 4) {
+                    let script: super::Script = (stringify!($name), super::Deployment::$name);
+                    let result = super::run_alone(script, seed);
+                    result.unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+                }
+            })*)*
+        }
+    };
+}
+
+scripts! {
+    EVENTS:
+        update_with_surge
+        update_without_surge
+        scale
+        scale_to_zero_and_back
+        kill_a_minority_twice
+        kill_a_majority
+        kill_all
+        restart_all
+        lose_the_anchor
+        delete_the_record
+        copy_the_record
+        storm;
+    DIRECTED:
+        close_while_a_holder_is_cut_off
+        rescue_behind_a_partition
+        rescue_from_the_best_of_several
+        return_during_a_rescue
+        return_after_a_rescue
+        rescue_a_live_cluster
+        delete_the_record_without_a_quorum
+        interrupt_the_founder
+        overwrite_the_record
+        return_while_the_anchor_is_down
+        damage_a_store
+        forbid_an_empty_tree
+        scale_to_twenty;
+}
+
+/// Simulates instances with an [anchor](crate::member::Anchor). The first seeds each run one script
+/// under ideal conditions. The others run random events, with faults of the anchor and the network.
+///
+/// # Errors
+///
+/// Returns the guarantee that was violated, and the state of each instance.
+pub fn run_anchored(seed: u64) -> Result<(), String> {
+    let position = usize::try_from(seed).unwrap_or(usize::MAX);
+    if let Some(script) = EVENTS.iter().chain(DIRECTED).nth(position) {
+        return run_alone(*script, seed);
+    }
+    let interval = Duration::from_secs(40);
+    let faults = Faults::none()
+        .every(FaultKind::Drift, interval)
+        .every(FaultKind::WallJump, interval)
+        .every(FaultKind::Loss, interval)
+        .every(FaultKind::Reordering, interval)
+        .outage_max(Duration::from_secs(2));
+    let mut world = Deployment::new(Conditions::draw(seed), faults, seed);
+    let fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
+    world.anchor().fault_ppm = fault_ppm;
+    world.play(("the first start", Deployment::scale))?;
+    for _ in 0..EVENTS_PER_RUN {
+        world.anchor().fault_ppm = fault_ppm;
+        let event = world.rng.pick(EVENTS).expect("there are events");
+        let is_stormy = world.rng.chance(250_000);
+        world.play(if is_stormy { ("storm", Deployment::storm) } else { event })?;
+    }
+    Ok(())
+}
+
+/// Runs one script on three pods.
+fn run_alone(script: Script, seed: u64) -> Result<(), String> {
+    let mut world = Deployment::new(Conditions::IDEAL, Faults::none(), seed);
+    world.play(("the first start", |world| world.scale_to(3)))?;
+    world.play(script)
+}
+
+impl Deployment {
+    /// Runs a script, and checks that the cluster then recovers.
+    fn play(&mut self, (name, script): Script) -> Result<(), String> {
+        let result = script(self).and_then(|()| {
+            self.heal();
+            self.settle(PRODUCTION).map(drop)
+        });
+        result.map_err(|why| format!("{name}: {why}, {}", self.describe()))
+    }
+
+    /// The next cluster must wait for a lease that asks for more than the longest TTL.
+    fn close_while_a_holder_is_cut_off(&mut self) -> Result<(), String> {
+        let others = self.pods_of(PRODUCTION);
+        let client = self.cluster.client(self.cluster.machines[0].id).ok_or("pod 0 is down")?;
+        let raised = client.with_identities(Identities::superuser()).set_limits(Limits::default());
+        self.wait("the limits are set", |_| raised.is_done())?;
+        raised.wait().map_err(|error| error.to_string())?;
+        let holder = self.start(PRODUCTION);
+        self.pods[&holder].application.borrow_mut().ttl = Duration::from_secs(600);
+        self.pods[&holder].application.borrow_mut().keeps_lock = true;
+        self.wait("it has the lock", |world| world.holds_lock(holder))?;
+        self.wait("the votes have settled", |world| world.is_healthy(PRODUCTION))?;
+        self.isolate(holder);
+        self.anchor().unreachable_from.insert(holder);
+        for at in others {
+            self.pods.get_mut(&at).expect("it runs").patience = Duration::from_secs(16);
+            self.stop(at);
+        }
+        self.wait_for_state(State::Closed)?;
+        self.forget_writes(PRODUCTION);
+        self.start(PRODUCTION);
+        self.wait_for_grants()?;
+        self.pods[&holder].application.borrow_mut().keeps_lock = false;
+        Ok(())
+    }
+
+    /// A member that reaches only the anchor cannot replace the cluster.
+    fn rescue_behind_a_partition(&mut self) -> Result<(), String> {
+        self.isolate(0);
+        self.run_for(Duration::from_secs(10))?;
+        let outcome = self.rescue(0, true)?;
+        ensure(outcome == Err(RescueError::Renewed), &format!("it ends with {outcome:?}"))?;
+        let outcome = self.rescue(1, true)?;
+        ensure(matches!(outcome, Err(RescueError::HasLeader { .. })), "a member has no leader")
+    }
+
+    /// The rescue is requested on a survivor that lacks writes, beside empty pods.
+    fn rescue_from_the_best_of_several(&mut self) -> Result<(), String> {
+        self.scale_to(4)?;
+        let mut voters = self.voters(PRODUCTION);
+        let behind = (0..4).find(|at| !voters.contains(at)).expect("there are three voters");
+        self.isolate(behind);
+        self.wait_for_grants()?;
+        let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        voters.retain(|at| *at != leader);
+        for voter in voters {
+            self.kill(voter);
+            self.start(PRODUCTION);
+        }
+        self.heal();
+        // It learns of the rescue last.
+        self.anchor().unreachable_from.insert(leader);
+        let outcome = self.request_rescue(behind, true)?;
+        self.wait_for_state(State::Rescuing { allows_empty: true })?;
+        self.run_for(Duration::from_secs(5))?;
+        self.heal();
+        self.check_origin("survivor")?;
+        ensure(outcome.try_recv() == Ok(Ok(())), "the requester has not learned of the success")
+    }
+
+    /// A cluster that regains its quorum in time cancels the rescue.
+    fn return_during_a_rescue(&mut self) -> Result<(), String> {
+        let lineage = self.settle(PRODUCTION)?;
+        self.crash(1, Duration::from_secs(30));
+        self.crash(2, Duration::from_secs(30));
+        let outcome = self.request_rescue(0, false)?;
+        self.wait_for_state(State::Rescuing { allows_empty: false })?;
+        ensure(self.settle(PRODUCTION)? == lineage, "the cluster was replaced")?;
+        ensure(matches!(outcome.try_recv(), Ok(Err(_))), "the rescue was not refused")
+    }
+
+    /// A quorum of the old cluster restarts with its disks, and must not serve.
+    fn return_after_a_rescue(&mut self) -> Result<(), String> {
+        self.crash(1, Duration::from_secs(70));
+        self.crash(2, Duration::from_secs(70));
+        self.rescue(0, false)?.map_err(|error| error.to_string())?;
+        self.forget_writes(PRODUCTION);
+        self.check_origin("survivor")
+    }
+
+    /// A cluster with a quorum yields to a record that names it as the predecessor.
+    fn rescue_a_live_cluster(&mut self) -> Result<(), String> {
+        self.anchor().unreachable_from.extend(0..3);
+        let new = self.start(PRODUCTION);
+        self.isolate(new);
+        self.request_rescue(new, true)?;
+        self.wait_for_state(State::Founding)?;
+        // This breaks an assumption, so the founder is kept from serving beside the old cluster.
+        self.crash(new, Duration::from_secs(20));
+        self.anchor().unreachable_from.clear();
+        self.run_for(Duration::from_secs(15))?;
+        ensure((0..3).all(|at| self.status(at).is_none()), "the old cluster still runs")?;
+        // A restart without the anchor must not revive it.
+        self.anchor().unreachable_from.extend(0..3);
+        for at in 0..3 {
+            self.crash(at, Duration::ZERO);
+        }
+        self.forget_writes(PRODUCTION);
+        self.run_for(Duration::from_secs(20))?;
+        ensure((0..3).all(|at| self.status(at).is_none()), "the old cluster runs again")?;
+        self.heal();
+        self.check_origin("empty")
+    }
+
+    /// A survivor writes the record again, so that no empty cluster replaces its data.
+    fn delete_the_record_without_a_quorum(&mut self) -> Result<(), String> {
+        for at in [1, 2] {
+            self.kill(at);
+            self.start(PRODUCTION);
+        }
+        self.run_for(Duration::from_secs(5))?;
+        self.delete_the_record()?;
+        self.run_for(Duration::from_secs(25))?;
+        self.forget_writes(PRODUCTION);
+        self.rescue_anywhere(false)?;
+        self.check_origin("survivor")
+    }
+
+    /// The founder crashes, or is told to stop, before it knows that it has won.
+    fn interrupt_the_founder(&mut self) -> Result<(), String> {
+        self.stop_all(PRODUCTION)?;
+        let founder = self.start(PRODUCTION);
+        let since = self.cluster.now;
+        self.wait_for_state(State::Founding)?;
+        ensure(self.cluster.now < since + Duration::from_secs(3), "a closed record has a wait")?;
+        self.crash(founder, Duration::from_secs(1));
+        self.settle(PRODUCTION)?;
+        self.stop_all(PRODUCTION)?;
+
+        let founder = self.start(PRODUCTION);
+        self.wait_for_state(State::Founding)?;
+        // The pause makes the reply late.
+        self.cluster.suspend(self.cluster.machines[founder].id, Duration::from_secs(6));
+        self.stop_all(PRODUCTION)?;
+        self.scale_to(1)
+    }
+
+    /// A cluster repairs its predecessor's record. It neither obeys nor overwrites a foreign one.
+    fn overwrite_the_record(&mut self) -> Result<(), String> {
+        let old = self.anchor().text();
+        self.scale_to_zero_and_back()?;
+        let now = self.cluster.now;
+        self.anchor().set(old, now);
+        self.settle(PRODUCTION)?;
+        let record = self.anchor().record().ok_or("there is no record")?;
+        let foreign = Record { lineages: vec![Lineage::from_bytes([7; 16])], ..record };
+        for (text, warning) in [
+            (foreign.to_text(CLUSTER), "split brain"),
+            (foreign.to_text("other"), "belongs to the cluster \"other\""),
+            ("quorate-anchor 2".to_owned(), "upgrade this instance"),
+        ] {
+            let now = self.cluster.now;
+            self.anchor().set(Some(text.clone()), now);
+            self.run_for(Duration::from_secs(7))?;
+            self.wait_for_grants()?;
+            let status = self.leader(PRODUCTION).and_then(|leader| self.status(leader));
+            let warnings = status.ok_or("there is no leader")?.warnings.concat();
+            ensure(warnings.contains(warning), &format!("the warnings are {warnings:?}"))?;
+            ensure(self.anchor().text() == Some(text), "a foreign record was overwritten")?;
+        }
+        self.delete_the_record()
+    }
+
+    /// A member that was removed during a partition needs no anchor to return.
+    fn return_while_the_anchor_is_down(&mut self) -> Result<(), String> {
+        self.scale_to(4)?;
+        self.anchor().is_down = true;
+        let away = self.voters(PRODUCTION)[0];
+        self.isolate(away);
+        self.wait("it is removed", |world| {
+            (0..4).any(|at| world.status(at).is_some_and(|status| status.members.len() == 3))
+        })?;
+        self.cluster.network.heal(self.cluster.now);
+        self.wait("it is ready again", |world| world.is_ready(away))
+    }
+
+    fn damage_a_store(&mut self) -> Result<(), String> {
+        self.crash(0, Duration::from_secs(1));
+        let machine = &mut self.cluster.machines[0];
+        for _ in 0..10 {
+            machine.disk.rot(FilePath::new(DIR), &mut self.rng);
+        }
+        machine.has_lost_data = true;
+        Ok(())
+    }
+
+    fn forbid_an_empty_tree(&mut self) -> Result<(), String> {
+        self.stop_all(PRODUCTION)?;
+        let pod = self.start(PRODUCTION);
+        self.cluster.machines[pod].settings_mut().never_found = true;
+        self.run_for(Duration::from_secs(40))?;
+        ensure(self.waiting(pod).contains("`never_found`"), "it does not name the option")?;
+        self.rescue(pod, true)?.map_err(|error| error.to_string())
+    }
+
+    /// Only the voters call the anchor at rest, however many instances there are.
+    fn scale_to_twenty(&mut self) -> Result<(), String> {
+        self.scale_to(20)?;
+        let before = self.anchor().calls;
+        self.run_for(Duration::from_secs(20))?;
+        let calls = self.anchor().calls - before;
+        ensure(calls <= 36, &format!("the anchor got {calls} calls in four intervals"))?;
+        self.scale_to(1)
+    }
+
+    fn wait_for_state(&mut self, state: State) -> Result<(), String> {
+        self.wait(&format!("the record is {state:?}"), |world| {
+            world.anchor().record().is_some_and(|record| record.state == state)
+        })
+    }
+}
+
+const EVENTS_PER_RUN: usize = 3;
