@@ -1,4 +1,25 @@
-//! The manual. Start with [`concepts`], and then [`service`].
+//! The manual.
+//!
+//! # The path to production
+//!
+//! To embed a `Member` in your service, read these pages in order:
+//!
+//! 1. [`concepts`]: the cluster, sessions and fencing tokens.
+//! 2. [`service`]: a complete service, and a checklist for production.
+//! 3. [`jobs`]: what happens to your work in a crash or a shutdown.
+//! 4. [`securing`]: secrets and certificates. This page is built with the feature `tls`.
+//! 5. [`storage`]: disks, sizing and restores.
+//! 6. [`deploying`]: Kubernetes, systemd and rolling updates.
+//!
+//! # Other pages
+//!
+//! - Build your service: [`recipes`], [`schedules`], [`data_model`], [`clients`], [`testing`],
+//!   [`building`].
+//! - Operate: [`observing`], [`configuration`], [`upgrading`].
+//! - Repair: [`on_call`], [`problems`], [`split_brain`].
+//! - Embed without `Member`: [`embedding`], [`members`].
+//! - Serve ZooKeeper clients: [`sharing`].
+//! - Evaluate: [`performance`], [`comparison`].
 //!
 //! These pages are the files in the package's `docs` directory. The `quorate` command has its
 //! manual in the package `quorate-cli`.

@@ -1,4 +1,5 @@
-//! Runs every cell of the table in docs/jobs.md.
+//! Tests the events of docs/jobs.md, "What happens to a job", as a table with a row for each event
+//! and a cell for each kind of job, including guards and candidates.
 //!
 //! A blocking job has a thread of its own. The cluster waits for each of its steps, so that virtual
 //! time applies to it too.
