@@ -1,4 +1,11 @@
 //! Coverage checks, which detect a set of runs that passed but tested too little.
+//!
+//! - Every kind of fault of the mix must be injected.
+//! - At most 1% of the histories may be undecided, or 3% with `--dense` and `--fault`. Five are
+//!   always tolerated.
+//! - At most 5% of the runs may need an operator. Three are always tolerated.
+//! - The progress check must run. From 100 seeds on, it must be in force for 10% of the time, or
+//!   for 1% with `--dense` and `--fault`.
 
 use quorate::sim::{FaultKind, Plan};
 

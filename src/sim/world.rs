@@ -1,5 +1,17 @@
 //! The conditions of a run that are not faults, as the project's own simulations draw them from a
 //! seed (docs/design/testing.md, "The world").
+//!
+//! Each condition applies to a share of the seeds:
+//!
+//! - Round trips of up to 300 ms: 30% none, 30% equal on all links, 30% three unequal regions, 10%
+//!   different on each link.
+//! - Commit latency: 50% none, 25% up to 20 ms, 25% up to 300 ms. Above 20 ms, hosts have a disk
+//!   thread.
+//! - Bandwidth of 10 to 1,280 Mbit/s: 50%.
+//! - Hashed ids, on plain hosts: 75%.
+//! - An even number of founders: 25%.
+//! - A load of 25 to 200 writes per second, less on more than three founders: 20%.
+//! - A new learner every 3 to 12 s, or four at once if three voters serve remote clients: 25%.
 
 use std::{fmt, time::Duration};
 

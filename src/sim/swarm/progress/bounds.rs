@@ -1,6 +1,50 @@
 //! The times within which a cluster must make progress (docs/design/testing.md, "Progress"), and
 //! the shortest TTLs (docs/design/sessions.md, "The margin for an election"). They include the
 //! syncs of the log's maintenance.
+//!
+//! R is the longest round trip, and C the commit latency. For a remote client, r equals R; for a
+//! local one, r is 0.
+//!
+//! # Checks
+//!
+//! These hold for a client that no fault excuses:
+//!
+//! - `timely calls`: No call fails. A write or a linearizable read takes at most
+//!   0.2 s + 3R + 12C + r, and a free lock three times that.
+//! - `kept leases`: A keep-alive is acknowledged within 65% of 1 s + 4R + 20C + 2r. Nothing with at
+//!   least that TTL is lost.
+//! - `readiness`: The client's member is ready. Under any fault, a member that runs and is ready
+//!   has all entries that were committed 5.1 s ago.
+//!
+//! # Excuses
+//!
+//! - A faulty machine excuses its own client during the fault, and for 2.2 s + 12R + 12C to catch
+//!   up. Local calls are not excused once the member has become ready.
+//! - The end of the leader's process excuses all clients for 1.45 s + 10R + 10C, which allows for
+//!   one split vote.
+//! - A leader that falls silent, or transfers its leadership, excuses all clients for
+//!   2.45 s + 10R + 10C.
+//! - If no quorum has caught up, a voter fails during an election, or a member returns with a later
+//!   term, all clients are excused until 2.45 s + 10R + 10C after the end of that condition.
+//! - A faulty leader that still reaches a quorum is not replaced, so it excuses all clients for as
+//!   long as its own.
+//! - A remote client whose connection closes is excused for 0.4 s + 8R + 4C. Each silent machine
+//!   adds 0.25 s, except a temporary learner whose address the client was not given.
+//! - A remote client whose member falls silent is excused for 6.4 s + 5R + 6C more.
+//! - A remote client that uses a faulty member that responds, or a load balancer that has one, gets
+//!   the time for a silent member from the end of that condition.
+//!
+//! Any other fault of a minority excuses no other client.
+//!
+//! # TTLs
+//!
+//! One failure of a leader or of a remote client's member does not excuse the loss of a session,
+//! lease or job whose TTL is at least 2.7 s + 10R + 17C. Each split vote adds 1.5 times
+//! (1.5 s + 3R + 3C), and so does a leader that can send but not receive. A remote client adds 2r,
+//! and 1.5 times (0.65 s + 8R + 4C).
+//!
+//! The probes use the shortest TTL for a steady leader, the shortest for a failover, and longer
+//! ones. Both allow for the log's maintenance, which the swarm's segments of 64 KiB make frequent.
 
 use std::time::Duration;
 

@@ -2,6 +2,27 @@
 //! (docs/design/testing.md, "The service workload").
 //!
 //! The swarm runs it under faults, and the model test runs it at a higher rate without them.
+//!
+//! # Checks
+//!
+//! - `service writes`: An acknowledged `put` is applied, a refused one is not, and none is applied
+//!   twice. A term's write is applied only while its lock exists.
+//! - `service order`: The writes of a service and its terms take effect in call order.
+//! - `service values`: A value disappears only through a deletion that follows it, and through a
+//!   term's only while its lock exists.
+//! - `service reads`: `get` is linearizable, and sees the service's earlier writes.
+//! - `service followers`: A follower shows versions of the model in order. None is older than its
+//!   start or than an acknowledged write of its process.
+//! - `service registry`: A registration has a znode when it is returned, never has two, and has
+//!   none after `close`.
+//! - `service locks`: Tokens grow, and no job starts before the last deadline of another job that
+//!   still runs under the same lock, or while the term of a candidate is held.
+//! - `service terms`: A write fails with `TermLost` only if the lease ran out or the lock was lost.
+//! - `service shutdown`: `close` ends the term of a leader at once, leaves that of a lock, and
+//!   waits for running jobs.
+//! - `service results`: A call fails only with its own refusal or a transient error.
+//! - `answers`: At the end, every call has a result, and all followers and registrations are up to
+//!   date.
 
 mod calls;
 mod followers;

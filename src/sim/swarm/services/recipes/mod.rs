@@ -1,4 +1,20 @@
 //! Random calls of the recipes, and their checks (docs/design/testing.md, "The recipe workload").
+//!
+//! # Checks
+//!
+//! - `recipe holders`: Permits, readers and writers, leaders, scheduled runs and partition owners
+//!   stay within their capacity, counting each job until its deadline. Tokens grow.
+//! - `recipe updates`: Each addition to a counter is applied at most once, after all that were
+//!   acknowledged before it.
+//! - `recipe uniqueness`: No id, counter value, creation, requested run or at-most-once run occurs
+//!   twice.
+//! - `recipe schedules`: An at-least-once run starts only after all earlier due times were run to
+//!   their end, unless they were given up, or the schedule leaps from a start on a wrong clock.
+//! - `recipe barriers`: A barrier opens no more often than its arrivals allow.
+//! - `recipe leader`: A leader finds its own value when it follows the election.
+//! - `recipe partitions`, `recipe results`: A call ends only with its documented results.
+//! - `answers`: At the end, every wait for a lock has a result, and the partitions are all owned
+//!   and balanced.
 
 mod calls;
 mod model;
