@@ -207,6 +207,7 @@ mutants! {
     DeadVoterStays, "dead-voter-stays", "anchor", "no learner takes the vote of a dead instance";
     JoinsCopiedRecord, "joins-copied-record", "anchor", "any cluster in the record is joined";
     IgnoresSuccessor, "ignores-successor", "anchor", "a cluster that was replaced keeps running";
+    ResumesUnasked, "resumes-unasked", "anchor", "a restart revives a cluster that was rescued";
     NeverRenews, "never-renews", "anchor", "the record keeps the addresses of the first members";
     LeavesBlankRecord, "leaves-blank-record", "anchor", "a deleted record is not written again";
     FoundsBeforeExpiry, "founds-before-expiry", "anchor", "a successor skips the record's wait";

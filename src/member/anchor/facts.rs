@@ -31,6 +31,8 @@ pub(in crate::member) enum Standing<'a> {
     Outside {
         former: Option<Lineage>,
     },
+    /// The store has the data of a member of this cluster, and its node has not started yet.
+    Restarting(Lineage),
     /// The node waits to be added to this cluster.
     Joining(Lineage),
     Member(MemberFacts<'a>),
@@ -60,7 +62,9 @@ pub(in crate::member) struct KeptData {
 /// A step that the instance must carry out before it sends the call of the same turn.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::member) enum Step {
-    /// Stop the node, and keep its data.
+    /// Start the node of a restarted member.
+    Resume,
+    /// Stop the node or do not start it, and keep its data.
     Retire,
     /// Delete the kept data, because its cluster has closed.
     DiscardData,
@@ -104,7 +108,7 @@ pub(super) struct Rank {
 impl Rank {
     /// Returns `None` if the data is of a cluster that the record does not continue.
     pub(super) fn of(record: &Record, (lineage, log_end): (Lineage, LogPosition)) -> Option<Self> {
-        let age = record.lineages.iter().position(|listed| *listed == lineage)?;
+        let age = record.age_of_data(lineage)?;
         Some(Self { age: Reverse(age), log_end })
     }
 }

@@ -8,7 +8,7 @@ use std::{iter, time::Duration};
 use super::{
     facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
     record::{Record, Relation, State},
-    register::{CALL_TIMEOUT, Reading, Register, Reply},
+    register::{Reading, Register, Reply},
     rescue::Rescue,
 };
 use crate::{
@@ -121,13 +121,11 @@ impl Protocol {
         if facts.leader_of(self.register.record().and_then(Record::lineage)).is_some() {
             self.leader_heard_at = facts.now;
         }
-        if self.read_interval(facts) == Duration::MAX {
-            self.register.forget();
-        }
         self.advance_rescue(facts);
         let mut decision = match &facts.standing {
             Standing::InTransition => Decision::default(),
             Standing::Outside { former } => self.as_outsider(*former, facts),
+            Standing::Restarting(lineage) => self.as_restarted(*lineage, facts),
             Standing::Joining(lineage) => self.as_applicant(*lineage, facts),
             Standing::Member(member) => self.as_member(member, facts),
         };
@@ -143,15 +141,6 @@ impl Protocol {
         }
         decision.call = self.register.next_call(self.read_interval(facts), facts.now);
         decision
-    }
-
-    /// Returns whether the record names a successor of the cluster `lineage`, or `None` until the
-    /// first read has ended.
-    pub(in crate::member) fn is_replaced(&self, lineage: Lineage) -> Option<bool> {
-        if self.register.reading().is_none() && self.register.error().is_none() {
-            return None;
-        }
-        Some(self.relation(&[lineage]) == Some(Relation::Replaced))
     }
 
     /// Returns whether the process with this nonce has entered itself in this instance's anchor.
@@ -211,7 +200,7 @@ impl Protocol {
                 return Decision { warning: Some(self.split_brain()), ..Decision::default() };
             }
             Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
-                self.renew(own, facts);
+                self.renew(own, status, facts);
             }
             Relation::Current => {
                 self.enter_in_record(false, facts);
@@ -230,6 +219,24 @@ impl Protocol {
             Relation::Unrelated => {}
         }
         Decision::default()
+    }
+
+    /// Lets a restarted member resume only if that cannot revive a cluster that has been rescued.
+    fn as_restarted(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
+        if self.relation(&[lineage]) == Some(Relation::Replaced) {
+            return Decision::step(Step::Retire);
+        }
+        let is_confirmed = self.register.reading().is_some_and(|last| last.is_latest(facts.now));
+        let is_running = facts.leader_of(Some(lineage)).is_some();
+        if is_confirmed || is_running || Mutant::ResumesUnasked.active() {
+            return Decision::step(Step::Resume);
+        }
+        // Only a write shows that the read was not stale.
+        match self.register.record().cloned() {
+            Some(record) => self.register.amend(record),
+            None => self.register.replace(blank_record()),
+        };
+        Decision::wait(READING)
     }
 
     fn as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
@@ -259,9 +266,8 @@ impl Protocol {
         let Some(reading) = self.register.reading().cloned() else {
             return Decision::wait(READING);
         };
-        let Some(record) = reading.record else {
-            let blank = Record::new(State::Blank, Vec::new(), 0);
-            if self.register.replace(Record { wait: Some(BLANK_WAIT), ..blank }) {
+        let Some(record) = reading.record.clone() else {
+            if self.register.replace(blank_record()) {
                 self.register.read_soon();
             }
             return Decision::wait(READING);
@@ -270,7 +276,7 @@ impl Protocol {
             return self.contend(facts);
         }
         if record.state == State::Founding && record.lineage() == self.intent {
-            if reading.is_own_write && facts.now < reading.received_at + CALL_TIMEOUT {
+            if reading.is_latest(facts.now) {
                 return Decision::step(Step::Found(record));
             }
             // A stale read could show this record after a rescue has replaced it.
@@ -278,18 +284,18 @@ impl Protocol {
             return Decision::wait(FOUNDING);
         }
         self.enter_in_record(true, facts);
-        let is_renewed = facts.now < reading.since + 2 * RENEWAL_INTERVAL;
         let members = record.members.join(", ");
-        Decision::wait(if facts.leader_of(record.lineage()).is_some() {
-            format!(
-                "waiting for the cluster at {members} to find this instance in its anchor: if \
-                 this persists, that cluster cannot reach the anchor, or uses another one. Only \
-                 if the record was copied from another environment, delete it here"
-            )
-        } else if is_renewed {
+        let is_renewed = facts.now < reading.since + OVERDUE;
+        Decision::wait(if is_renewed {
             format!(
                 "looking for the cluster at {members}: if this persists, check that this instance \
                  can connect to these addresses, and has the same secret"
+            )
+        } else if facts.leader_of(record.lineage()).is_some() {
+            format!(
+                "the cluster at {members} runs, but does not renew this record, so it cannot admit \
+                 this instance: restore its access to the anchor. If instead the record was copied \
+                 from another environment, and only then, delete the copy"
             )
         } else {
             self.lost_quorum()
@@ -340,8 +346,12 @@ impl Protocol {
         };
         // The record gets the first zxid now, because the founder may die before any renewal.
         let zxid = self.register.highest_zxid().max(own_zxid) + RESTORE_JUMP;
+        let has_data = self.own_rank(&vacant, facts).is_some();
         let lineages = iter::once(lineage).chain(vacant.lineages).collect();
         let mut record = Record::new(State::Founding, lineages, zxid);
+        if has_data {
+            record.generations = vacant.generations.saturating_add(1);
+        }
         let others = vacant.members.into_iter().filter(|address| *address != facts.address);
         record.members = iter::once(facts.address.clone()).chain(others).collect();
 
@@ -441,10 +451,17 @@ impl Protocol {
         Some(lineage)
     }
 
-    fn renew(&mut self, mut own: Record, facts: &Facts<'_>) {
-        let record = self.register.record().expect("a missing record is outdated");
-        if record.state == State::Running && Mutant::NeverRenews.active() {
+    fn renew(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) {
+        let reading = self.register.reading().expect("the record has been read");
+        let record = reading.record.as_ref().expect("a missing record is outdated");
+        // A learner writes only if the voters do not, so that a live cluster is not rescued.
+        let is_due = status.members.get(&status.id).is_some_and(|entry| entry.voter)
+            || facts.now >= reading.since + RENEWAL_INTERVAL * 3 / 2;
+        if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
             return;
+        }
+        if record.lineage() == own.lineage() {
+            own.generations = record.generations;
         }
         for &nonce in &record.applicants {
             let mut members = facts.peers.iter().filter(|peer| peer.stage == Stage::Member);
@@ -495,15 +512,11 @@ impl Protocol {
         })
     }
 
-    /// Returns the interval of the reads, or `Duration::MAX` if this instance makes none.
     fn read_interval(&self, facts: &Facts<'_>) -> Duration {
         let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
         let status = member.status;
         if status.leader.is_none() || self.rescue.is_some() {
             return POLL_INTERVAL;
-        }
-        if !status.members.get(&status.id).is_some_and(|entry| entry.voter) {
-            return Duration::MAX;
         }
         // New instances and a rescue find the members only at the addresses in the record.
         let is_behind = self.register.record().is_some_and(|record| {
@@ -567,8 +580,14 @@ pub(in crate::member) fn running_record(status: &Status) -> Record {
     Record::new(State::Running, lineages.collect(), status.zxid.as_u64())
 }
 
-/// The interval at which each voter that knows a leader renews the record.
+fn blank_record() -> Record {
+    Record { wait: Some(BLANK_WAIT), ..Record::new(State::Blank, Vec::new(), 0) }
+}
+
+/// The interval at which each member that knows a leader reads the record, and a voter renews it.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after which a renewal is overdue.
+const OVERDUE: Duration = RENEWAL_INTERVAL.saturating_mul(2);
 /// The interval at which an instance without a leader reads the record.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that a cluster has to write its deleted record again: an interval and two calls.

@@ -14,6 +14,9 @@ pub(crate) struct Record {
     pub(crate) state: State,
     /// The cluster that the record describes, followed by its predecessors, newest first.
     pub(crate) lineages: Vec<Lineage>,
+    /// The number of those lineages, from the first, whose data the cluster continues. The tree has
+    /// started empty since the others.
+    pub(crate) generations: usize,
     /// The highest zxid that any writer of the record has known of.
     pub(crate) zxid: u64,
     /// The time for which the record must stay the same before an instance may found a cluster in
@@ -83,6 +86,7 @@ impl Record {
         Self {
             state,
             lineages,
+            generations: 1,
             zxid,
             wait: None,
             members: Vec::new(),
@@ -95,6 +99,11 @@ impl Record {
     /// Returns the cluster that the record describes.
     pub(crate) fn lineage(&self) -> Option<Lineage> {
         self.lineages.first().copied()
+    }
+
+    /// Returns the position of `lineage` among those whose data the cluster continues.
+    pub(in crate::member) fn age_of_data(&self, lineage: Lineage) -> Option<usize> {
+        self.lineages.iter().take(self.generations).position(|listed| *listed == lineage)
     }
 
     /// Returns whether a new cluster may take the place of the record after its wait.
@@ -134,7 +143,7 @@ impl Record {
             self.renewal,
             self.nonce
         );
-        text.push_str("\nlineages");
+        text.push_str(&format!("\ngenerations {}\nlineages", self.generations));
         for lineage in self.lineages.iter().take(LINEAGES_MAX) {
             text.push_str(&format!(" {lineage}"));
         }
@@ -170,6 +179,7 @@ impl Record {
         let record = Self {
             state: fields.one("state", parse_state)?,
             lineages: fields.list("lineages", LINEAGES_MAX, Lineage::from_hex)?,
+            generations: fields.one("generations", |word| word.parse().ok())?,
             zxid: fields.one("zxid", |word| word.parse().ok())?,
             wait: fields.one("wait", parse_wait)?,
             members: fields.list("members", ADDRESSES_MAX, |word| Some(word.to_owned()))?,
@@ -263,8 +273,8 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "quorate-anchor 1\ncluster orders\nstate closed\nzxid 7\nwait 30\n\
-        renewal 4\nnonce 5\nlineages 01010101010101010101010101010101\napplicants 8 9\n\
-        members 10.0.0.1:7001 [::1]:2";
+        renewal 4\nnonce 5\ngenerations 1\nlineages 01010101010101010101010101010101\n\
+        applicants 8 9\nmembers 10.0.0.1:7001 [::1]:2";
 
     fn lineages(bytes: &[u8]) -> Vec<Lineage> {
         bytes.iter().map(|byte| Lineage::from_bytes([*byte; 16])).collect()

@@ -37,9 +37,8 @@ pub(super) struct Reading {
     text: Option<String>,
     /// `None` if the record is missing.
     pub(super) record: Option<Record>,
-    /// Whether this process has just written the record, so that it cannot be stale.
-    pub(super) is_own_write: bool,
-    pub(super) received_at: Duration,
+    is_own_write: bool,
+    received_at: Duration,
     /// The time at which this renewal of the record was first received.
     pub(super) since: Duration,
     /// The same, but not before the last failure or gap in the reads.
@@ -47,6 +46,11 @@ pub(super) struct Reading {
 }
 
 impl Reading {
+    /// Returns whether this process has just written the record, so that it cannot be stale.
+    pub(super) fn is_latest(&self, now: Duration) -> bool {
+        self.is_own_write && now < self.received_at + CALL_TIMEOUT
+    }
+
     /// Returns the time for which the anchor has worked and no member has renewed the record.
     pub(super) fn abandoned_for(&self) -> Duration {
         self.received_at.saturating_sub(self.watched_since)
@@ -125,7 +129,11 @@ impl Register {
     /// Gives up the call in flight if it has taken too long.
     pub(super) fn expire(&mut self, now: Duration) {
         if let Some((call, _)) = self.in_flight.take_if(|(_, deadline)| now >= *deadline) {
-            self.fail(&call.request, format!("no answer within {CALL_TIMEOUT:?}"));
+            let why = format!(
+                "no answer within {CALL_TIMEOUT:?}; check its server, and that the application's \
+                 runtime is neither blocked nor shut down"
+            );
+            self.fail(&call.request, why);
             // The next call cancels the one that hangs.
             self.extra_read_at = now;
         }
@@ -153,14 +161,6 @@ impl Register {
     /// Makes a read due at once, or shortly after the previous one.
     pub(super) fn read_soon(&mut self) {
         self.extra_read_at = self.extra_read_at.min(self.last_read_at + READ_GAP_MIN);
-    }
-
-    /// Forgets what the anchor has shown, because this instance stops reading it.
-    pub(super) fn forget(&mut self) {
-        self.reading = None;
-        self.read_error = None;
-        self.write_error = None;
-        self.may_write = false;
     }
 
     /// Ends a turn. Returns its write, or a read if none has been sent for `interval`.
@@ -275,7 +275,7 @@ impl Register {
 }
 
 /// The libraries for Kubernetes and PostgreSQL set no limit on a response.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_GAP_MIN: Duration = Duration::from_millis(200);
 const RETRY_SLOT: Duration = Duration::from_millis(100);
 const RETRY_SLOTS: u64 = 8;

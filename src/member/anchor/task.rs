@@ -2,7 +2,9 @@
 
 use std::{
     future::{Future, poll_fn},
-    pin::Pin,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::{Pin, pin},
     sync::Arc,
     task::{Poll, Waker},
 };
@@ -85,18 +87,32 @@ impl Drop for AnchorTask {
 async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: OnReply) {
     let mut order = next_order(&mailbox).await;
     while let Order::Call(call) = order {
-        let work = async {
-            let result = match &call.request {
+        let request = async {
+            match &call.request {
                 Request::Read => anchor.read().await.map(Reply::Read),
                 Request::Replace { old, new } => {
                     anchor.replace(old.as_deref(), new).await.map(Reply::Replaced)
                 }
-            };
+            }
+        };
+        let work = async {
+            let result = without_panic(request).await;
             on_reply(call.number, result.unwrap_or_else(|error| Reply::Failed(error.to_string())));
             std::future::pending().await
         };
         order = or(next_order(&mailbox), work).await;
     }
+}
+
+/// Turns a panic into an error, because the member could otherwise never reach its anchor again. An
+/// anchor has to survive an unfinished call in any case.
+async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Result<Reply> {
+    let mut call = pin!(call);
+    poll_fn(|context| {
+        catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(context)))
+            .unwrap_or_else(|_| Poll::Ready(Err(io::Error::other("the call has panicked"))))
+    })
+    .await
 }
 
 async fn next_order(mailbox: &Mutex<Mailbox>) -> Order {

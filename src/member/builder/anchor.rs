@@ -21,7 +21,8 @@ impl Builder {
     /// need neither stable addresses nor a data directory that outlives them.
     ///
     /// `spawn` must run one future in the background, as `tokio::spawn` does. That future makes the
-    /// calls to the anchor, and ends with the member.
+    /// calls to the anchor, and ends with the member. Its runtime must keep running until then, so
+    /// await `shutdown` instead of blocking in `stop`.
     ///
     /// **The tree lives only as long as its instances**, so keep in it only what the application
     /// can rebuild. When the last instance stops, the next cluster starts with an empty tree. The

@@ -9,6 +9,7 @@ use crate::{
     id::Lineage,
     member::{
         anchor::{Facts, MemberFacts, Protocol, Reply, Standing, Step, VOTERS},
+        copy_check::Verdict,
         discovery::Cluster,
         introduction::{Anchored, Introduction, Stage},
         lifecycle::{Event, Lifecycle},
@@ -44,6 +45,8 @@ impl Controller {
         self.anchor = Some(anchor);
         match decision.step {
             None => {}
+            Some(Step::Resume) => actions.push(Action::Resume),
+            Some(Step::Retire) if self.is_verifying() => actions.push(Action::KeepData),
             Some(Step::Retire) => self.transition(Event::Superseded),
             Some(Step::Stop) => self.stopped(super::HAS_LEFT.to_owned(), true),
             Some(Step::DiscardData) => actions.push(Action::DiscardData),
@@ -106,6 +109,7 @@ impl Controller {
 
     /// Tells a caller whether this member has found it among the applicants in its anchor.
     pub(super) fn answer_applicant(&mut self, caller: &Introduction, response: &mut Introduction) {
+        let is_leader = self.status().is_some_and(|status| status.role == Role::Leader);
         let (Some(anchor), Some(answer)) = (&mut self.anchor, &mut response.anchored) else {
             return;
         };
@@ -113,8 +117,7 @@ impl Controller {
         // One extra read for each caller, which may be of another environment and call forever.
         let mut known = self.peers.contacts().map(|contact| &contact.introduction);
         let has_asked = known.any(|peer| peer.nonce == caller.nonce && peer.has_applied());
-        let reads_anchor = !anchor.addresses().is_empty();
-        if caller.has_applied() && !answer.lists_caller && !has_asked && reads_anchor {
+        if caller.has_applied() && !answer.lists_caller && !has_asked && is_leader {
             anchor.read_soon();
         }
     }
@@ -139,16 +142,6 @@ impl Controller {
         }
     }
 
-    /// Returns the action for a store that is not a copy, or `None` until the anchor has been
-    /// asked. A former sole voter would otherwise serve beside the cluster that has replaced it.
-    pub(super) fn resume_unless_replaced(&self, lineage: Lineage) -> Option<Action> {
-        let is_replaced = match &self.anchor {
-            Some(anchor) => anchor.is_replaced(lineage)?,
-            None => false,
-        };
-        Some(if is_replaced { Action::KeepData } else { Action::Resume })
-    }
-
     /// Returns the status of the node, if that has the data of a member.
     pub(in crate::member) fn member_status(&self) -> Option<&Status> {
         if !self.lifecycle.is_member() {
@@ -160,6 +153,11 @@ impl Controller {
     fn facts(&self, now: Duration) -> Facts<'_> {
         let standing = match (&self.lifecycle, self.member_status()) {
             (_, Some(status)) => Standing::Member(self.member_facts(status, now)),
+            (Lifecycle::Verifying(check), _)
+                if check.verdict(&self.peers, &self.directory, now) == Verdict::Start =>
+            {
+                Standing::Restarting(check.lineage)
+            }
             (Lifecycle::Joining(Some(lineage)), _) => Standing::Joining(*lineage),
             (Lifecycle::Discovering(since), _) if now >= *since || self.is_leaving => {
                 Standing::Outside { former: self.directory.lineage() }

@@ -128,7 +128,12 @@ impl Controller {
 
     fn probe_intervals(&self) -> BTreeMap<String, Duration> {
         if let Lifecycle::Verifying(check) = &self.lifecycle {
-            return check.addresses.iter().map(|address| (address.clone(), SEARCH)).collect();
+            let mut addresses = check.addresses.clone();
+            if self.anchor.is_some() {
+                // A peer with a leader lets the member resume while the anchor is down.
+                addresses.extend(self.directory.iter().map(|(_, known)| known.address.clone()));
+            }
+            return addresses.into_iter().map(|address| (address, SEARCH)).collect();
         }
         let others = self.directory.iter().filter(|(id, _)| Some(*id) != self.id());
         let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));

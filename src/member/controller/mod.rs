@@ -211,6 +211,11 @@ impl Controller {
     /// Describes a wait of the node for the user of a `Member`, who knows addresses but no ids.
     pub(super) fn describe(&self, waiting: &Waiting) -> String {
         match waiting {
+            Waiting::Admission if self.anchor.is_some() => format!(
+                "waiting for the leader to add this instance: if this persists, check that the \
+                 other instances can connect to {}, or set `advertise`",
+                self.location().address
+            ),
             Waiting::Admission => {
                 "waiting for the leader to add this instance: if this persists, check that a \
                  majority of the voters is running with its data"
@@ -591,7 +596,9 @@ impl Controller {
             Lifecycle::Verifying(check) => {
                 actions.extend(match check.verdict(&self.peers, &self.directory, now) {
                     Verdict::Undecided => None,
-                    Verdict::Start => self.resume_unless_replaced(check.lineage),
+                    // The anchor must show first that the cluster has not been replaced.
+                    Verdict::Start if self.anchor.is_some() => None,
+                    Verdict::Start => Some(Action::Resume),
                     Verdict::Copy(address) => Some(Action::RejectCopy(address)),
                 });
                 Some(STARTING.to_owned())
@@ -633,7 +640,8 @@ impl Controller {
             }
             Lifecycle::Replacing(_) | Lifecycle::Retiring => {
                 actions.extend(self.id().map(Action::StopNode));
-                Some("stopping the node to move to a new cluster".to_owned())
+                let purpose = if self.is_leaving { "leave the" } else { "move to a new" };
+                Some(format!("stopping the node to {purpose} cluster"))
             }
             Lifecycle::Damaged(repair) => {
                 let is_confirmed = repair.is_confirmed() || Mutant::RepairsUnasked.active();

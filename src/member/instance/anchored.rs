@@ -97,7 +97,7 @@ impl Instance {
     pub(super) fn found(&mut self, record: &Record, now: Duration) -> Result<Host, MemberError> {
         let (&lineage, predecessors) = record.lineages.split_first().expect("it names a cluster");
         let survivor = self.load_survivor()?.filter(|survivor| {
-            survivor.kept.record.lineage().is_some_and(|old| predecessors.contains(&old))
+            survivor.kept.record.lineage().is_some_and(|old| record.age_of_data(old).is_some())
         });
         self.stores.close();
         let id = self.dir.random_id()?;

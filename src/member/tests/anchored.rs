@@ -9,10 +9,12 @@ use crate::{Identities, Limits};
 struct InMemory {
     record: Arc<Mutex<Option<String>>>,
     hangs: Arc<AtomicBool>,
+    panics: Arc<AtomicBool>,
 }
 
 impl Anchor for InMemory {
     async fn read(&mut self) -> io::Result<Option<String>> {
+        assert!(!self.panics.swap(false, Ordering::SeqCst), "a bug in the anchor");
         if self.hangs.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
@@ -78,8 +80,9 @@ fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
 }
 
 #[test]
-fn a_call_that_hangs_is_reported_and_dropped() {
+fn the_anchor_is_called_again_after_a_call_has_panicked_or_hung() {
     let (world, anchor) = (World::new(&[]), InMemory::default());
+    anchor.panics.store(true, Ordering::SeqCst);
     anchor.hangs.store(true, Ordering::SeqCst);
     let member = builder(&world, "1", &anchor).start().unwrap();
     until("it says why", || member.waiting().filter(|why| why.contains("no answer within 5s")));

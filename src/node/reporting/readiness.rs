@@ -64,8 +64,8 @@ pub enum NotReady {
     /// down, and give all members the same configuration.
     #[error(
         "this member replaces a voter, and does not vote in its place yet: if this persists, \
-         start the voters that are down, and check that all members list the same voters and can \
-         resolve them"
+         start the voters that are down, and check that all members can reach each other and, \
+         unless they have an anchor, list the same voters"
     )]
     AwaitingPromotion,
 }

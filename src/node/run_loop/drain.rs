@@ -226,7 +226,10 @@ impl Node {
         if self.ended.is_some() {
             return;
         }
-        if !self.rejoins_after(&ended) {
+        // With an anchor, every orderly stop ends like this. The instance reports any other cause.
+        let is_routine = self.namespace.ancestry().is_anchored
+            && matches!(ended, Ended::Removed { .. } | Ended::Succeeded);
+        if !is_routine && !self.rejoins_after(&ended) {
             slog::error!(self.config.logger, "this member has stopped"; "why" => %ended);
         }
         let only_refused = matches!(ended, Ended::TokenDropped | Ended::DiskFailed { .. });

@@ -107,14 +107,17 @@ impl Deployment {
                 self.cluster.machines[at].settings_mut().ip = self.cluster.names.unused_ip();
             }
         }
-        self.wait_for_grants()
+        self.run_for(Duration::from_secs(10))
     }
 
-    /// The leader dies during an outage of the anchor.
+    /// A member restarts, and then the leader dies, during an outage of the anchor.
     pub(super) fn lose_the_anchor(&mut self) -> Result<(), String> {
         self.scale_to_at_least(VOTERS)?;
         self.anchor().is_down = true;
-        self.kill(self.leader(PRODUCTION).ok_or("there is no leader")?);
+        let voter = self.any_of(&self.voters(PRODUCTION));
+        self.crash(voter, Duration::ZERO);
+        self.settle(PRODUCTION)?;
+        self.kill(self.leader(PRODUCTION).expect("the cluster is healthy"));
         let new = self.start(PRODUCTION);
         self.wait_for_grants()?;
         self.wait("the new pod blames the anchor", |world| {

@@ -57,6 +57,8 @@ scripts! {
         return_after_a_rescue
         rescue_a_live_cluster
         delete_the_record_without_a_quorum
+        delete_the_record_beside_a_learner
+        return_from_a_closed_cluster
         interrupt_the_founder
         overwrite_the_record
         return_while_the_anchor_is_down
@@ -184,12 +186,15 @@ impl Deployment {
         ensure(matches!(outcome.try_recv(), Ok(Err(_))), "the rescue was not refused")
     }
 
-    /// A quorum of the old cluster restarts with its disks, and must not serve.
+    /// A quorum of the old cluster restarts with its disks while the anchor is down.
     fn return_after_a_rescue(&mut self) -> Result<(), String> {
         self.crash(1, Duration::from_secs(70));
         self.crash(2, Duration::from_secs(70));
         self.rescue(0, false)?.map_err(|error| error.to_string())?;
         self.forget_writes(PRODUCTION);
+        self.anchor().is_down = true;
+        self.run_for(Duration::from_secs(60))?;
+        self.heal();
         self.check_origin("survivor")
     }
 
@@ -229,6 +234,36 @@ impl Deployment {
         self.forget_writes(PRODUCTION);
         self.rescue_anywhere(false)?;
         self.check_origin("survivor")
+    }
+
+    /// Only a learner reaches the anchor. It writes the record again, and keeps renewing it.
+    fn delete_the_record_beside_a_learner(&mut self) -> Result<(), String> {
+        self.scale_to(4)?;
+        let voters = self.voters(PRODUCTION);
+        self.anchor().unreachable_from.extend(voters);
+        self.delete_the_record()?;
+        self.isolate(4);
+        self.run_for(Duration::from_secs(30))?;
+        let outcome = self.rescue(4, true)?;
+        ensure(outcome == Err(RescueError::Renewed), &format!("a rescue ends with {outcome:?}"))
+    }
+
+    /// Data from before an empty tree does not count in a rescue.
+    fn return_from_a_closed_cluster(&mut self) -> Result<(), String> {
+        self.crash(0, Duration::from_secs(3_600));
+        self.stop(1);
+        self.stop(2);
+        self.wait("they have stopped", |world| world.pods.len() == 1)?;
+        self.forget_writes(PRODUCTION);
+        let next = self.start(PRODUCTION);
+        self.wait_for_state(State::Running)?;
+        self.kill(next);
+        self.crash(0, Duration::ZERO);
+        let outcome = self.rescue(0, false)?;
+        ensure(outcome == Err(RescueError::NoSurvivor), &format!("it ends with {outcome:?}"))?;
+        self.forget_writes(PRODUCTION);
+        self.rescue_anywhere(true)?;
+        self.check_origin("empty")
     }
 
     /// The founder crashes, or is told to stop, before it knows that it has won.
@@ -308,13 +343,13 @@ impl Deployment {
         self.rescue(pod, true)?.map_err(|error| error.to_string())
     }
 
-    /// Only the voters call the anchor at rest, however many instances there are.
+    /// At rest, each instance reads the record once in an interval, and only the voters write it.
     fn scale_to_twenty(&mut self) -> Result<(), String> {
         self.scale_to(20)?;
         let before = self.anchor().calls;
         self.run_for(Duration::from_secs(20))?;
         let calls = self.anchor().calls - before;
-        ensure(calls <= 36, &format!("the anchor got {calls} calls in four intervals"))?;
+        ensure(calls <= 5 * (20 + 3), &format!("the anchor got {calls} calls in four intervals"))?;
         self.scale_to(1)
     }
 
