@@ -85,7 +85,11 @@ impl RescueFile {
             };
         }
         let Some(request) = self.requests.first() else { return Ok(()) };
-        let progress = controller.lock().waiting().unwrap_or("checking the request").to_owned();
+        let progress = match controller.lock().waiting() {
+            // Until the controller's next turn, the reason still recommends a rescue.
+            Some(reason) if now > request.received_at => reason.to_owned(),
+            _ => "checking the request".to_owned(),
+        };
         // The changing time shows the requester that the instance is still running.
         let elapsed = now.saturating_sub(request.received_at).as_secs();
         report(dir, "pending", &request.lost, &format!("{progress}\n{elapsed} s elapsed"))

@@ -279,7 +279,8 @@ impl Instance {
         }
         let mut founders = self.controller.lock().settings().founder_ids();
         founders.insert(store.id);
-        Config::founding(self.dir.cluster, store.id, founders)
+        // The node must not compare these ids with the voters, which have changed since.
+        Config::founding(self.dir.cluster, store.id, founders).configured_members([])
     }
 
     pub(super) fn start_node(
