@@ -109,6 +109,12 @@ pub mod configuration {}
 #[doc = link_script!()]
 pub mod deploying {}
 
+// The programs of this page are tested in the package `quorate-anchors`.
+#[cfg(not(doctest))]
+#[doc = include_str!("../docs/anchors.md")]
+#[doc = link_script!()]
+pub mod anchors {}
+
 #[cfg(feature = "tls-no-provider")]
 #[doc = include_str!("../docs/securing.md")]
 #[doc = link_script!()]

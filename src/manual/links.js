@@ -9,8 +9,9 @@
       const root = script.dataset.package.replaceAll("\\", "/").replace(/^\/?/, "/");
       return `file://${encodeURI(root)}${pathname}${hash}`;
     }
-    return pathname.startsWith("/cli/")
-      ? `https://docs.rs/crate/quorate-cli/latest/source${pathname.slice("/cli".length)}`
+    const [, companion, path] = /^\/(cli|anchors)(\/.*)$/.exec(pathname) ?? [];
+    return companion
+      ? `https://docs.rs/crate/quorate-${companion}/latest/source${path}`
       : `https://docs.rs/crate/quorate/${script.dataset.version}/source${pathname}`;
   };
   // A relative path that rustdoc has not generated.

@@ -1,4 +1,4 @@
-"""A Kubernetes control plane on loopback, without nodes.
+"""A Kubernetes control plane, by default on loopback, without nodes.
 
 Needs etcd, kube-apiserver, kube-controller-manager, kubectl and openssl in PATH.
 """
@@ -39,14 +39,15 @@ def free_ports(count: int) -> list[int]:
 class ControlPlane:
     """etcd, the API server and the controller manager, which run until `cleanup` is closed."""
 
-    def __init__(self, cleanup: ExitStack) -> None:
+    def __init__(self, cleanup: ExitStack, host: str = "127.0.0.1") -> None:
         self.cleanup = cleanup
         self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         self.token = secrets.token_hex()
         self.certificate = self.directory / "certs/apiserver.crt"
-        api_port, etcd_port, peer_port = free_ports(3)
-        self.url = f"https://127.0.0.1:{api_port}"
+        self.host = host
+        self.port, etcd_port, peer_port = free_ports(3)
+        self.url = f"https://{host}:{self.port}"
         config = self.write_config()
         # With these, kubectl cannot reach a cluster of the user.
         self.environment = os.environ | {"KUBECONFIG": str(config), "HOME": str(self.directory)}
@@ -59,7 +60,7 @@ class ControlPlane:
             f"--advertise-client-urls={etcd}",
             f"--listen-peer-urls=http://127.0.0.1:{peer_port}",
         )
-        self.start_api_server(api_port, etcd)
+        self.start_api_server(etcd)
         until("the API server", self.is_ready)
         self.tls = ssl.create_default_context(cafile=self.certificate)
         self.start(
@@ -105,17 +106,18 @@ class ControlPlane:
         path.write_text(json.dumps(config))
         return path
 
-    def start_api_server(self, port: int, etcd: str) -> None:
+    def start_api_server(self, etcd: str) -> None:
         key = self.directory / "key"
         subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
         tokens = self.directory / "tokens"
-        tokens.write_text(f"{self.token},test,1\n")
+        tokens.write_text(f"{self.token},test,1,system:masters\n")
         self.start(
             "kube-apiserver",
             f"--etcd-servers={etcd}",
-            "--bind-address=127.0.0.1",
-            f"--secure-port={port}",
-            "--advertise-address=127.0.0.1",
+            f"--bind-address={self.host}",
+            f"--secure-port={self.port}",
+            f"--advertise-address={self.host}",
+            "--authorization-mode=RBAC",
             "--endpoint-reconciler-type=none",
             f"--cert-dir={self.certificate.parent}",
             f"--token-auth-file={tokens}",

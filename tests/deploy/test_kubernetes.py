@@ -68,7 +68,7 @@ class Kubernetes(unittest.TestCase):
         for manifest in DEPLOY.glob("*.yaml"):
             if "apiVersion:" in manifest.read_text():
                 self.apply(manifest)
-        until("three founders and four learners", lambda: len(self.pods()) == 7)
+        until("three founders, four learners and three anchored", lambda: len(self.pods()) == 10)
         plain = self.plane.kubectl("-n", self.namespace, "run", "plain", "--image=orders:1")
         self.assertIn('violates PodSecurity "restricted', plain.stderr)
 

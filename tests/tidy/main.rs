@@ -74,7 +74,8 @@ fn core() -> &'static [Source] {
 /// Returns all Rust sources, those of the library first. They are parsed once for all tests.
 fn all_code() -> &'static [Source] {
     static CODE: LazyLock<Vec<Source>> = LazyLock::new(|| {
-        let folders = ["src", "cli", "testkit", "tests", "examples", "benches", "tools", "fuzz"];
+        let folders =
+            ["src", "cli", "testkit", "tests", "examples", "benches", "tools", "fuzz", "anchors"];
         let all = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
         all.filter(|file| file.path != "src/proto.rs").collect()
     });
@@ -88,6 +89,7 @@ fn documents() -> Vec<Source> {
     found.extend(files("benches", &[".md"]));
     found.extend(files(".ci", &[""]));
     found.extend(files("cli", &[".md", ".toml"]));
+    found.extend(files("anchors", &[".md", ".toml"]));
     for entry in entries {
         let name = entry.expect("the root can be read").file_name();
         let name = name.to_str().expect("names are ASCII");
@@ -216,8 +218,9 @@ fn sources_and_documents_are_ascii_and_name_no_machine() {
 
 #[test]
 fn each_dependency_has_a_reason() {
-    let is_manifest = |file: &Source| ["Cargo.toml", "cli/Cargo.toml"].contains(&&*file.path);
+    let published = ["Cargo.toml", "cli/Cargo.toml", "anchors/Cargo.toml"];
+    let is_manifest = |file: &Source| published.contains(&&*file.path);
     let manifests: Vec<_> = documents().into_iter().filter(is_manifest).collect();
-    assert_eq!(manifests.len(), 2);
+    assert_eq!(manifests.len(), published.len());
     report(manifests.iter().flat_map(texts::dependencies).collect());
 }

@@ -41,7 +41,7 @@ impl Builder {
     /// - An instance that listens on all interfaces announces the address of its default route,
     ///   unless you set [`advertise`](Self::advertise).
     ///
-    /// [The manual](crate::manual::deploying) has the guarantees and their exceptions.
+    /// [The manual](crate::manual::anchors) has the guarantees and their exceptions.
     ///
     /// ```no_run
     /// # use quorate::member::Anchor;

@@ -1,0 +1,35 @@
+//! Anchors for [`quorate`], with which a cluster needs no volumes and no stable names.
+//!
+//! An [`Anchor`](quorate::member::Anchor) is one small record with compare-and-set. It tells new
+//! instances where their cluster is, and lets exactly one of them found it.
+//!
+//! | feature | anchor | keeps the record in |
+//! |---|---|---|
+//! | `kubernetes` | `KubernetesLease` | an annotation of a Lease |
+//! | `postgres` | `PostgresRow` | a row of a PostgreSQL table |
+//!
+//! [`check`] tests an anchor of your own, and needs no feature. All of them need a tokio runtime.
+
+mod conformance;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(any(feature = "kubernetes", feature = "postgres"))]
+mod report;
+
+pub use conformance::{CheckError, check};
+#[cfg(feature = "kubernetes")]
+pub use kubernetes::KubernetesLease;
+#[cfg(feature = "postgres")]
+pub use postgres::PostgresRow;
+
+/// The README, so that its examples are tested.
+#[cfg(all(doctest, feature = "kubernetes", feature = "postgres"))]
+#[doc = include_str!("../README.md")]
+mod readme {}
+
+/// The page of quorate's manual whose examples need this crate.
+#[cfg(all(doctest, unix, feature = "kubernetes", feature = "postgres"))]
+#[doc = include_str!("../../docs/anchors.md")]
+mod manual {}

@@ -1,0 +1,98 @@
+//! `KubernetesLease` against the API server that tests/deploy/test_anchors.py starts.
+#![cfg(test)]
+
+use std::{env, io::ErrorKind};
+
+use axum::http::{Method, Request};
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use kube::{Api, Client, Config, ResourceExt as _, client::Body, config::Kubeconfig};
+use quorate::member::Anchor;
+use quorate_anchors::{KubernetesLease, check};
+
+#[tokio::test]
+async fn it_conforms() {
+    let leases = Api::default_namespaced(client().await);
+    create(&leases, "conforms").await;
+    let open = async || Ok(KubernetesLease::new(client().await, "conforms"));
+    let delete = async || {
+        leases.delete("conforms", &Default::default()).await.unwrap();
+        create(&leases, "conforms").await;
+        Ok(())
+    };
+    check(open, delete).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lease_that_is_deleted_just_before_the_update_stays_deleted() {
+    let leases = Api::default_namespaced(client().await);
+    create(&leases, "deleted").await;
+    let deleting = tower::service_fn(|request: Request<Body>| async move {
+        let client = client().await;
+        if request.method() == Method::PUT {
+            let leases = Api::<Lease>::default_namespaced(client.clone());
+            leases.delete("deleted", &Default::default()).await.unwrap();
+        }
+        client.send(request).await
+    });
+    let mut anchor = KubernetesLease::new(Client::new(deleting, "default"), "deleted");
+    assert!(!anchor.replace(None, "first").await.unwrap());
+    assert_eq!(leases.get_opt("deleted").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_write_keeps_the_other_fields() {
+    let leases = Api::default_namespaced(client().await);
+    let before = create(&leases, "fields").await;
+    let mut anchor = KubernetesLease::new(client().await, "fields");
+    assert!(anchor.replace(None, "first").await.unwrap());
+    let mut after = leases.get("fields").await.unwrap();
+    assert_eq!(after.annotations_mut().remove("quorate/record").unwrap(), "first");
+    assert_eq!(after.annotations(), before.annotations());
+    assert_eq!(after.spec, before.spec);
+}
+
+#[tokio::test]
+async fn a_missing_lease_is_an_error_and_is_not_created() {
+    let mut anchor = KubernetesLease::new(client().await, "missing");
+    assert_eq!(anchor.replace(None, "first").await.unwrap_err().kind(), ErrorKind::NotFound);
+    let error = anchor.read().await.unwrap_err();
+    assert!(error.to_string().contains("default/missing: it does not exist"), "{error}");
+}
+
+#[tokio::test]
+async fn a_missing_permission_names_its_remedy() {
+    let mut config = config().await;
+    config.auth_info.impersonate = Some("without-a-role".to_owned());
+    let error = KubernetesLease::new(config.try_into().unwrap(), "any").read().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+    assert!(error.to_string().contains("must allow get and update"), "{error}");
+}
+
+#[tokio::test]
+async fn a_failed_connection_names_its_cause() {
+    let mut config = config().await;
+    config.cluster_url = format!("https://{}", testkit::ports::socket_address()).parse().unwrap();
+    let error = KubernetesLease::new(config.try_into().unwrap(), "any").read().await.unwrap_err();
+    assert!(error.to_string().contains("Connection refused"), "{error}");
+}
+
+/// Ignores `KUBECONFIG`, which may lead to a cluster that is in use.
+async fn config() -> Config {
+    let path = env::var("TEST_KUBECONFIG").expect("run this through tests/deploy/test_anchors.py");
+    let file = Kubeconfig::read_from(path).unwrap();
+    let mut config = Config::from_custom_kubeconfig(file, &Default::default()).await.unwrap();
+    config.proxy_url = None;
+    config
+}
+
+async fn client() -> Client {
+    config().await.try_into().unwrap()
+}
+
+async fn create(leases: &Api<Lease>, name: &str) -> Lease {
+    let spec = LeaseSpec { holder_identity: Some("other".to_owned()), ..Default::default() };
+    let mut lease = Lease { spec: Some(spec), ..Default::default() };
+    lease.metadata.name = Some(name.to_owned());
+    lease.annotations_mut().insert("team".to_owned(), "orders".to_owned());
+    leases.create(&Default::default(), &lease).await.unwrap()
+}

@@ -1,0 +1,210 @@
+//! `PostgresRow` against the server that tests/deploy/test_anchors.py starts.
+#![cfg(test)]
+
+use std::{env, io::ErrorKind, time::Duration};
+
+use quorate::{Member, member::Anchor};
+use quorate_anchors::{PostgresRow, check};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use testkit::wait::DEADLINE;
+use tokio::{
+    io::{AsyncReadExt as _, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    select,
+    time::timeout,
+};
+use tokio_postgres::{Client, Config, NoTls, config::SslMode};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+#[tokio::test]
+async fn it_conforms_with_any_name_and_leaves_other_rows_alone() {
+    let schema = Schema::create("conforms").await;
+    assert!(schema.anchor().replace(None, "neighbor").await.unwrap());
+    schema.check(|| PostgresRow::new(schema.config(port()), NoTls, "it's a \\' name; --")).await;
+    assert_eq!(schema.anchor().read().await.unwrap().unwrap(), "neighbor");
+}
+
+#[tokio::test]
+async fn it_conforms_over_tls() {
+    let schema = Schema::create("tls").await;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(variable("TEST_POSTGRES_CA")).unwrap()).unwrap();
+    let provider = rustls::crypto::ring::default_provider();
+    let tls = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let mut config = schema.config(port());
+    config.ssl_mode(SslMode::Require);
+    let tls = MakeRustlsConnect::new(tls);
+    schema.check(|| PostgresRow::new(config.clone(), tls.clone(), "checked")).await;
+}
+
+#[tokio::test]
+async fn it_conforms_and_commits_synchronously_under_other_defaults() {
+    let schema = Schema::create("other_defaults").await;
+    let setup = "ALTER ROLE other_defaults SET default_transaction_isolation = serializable;
+        ALTER ROLE other_defaults SET standard_conforming_strings = off;
+        ALTER ROLE other_defaults SET synchronous_commit = off;
+        ALTER TABLE quorate_anchors ADD CHECK (current_setting('synchronous_commit') = 'on')";
+    schema.run(setup).await;
+    schema.check(|| PostgresRow::new(schema.config(port()), NoTls, "checked")).await;
+}
+
+#[tokio::test]
+async fn it_keeps_its_connection_and_replaces_a_lost_one() {
+    let schema = Schema::create("lost").await;
+    let mut anchor = schema.anchor();
+    assert!(anchor.replace(None, "first").await.unwrap());
+    let end = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
+    assert_eq!(schema.admin.execute(end, &[&"lost"]).await.unwrap(), 1);
+    // This call fails if the anchor has not noticed the loss yet.
+    let _ = anchor.read().await;
+    assert!(anchor.replace(Some("first"), "second").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_dropped_call_closes_its_silent_connection() {
+    let schema = Schema::create("silent").await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = schema.config(proxy.local_addr().unwrap().port());
+    let mut anchor = PostgresRow::new(config, NoTls, "orders");
+    let mut silent = read_through(&proxy, &mut anchor).await;
+    assert!(timeout(Duration::from_millis(100), anchor.read()).await.is_err());
+    timeout(DEADLINE, silent.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    read_through(&proxy, &mut anchor).await;
+}
+
+#[tokio::test]
+async fn the_server_ends_a_wait_for_a_lock() {
+    let schema = Schema::create("blocked").await;
+    let mut anchor = schema.anchor();
+    schema.run("BEGIN; LOCK TABLE quorate_anchors").await;
+    let error = timeout(DEADLINE, anchor.replace(None, "first")).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("lock timeout"), "{error}");
+    schema.run("COMMIT").await;
+    assert!(anchor.replace(None, "second").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_wrong_setup_is_an_error_with_its_cause() {
+    let schema = Schema::create("setup").await;
+    for (change, kind, cause) in [
+        (
+            "ALTER TABLE quorate_anchors DROP CONSTRAINT quorate_anchors_pkey",
+            ErrorKind::Other,
+            "no unique",
+        ),
+        (
+            "REVOKE INSERT ON quorate_anchors FROM setup;
+            ALTER TABLE quorate_anchors ADD UNIQUE (name)",
+            ErrorKind::PermissionDenied,
+            "must have SELECT, INSERT and UPDATE",
+        ),
+        ("DROP TABLE quorate_anchors", ErrorKind::NotFound, "run CREATE TABLE"),
+        (
+            "ALTER ROLE setup SET default_transaction_read_only = on",
+            ErrorKind::Other,
+            "does not allow writes",
+        ),
+    ] {
+        schema.run(change).await;
+        let error = schema.anchor().replace(None, "first").await.unwrap_err();
+        assert_eq!(error.kind(), kind, "{error}");
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_finds_its_cluster_through_the_row_and_takes_it_over() {
+    let schema = Schema::create("members").await;
+    let data = tempfile::tempdir().unwrap();
+    let start = |directory: &str| {
+        Member::builder("orders")
+            .data(data.path().join(directory))
+            .listen(testkit::ports::socket_address())
+            .anchor(schema.anchor(), tokio::spawn)
+            .start()
+            .unwrap()
+    };
+    let first = start("first");
+    timeout(DEADLINE, first.ready()).await.unwrap().unwrap();
+    first.put("/setting", "kept").await.unwrap();
+    let second = start("second");
+    timeout(DEADLINE, second.ready()).await.unwrap().unwrap();
+    first.shutdown().await.unwrap();
+    assert_eq!(second.get("/setting").await.unwrap().unwrap(), "kept");
+    second.shutdown().await.unwrap();
+}
+
+/// A schema with the table, and a user of the same name with only the documented privileges.
+struct Schema {
+    name: &'static str,
+    admin: Client,
+}
+
+impl Schema {
+    async fn create(name: &'static str) -> Self {
+        let (admin, connection) = config("postgres", port()).connect(NoTls).await.unwrap();
+        tokio::spawn(connection);
+        let setup = format!(
+            "CREATE USER {name};
+            CREATE SCHEMA {name};
+            SET search_path = {name};
+            CREATE TABLE quorate_anchors (name text PRIMARY KEY, record text NOT NULL);
+            GRANT USAGE ON SCHEMA {name} TO {name};
+            GRANT SELECT, INSERT, UPDATE ON quorate_anchors TO {name}"
+        );
+        admin.batch_execute(&setup).await.unwrap();
+        Self { name, admin }
+    }
+
+    fn config(&self, port: u16) -> Config {
+        config(self.name, port)
+    }
+
+    fn anchor(&self) -> PostgresRow {
+        PostgresRow::new(self.config(port()), NoTls, "orders")
+    }
+
+    async fn run(&self, statements: &str) {
+        self.admin.batch_execute(statements).await.unwrap();
+    }
+
+    /// Runs the conformance check on a row other than that of [`Self::anchor`].
+    async fn check(&self, open: impl Fn() -> PostgresRow) {
+        let delete = async || {
+            self.run("DELETE FROM quorate_anchors WHERE name <> 'orders'").await;
+            Ok(())
+        };
+        check(async || Ok(open()), delete).await.unwrap();
+    }
+}
+
+/// Forwards a new connection for the time of one read, and returns it.
+async fn read_through(proxy: &TcpListener, anchor: &mut PostgresRow) -> TcpStream {
+    let mut accepted = None;
+    let forward = async {
+        let client = accepted.insert(proxy.accept().await?.0);
+        let mut server = TcpStream::connect(("127.0.0.1", port())).await?;
+        copy_bidirectional(client, &mut server).await
+    };
+    select! {
+        read = timeout(DEADLINE, anchor.read()) => assert_eq!(read.unwrap().unwrap(), None),
+        ended = forward => panic!("the connection has ended: {ended:?}"),
+    }
+    accepted.unwrap()
+}
+
+fn config(user: &str, port: u16) -> Config {
+    format!("host=127.0.0.1 port={port} user={user} dbname=postgres").parse().unwrap()
+}
+
+fn port() -> u16 {
+    variable("TEST_POSTGRES_PORT").parse().unwrap()
+}
+
+fn variable(name: &str) -> String {
+    env::var(name).expect("run this through tests/deploy/test_anchors.py")
+}
