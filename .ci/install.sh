@@ -71,7 +71,7 @@ for job in "$@"; do
         ;;
     systems)
         packages iproute2 nftables util-linux vde-switch vde-wirefilter openssl etcd-server \
-            chromium chromium-driver prometheus \
+            chromium chromium-driver postgresql prometheus \
             zookeeper libzookeeper-mt-dev default-jdk-headless libcurator-recipes-java \
             libcurator-discovery-java libslf4j-java libnetty-java libsnappy-java
         python3 -c "import kazoo" 2>/dev/null || python3 -m pip install --break-system-packages kazoo

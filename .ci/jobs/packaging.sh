@@ -37,6 +37,21 @@ features() {
     filtered_tests "${without[@]}" --doc -- NoProvider
 }
 
+# Lints the crate in `anchors`, which is not in the workspace.
+anchors_lints() {
+    local crate=(--manifest-path anchors/Cargo.toml) set
+    export CARGO_TARGET_DIR=$output/anchors
+    cargo fmt "${crate[@]}" --check
+    # `--all-targets` leaves out a test with `test = false`.
+    cargo clippy "${crate[@]}" --all-features --lib --examples --test '*' -- -D warnings
+    for set in "" kubernetes postgres; do
+        cargo clippy "${crate[@]}" --features "$set" --all-targets -- -D warnings
+    done
+    # Without the development dependencies, as a user builds it.
+    RUSTDOCFLAGS="-D warnings" cargo doc "${crate[@]}" --no-deps --document-private-items \
+        --features kubernetes,postgres,k8s-openapi/earliest
+}
+
 # Checks the part of the library that only fuzz targets call. The targets themselves need nightly.
 fuzzed_code() {
     RUSTFLAGS="--cfg fuzzing -D warnings" \
@@ -148,6 +163,7 @@ code_and_date() {
 job packaging
 step generated --reads library generated
 step features --reads code_and_manual features
+step anchors-lints --reads code_and_manual anchors_lints
 step fuzzed-code --reads library fuzzed_code
 # Uncommitted changes are allowed, because the checks also run before a commit.
 step package --reads all_files cargo package --package quorate --allow-dirty

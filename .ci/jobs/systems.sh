@@ -36,8 +36,8 @@ operating() {
     QUORATE_BUILD=$output/checked python3 -B -m unittest discover --verbose -s tests/operating
 }
 
-# Applies and updates the files in docs/deploy on a control plane that the test starts on loopback.
-kubernetes() {
+# Puts the programs of a control plane in PATH.
+require_kubernetes() {
     command -v etcd >/dev/null || missing "etcd" "apt-get install etcd-server"
     command -v openssl >/dev/null || missing "openssl" "apt-get install openssl"
     local prefix
@@ -50,7 +50,31 @@ kubernetes() {
         micromamba create --yes --quiet --prefix "$prefix" --override-channels \
             --channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34
     fi
+}
+
+# Applies and updates the files in docs/deploy on a control plane that the test starts on loopback.
+kubernetes() {
+    require_kubernetes
     python3 -B tests/deploy/test_kubernetes.py --verbose
+}
+
+# Tests the crate in `anchors`, also against an API server and a PostgreSQL on loopback.
+anchors() {
+    require_kubernetes
+    export CARGO_TARGET_DIR=$output/anchors
+    cargo test --manifest-path anchors/Cargo.toml --all-features
+    python3 -B tests/deploy/test_anchors.py --verbose
+}
+
+# Runs docs/deploy/anchored.yaml on a control plane, with a real process for each pod.
+anchored_deployment() {
+    require_kubernetes
+    python3 -B tests/deploy/test_holders.py
+    build_checked --bin quorate
+    cargo build --manifest-path anchors/Cargo.toml --all-features --example orders \
+        --target-dir "$output/anchors"
+    python3 -B tests/deploy/anchored.py --service "$output/anchors/debug/examples/orders" \
+        --quorate "$output/checked/quorate" --logs "$output/anchored"
 }
 
 deployment_files() {
@@ -62,6 +86,8 @@ step processes --reads code processes
 step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
 step deploying --reads code chaos --scenarios deploying --jobs 4
 step kubernetes --reads deployment_files kubernetes
+step anchors --reads code_and_manual anchors
+step anchored-deployment --reads code anchored_deployment
 step regressions --reads code chaos --scenarios regressions --jobs 4
 # Every kind of fault once per seed.
 step chaos --reads code chaos --seed 1 2 --longest 15

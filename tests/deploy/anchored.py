@@ -1,0 +1,92 @@
+#!/usr/bin/env python3
+"""Runs docs/deploy/anchored.yaml on the real API server and controllers of Kubernetes.
+
+Each pod is a real process, with a new address and an empty directory. The whole run has its own
+network, mount and PID namespaces, so it changes nothing on the machine and leaves no process.
+
+Needs root, iproute2, nftables, util-linux, and the programs that control_plane.py names.
+"""
+
+import argparse
+import os
+import shutil
+import sys
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+
+import sandbox
+from anchored_scenarios import SCENARIOS
+from control_plane import ControlPlane
+from deployment import Deployment
+
+ROOT = Path(__file__).resolve().parents[2]
+TOOLS = "ip nft nsenter setpriv unshare etcd kube-apiserver kube-controller-manager kubectl openssl"
+# The child is PID 1 of the new namespaces, and is killed when this process ends in any way.
+ISOLATE = "setpriv --pdeathsig KILL unshare --net --mount --pid --mount-proc --kill-child"
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    if not arguments.isolated:
+        command = [*ISOLATE.split(), sys.executable, "-B", *sys.argv, "--isolated"]
+        os.execvp(command[0], command)
+
+    # The user of the pods must be able to read their files.
+    os.umask(0o022)
+    sandbox.prepare_host({"service": arguments.service, "quorate": arguments.quorate})
+    os.environ |= {"TMPDIR": "/run", "no_proxy": "*", "NO_PROXY": "*"}
+    with ExitStack() as cleanup, ThreadPoolExecutor(arguments.jobs) as pool:
+        plane = ControlPlane(cleanup, sandbox.HOST)
+        names = dict.fromkeys(arguments.scenarios or SCENARIOS)
+        results = list(pool.map(partial(run, plane, arguments.logs), names))
+    print(f"{sum(results)} of {len(results)} scenarios passed; the logs are in {arguments.logs}")
+    sys.exit(0 if all(results) else 1)
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("scenarios", nargs="*", help=f"by default all: {', '.join(SCENARIOS)}")
+    parser.add_argument("--jobs", type=int, default=6, help="scenarios at the same time")
+    for option, default in [
+        ("--service", "anchors/target/debug/examples/orders"),
+        ("--quorate", "target/debug/quorate"),
+        ("--logs", "target/anchored"),
+    ]:
+        parser.add_argument(option, type=Path, default=ROOT / default, help=f"default: {default}")
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
+    arguments = parser.parse_args()
+    for name in arguments.scenarios:
+        if name not in SCENARIOS:
+            parser.error(f"unknown scenario {name}: --help lists them")
+    for program in *TOOLS.split(), arguments.service.absolute(), arguments.quorate.absolute():
+        if not shutil.which(program):
+            parser.error(f'{program} is missing: see CONTRIBUTING.md, "The anchors"')
+    if os.geteuid() != 0:
+        parser.error("creating namespaces needs root")
+    return arguments
+
+
+def run(plane: ControlPlane, logs: Path, name: str) -> bool:
+    start = time.monotonic()
+    try:
+        with closing(Deployment(plane, name.replace("_", "-"), logs)) as service:
+            SCENARIOS[name](service)
+        assert not service.kubelet.failures, "\n".join(service.kubelet.failures)
+        history = service.history()
+        history.check(service.origins)
+    except Exception:
+        print(f"FAILED {name}\n{traceback.format_exc()}", flush=True)
+        return False
+    figures = f"{len(service.kubelet.pods)} pods, {len(history.bills)} turns at the lock"
+    print(f"ok {name}: {time.monotonic() - start:.0f} s, {figures}", flush=True)
+    return True
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,192 @@
+"""docs/deploy/anchored.yaml in a namespace of its own, with the actions of an operator."""
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from datetime import datetime, timezone
+from pathlib import Path
+from urllib.error import HTTPError
+
+from control_plane import ControlPlane, Object
+from holders import History
+from kubelet import Kubelet, Pod
+
+MANIFEST = Path(__file__).resolve().parents[2] / "docs/deploy/anchored.yaml"
+ANNOTATION = "quorate/record"
+WAIT_SECONDS_MAX = 240
+
+
+class Deployment:
+    def __init__(self, plane: ControlPlane, namespace: str, logs: Path) -> None:
+        self.plane = plane
+        self.namespace = namespace
+        self.path = f"/apis/apps/v1/namespaces/{namespace}/deployments/orders"
+        self.lease = f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/orders"
+        self.logs = logs / namespace
+        shutil.rmtree(self.logs, ignore_errors=True)
+        self.logs.mkdir(parents=True)
+        self.version = 1
+        # How each cluster so far must have started.
+        self.origins: list[str] = []
+        labels = {
+            f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")
+        }
+        metadata = {"name": namespace, "labels": labels}
+        plane.request("POST", "/api/v1/namespaces", {"metadata": metadata})
+        self.kubelet = Kubelet(plane, namespace, self.logs)
+
+    def close(self) -> None:
+        self.kubelet.close()
+
+    def start(self, replicas: int = 3) -> None:
+        self.apply(replicas)
+        self.settle(founded="empty")
+
+    def apply(self, replicas: int = 3) -> None:
+        manifest = self.logs / MANIFEST.name
+        manifest.write_text(MANIFEST.read_text().replace("replicas: 3", f"replicas: {replicas}"))
+        self.kubectl("apply", "--validate=strict", "--warnings-as-errors", "-f", str(manifest))
+
+    def update(self) -> None:
+        self.version += 1
+        self.kubectl("set", "image", "deployment/orders", f"orders=orders:{self.version}")
+
+    def change(self, **spec: object) -> None:
+        self.note(f"changing {spec}")
+        self.plane.request("PATCH", self.path, {"spec": spec})
+
+    def evict(self, pod: Pod) -> bool:
+        """Returns false if the disruption budget refuses."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
+        try:
+            self.plane.request("POST", f"{pod.path}/eviction", eviction)
+        except HTTPError as error:
+            if error.code == 429:
+                return False
+            raise
+        return True
+
+    def rescue(self, pod: Pod, *flags: str) -> subprocess.CompletedProcess[str]:
+        result = pod.execute("quorate", "rescue", "--data", "/data", *flags)
+        self.note(f"rescue {flags} on {pod.name}: {result.stdout}{result.stderr}")
+        return result
+
+    def set_anchor_reachable(self, is_reachable: bool) -> None:
+        self.kubelet.blocked_ports = [] if is_reachable else [self.plane.port]
+        for pod in self.pods():
+            pod.sandbox.block(ports=self.kubelet.blocked_ports)
+
+    def settle(self, founded: str | None = None) -> None:
+        """Waits until the rollout is complete and every pod works, and checks the history.
+
+        `founded` is `empty` or `survivor` if a new cluster is expected. Otherwise, none may start.
+        """
+        self.until("the rollout", self.is_rolled_out)
+        self.until("the votes", self.are_votes_placed)
+        self.await_work(self.pods())
+        if founded:
+            self.origins.append(founded)
+        self.history().check(self.origins)
+
+        # This is written once for each tree, so it shows whether a cluster has kept the data.
+        pod = self.pods()[0]
+        markers = [name for name in self.ask(pod, "ls", "/").split() if "marker" in name]
+        assert bool(markers) == (founded != "empty"), f"the tree has the markers {markers}"
+        if not markers:
+            self.ask(pod, "set", "/marker", "yes")
+
+    def await_work(self, pods: list[Pod]) -> None:
+        """Waits until one of `pods` leads, and each of them has had the lock."""
+        names = {pod.name for pod in pods}
+        since = time.time()
+
+        def have_worked() -> bool:
+            history = self.history()
+            leaders = names & history.holders_since("leader", since)
+            return bool(leaders) and names <= history.holders_since("lock", since)
+
+        self.until("a leader, and a turn of each pod", have_worked)
+
+    def until(self, what: str, condition: Callable[[], object]) -> None:
+        self.note(f"waiting for {what}")
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while not condition():
+            assert time.monotonic() < deadline, f"timed out waiting for {what}: {self.answers()}"
+            self.pause()
+
+    def throughout(self, seconds: int, what: str, condition: Callable[[], object]) -> None:
+        self.note(f"checking that {what}")
+        for _ in range(seconds):
+            self.pause()
+            assert condition(), f"expected that {what}: {self.answers()}"
+
+    def pause(self) -> None:
+        time.sleep(1)
+        assert not self.kubelet.failures, "\n".join(self.kubelet.failures)
+
+    def pods(self) -> list[Pod]:
+        return self.kubelet.running()
+
+    def answers(self) -> dict[str, str]:
+        return {pod.name: pod.readiness.answer for pod in self.pods()}
+
+    def history(self) -> History:
+        return History({pod.name: pod.log.read_text() for pod in self.kubelet.pods})
+
+    def record(self) -> str | None:
+        metadata = self.plane.request("GET", self.lease)["metadata"]
+        return metadata.get("annotations", {}).get(ANNOTATION)
+
+    def job_leader(self) -> Pod:
+        name = self.history().claims["leader"][-1].pod
+        return next(pod for pod in self.pods() if pod.name == name)
+
+    def raft_leader(self) -> Pod:
+        leaders: list[Pod] = []
+
+        def is_found() -> bool:
+            for pod in self.pods():
+                if pod.is_ready and self.status(pod)["role"] == "leader":
+                    leaders.append(pod)
+            return bool(leaders)
+
+        self.until("a Raft leader", is_found)
+        return leaders[-1]
+
+    def status(self, pod: Pod) -> Object:
+        return json.loads(self.ask(pod, "status", "--json"))
+
+    def is_rolled_out(self) -> bool:
+        state = self.plane.request("GET", self.path)
+        status = state["status"]
+        pods = self.pods()
+        counts = {status.get(key, 0) for key in ("replicas", "updatedReplicas", "readyReplicas")}
+        return (
+            status.get("observedGeneration") == state["metadata"]["generation"]
+            and counts | {len(pods)} == {state["spec"]["replicas"]}
+            and all(pod.is_ready and not pod.is_terminating for pod in pods)
+        )
+
+    def are_votes_placed(self) -> bool:
+        """Returns whether up to three running pods vote, on as many nodes as possible."""
+        pods = self.pods()
+        nodes = {f"{pod.ip}:7001": pod.node for pod in pods}
+        members = map(json.loads, self.ask(pods[0], "members", "--json").splitlines())
+        voting = [nodes.get(entry["address"]) for entry in members if entry["role"] != "learner"]
+        return len(voting) == min(3, len(pods)) and set(voting) == set(nodes.values())
+
+    def ask(self, pod: Pod, *arguments: str) -> str:
+        result = pod.execute("quorate", *arguments, "--connect", f"{pod.ip}:7001")
+        assert result.returncode == 0, f"quorate {arguments} on {pod.name}: {result.stderr}"
+        return result.stdout
+
+    def kubectl(self, *arguments: str) -> None:
+        self.note(f"kubectl {' '.join(arguments)}")
+        result = self.plane.kubectl("--namespace", self.namespace, *arguments)
+        assert result.returncode == 0, result.stderr
+
+    def note(self, text: str) -> None:
+        with (self.logs / "scenario.log").open("a") as log:
+            log.write(f"{datetime.now(timezone.utc):%FT%T.%fZ} {text}\n")
