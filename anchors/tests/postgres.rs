@@ -29,6 +29,7 @@ async fn it_conforms_over_tls() {
     let schema = Schema::create("tls").await;
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(variable("TEST_POSTGRES_CA")).unwrap()).unwrap();
+    #[expect(deprecated, reason = "kube uses ring, and a second provider takes long to build")]
     let provider = rustls::crypto::ring::default_provider();
     let tls = rustls::ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
