@@ -249,7 +249,6 @@ SCENARIOS: dict[str, Callable[[Deployment], None]] = {
     "anchor_down": anchor_down,
     "cloned_namespace": cloned_namespace,
     "scaling": partial(scaling, sizes=[3, 5, 1, 5, 3, 1, 2, 3]),
-    "scaling_20": partial(scaling, sizes=[1, 20, 1]),
     "majority_cut_off": majority_cut_off,
     "minority_killed": minority_killed,
     "drain": drain,
@@ -259,4 +258,6 @@ SCENARIOS: dict[str, Callable[[Deployment], None]] = {
     "container_restarts": container_restarts,
     "live_cluster_rescued": live_cluster_rescued,
     "lease_deleted": lease_deleted,
+    # It needs as much CPU time as six others.
+    "scaling_20": partial(scaling, sizes=[1, 20, 1]),
 }

@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -91,6 +91,15 @@ class ControlPlane:
         )
         with urllib.request.urlopen(request, context=self.tls, timeout=WAIT_SECONDS_MAX) as reply:
             return json.load(reply)
+
+    def watch(self, path: str) -> Iterator[Object]:
+        """Yields the objects at `path`, and then each that changes. Ends after 5 s."""
+        url = f"{self.url}{path}?watch=true&timeoutSeconds=5"
+        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {self.token}"})
+        with urllib.request.urlopen(request, context=self.tls, timeout=WAIT_SECONDS_MAX) as reply:
+            for event in map(json.loads, reply):
+                if event["type"] in ("ADDED", "MODIFIED"):
+                    yield event["object"]
 
     def write_config(self) -> Path:
         cluster = {"server": self.url, "certificate-authority": str(self.certificate)}

@@ -15,7 +15,9 @@ from kubelet import Kubelet, Pod
 
 MANIFEST = Path(__file__).resolve().parents[2] / "docs/deploy/anchored.yaml"
 ANNOTATION = "quorate/record"
-WAIT_SECONDS_MAX = 240
+WAIT_SECONDS_MAX = 180
+# A rollout that makes progress gets more time, so that it also passes on a busy machine.
+SECONDS_PER_POD = 60
 
 
 class Deployment:
@@ -111,8 +113,11 @@ class Deployment:
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
         self.note(f"waiting for {what}")
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        start = time.monotonic()
+        earlier_pods = len(self.kubelet.pods)
         while not condition():
+            new_pods = len(self.kubelet.pods) - earlier_pods
+            deadline = start + WAIT_SECONDS_MAX + new_pods * SECONDS_PER_POD
             assert time.monotonic() < deadline, f"timed out waiting for {what}: {self.answers()}"
             self.pause()
 
@@ -159,14 +164,16 @@ class Deployment:
         return json.loads(self.ask(pod, "status", "--json"))
 
     def is_rolled_out(self) -> bool:
+        pods = self.pods()
+        if not pods or any(pod.is_terminating or not pod.is_ready for pod in pods):
+            return False
         state = self.plane.request("GET", self.path)
         status = state["status"]
-        pods = self.pods()
         counts = {status.get(key, 0) for key in ("replicas", "updatedReplicas", "readyReplicas")}
         return (
             status.get("observedGeneration") == state["metadata"]["generation"]
             and counts | {len(pods)} == {state["spec"]["replicas"]}
-            and all(pod.is_ready and not pod.is_terminating for pod in pods)
+            and pods == self.pods()
         )
 
     def are_votes_placed(self) -> bool:

@@ -59,9 +59,9 @@ class Kubelet:
         return thread
 
     def follow_pods(self) -> None:
-        while not self.closed.wait(1):
-            known = {pod.name: pod for pod in self.pods}
-            for item in self.plane.request("GET", f"{self.path}/pods")["items"]:
+        while not self.closed.is_set():
+            for item in self.plane.watch(f"{self.path}/pods"):
+                known = {pod.name: pod for pod in self.pods}
                 name = item["metadata"]["name"]
                 if name not in known:
                     self.pods.append(Pod(self, item, self.bind(name)))
