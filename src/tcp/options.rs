@@ -155,7 +155,8 @@ impl TcpOptions {
             }
             return;
         }
-        if self.secret.is_none() && !address.ip().is_loopback() {
+        let has_port = self.streams.as_ref().is_none_or(|streams| !streams.is_in_process);
+        if has_port && self.secret.is_none() && !address.ip().is_loopback() {
             slog::warn!(self.logger, "the member port is unauthenticated, so any process that \
                 reaches it can pose as a member: set a secret or certificates, or keep it on a \
                 private network"; "address" => %address);

@@ -200,6 +200,15 @@ fn the_records_and_connections_of_zookeeper_hide_secrets() {
 }
 
 #[test]
+fn a_standalone_member_does_not_warn_of_an_unauthenticated_port() {
+    let log = crate::net::log_capture::LogCapture::default();
+    let member = Member::standalone().logger(log.logger()).start().unwrap();
+    member.ready().wait().unwrap();
+    let text = log.text();
+    assert!(!text.is_empty() && !text.contains("member port"), "{text}");
+}
+
+#[test]
 #[cfg(unix)]
 fn a_data_directory_is_closed_to_others_and_an_exposed_file_is_reported() {
     use std::{
