@@ -121,10 +121,14 @@ impl Certificates {
         self.current.lock().chain.as_ref()?.ends_at()
     }
 
-    /// Returns the validity of the certificate in the chain that expires first.
+    /// Returns the validity of the certificate in the chain that expires first, except a root.
     fn validity(&self) -> Option<std::ops::RangeInclusive<SystemTime>> {
         let chain = self.current.lock().chain.clone()?;
-        chain.certificates.iter().filter_map(subject::validity).min_by_key(|period| *period.end())
+        let (leaf, issuers) = chain.certificates.split_first()?;
+        // A peer takes the root from its own store, so an old copy in the chain fails no handshake.
+        let intermediates = issuers.iter().filter(|issuer| !subject::is_self_issued(issuer));
+        let verified = std::iter::once(leaf).chain(intermediates);
+        verified.filter_map(subject::validity).min_by_key(|period| *period.end())
     }
 
     /// Reloads the files if they have changed, and returns whether it did. This blocks, so it must

@@ -18,7 +18,7 @@ use rustls::pki_types::CertificateDer;
 
 /// Returns the subject of a certificate, or `None` if it cannot be parsed.
 pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
-    let [_, subject] = validity_and_subject(certificate)?;
+    let [_, _, subject] = fields(certificate)?;
     let names: Option<Vec<String>> = parts(subject)
         .map(|name| {
             let parts: Option<Vec<String>> = parts(name?).map(|part| attribute(part?)).collect();
@@ -32,7 +32,7 @@ pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
 
 /// Returns the period in which a certificate is valid.
 pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<SystemTime>> {
-    let [validity, _] = validity_and_subject(certificate)?;
+    let [_, validity, _] = fields(certificate)?;
     let mut times = parts(validity).map(|time| {
         let time = time?;
         let since: Duration = match time.tag() {
@@ -45,12 +45,18 @@ pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<RangeInclusiv
     Some(start..=times.next()??)
 }
 
-fn validity_and_subject<'a>(certificate: &'a CertificateDer<'_>) -> Option<[AnyRef<'a>; 2]> {
+/// Returns whether a certificate names itself as its issuer, as a root does.
+pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
+    fields(certificate).is_some_and(|[issuer, _, subject]| issuer == subject)
+}
+
+/// Returns the issuer, the validity and the subject.
+fn fields<'a>(certificate: &'a CertificateDer<'_>) -> Option<[AnyRef<'a>; 3]> {
     let signed = parts(AnyRef::from_der(certificate).ok()?).next()??;
-    // Skip the optional version, then the serial number, signature algorithm and issuer.
+    // Skip the optional version, then the serial number and the signature algorithm.
     let has_version = parts(signed).next()??.tag().is_context_specific();
-    let mut parts = parts(signed).skip(usize::from(has_version) + 3);
-    Some([parts.next()??, parts.next()??])
+    let mut parts = parts(signed).skip(usize::from(has_version) + 2);
+    Some([parts.next()??, parts.next()??, parts.next()??])
 }
 
 /// Iterates over the elements of a DER sequence or set. Yields `None` for a malformed element, and

@@ -42,6 +42,21 @@ fn new_files_are_taken_up_and_bad_ones_leave_the_old_certificate_in_use() {
     assert_eq!(year(&certificates), 2040, "what was read before stays in use");
 }
 
+#[test]
+fn an_intermediate_certificate_counts_for_the_expiry_and_a_root_does_not() {
+    let authority = Authority::new();
+    // The root expires in 4096.
+    let [leaf, key, root] = authority.write(&["member.a"], "leaf", 5000);
+    let [intermediate, ..] = authority.write(&[], "intermediate", 2030);
+    for (appended, expires_with_leaf) in [(&root, true), (&intermediate, false)] {
+        let chain = [&leaf, appended].map(|file| std::fs::read(file).expect("it exists"));
+        std::fs::write(&leaf, chain.concat()).expect("written");
+        let certificates = Certificates::from_files(&leaf, &key, &root).expect("they fit");
+        let end = certificates.validity().map(|period| *period.end());
+        assert_eq!(end == certificates.ends_at(), expires_with_leaf, "{appended:?}");
+    }
+}
+
 /// What Java 17 says of the certificates in the file stands before each.
 #[test]
 fn subjects_are_written_as_java_writes_them() {
