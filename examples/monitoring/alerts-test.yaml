@@ -1,6 +1,7 @@
 # promtool test rules alerts-test.yaml
 #
-# In each case, the instance or path `bad` must raise the alert, and the others must not.
+# In each case, the instances or paths `bad` and `new` must raise the alert, and the others must not.
+# These cases check the thresholds. tests/operating/test_alerts.py causes the real incidents.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -140,15 +141,21 @@ tests:
         exp_samples: [{ labels: '{path="/bad"}', value: 1 }, { labels: '{path="/new"}', value: 1 }]
   - interval: 1m
     input_series:
-      - { series: 'quorate_recipe_losses_total{instance="bad"}', values: 0x4 1x15 }
-      - { series: 'quorate_recipe_losses_total{instance="good"}', values: 3x20 }
+      - { series: 'quorate_recipe_losses_total{instance="bad"}', values: 0x24 1x15 }
+      - { series: 'quorate_recipe_losses_total{instance="new"}', values: _x25 1x15 }
+      - { series: 'quorate_recipe_losses_total{instance="good"}', values: 3x40 }
+      - { series: 'quorate_recipe_losses_total{instance="failed-scrape"}', values: 3x14 stale 3x24 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="QuorateClaimLost",alertstate="firing"})
-        eval_time: 10m
-        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+        eval_time: 30m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }, { labels: '{instance="new"}', value: 1 }]
   - interval: 1m
     input_series:
-      - { series: 'quorate_recipe_holders{recipe="election",path="/bad"}', values: 0x20 }
+      - { series: 'quorate_recipe_waiters{recipe="election",path="/bad"}', values: 1x20 }
+      - { series: 'quorate_recipe_waiters{recipe="election",path="/finished"}', values: 0x20 }
+      - { series: 'quorate_recipe_holders{recipe="election",path="/finished"}', values: 0x20 }
+      - { series: 'quorate_recipe_waiters{recipe="election",path="/good",instance="a"}', values: 1x20 }
+      - { series: 'quorate_recipe_waiters{recipe="lock",path="/lock"}', values: 1x20 }
       - { series: 'quorate_recipe_holders{recipe="lock",path="/lock"}', values: 0x20 }
       - { series: 'quorate_recipe_holders{recipe="election",path="/good",instance="a"}', values: 0x20 }
       - { series: 'quorate_recipe_holders{recipe="election",path="/good",instance="b"}', values: 1x20 }

@@ -74,35 +74,49 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A job of {{ $labels.path }} keeps failing. See the log of {{ $labels.instance }}."
+      # `increase` misses an event before the first scrape of its series, as just after a start.
+      # The next three rules therefore also compare each counter with its last sample before the
+      # window. With `offset` alone, one failed scrape would make an old event look new.
       - alert: QuorateScheduledRunFailed
         expr: >-
-          sum by (job, path)
-            (increase(quorate_schedule_runs_total{outcome=~"failed|timed_out|given_up"}[15m])) > 0
+          sum by (job, path) (
+            increase(quorate_schedule_runs_total{outcome=~"failed|timed_out|given_up"}[15m]) > 0
+            or (quorate_schedule_runs_total{outcome=~"failed|timed_out|given_up"} > 0
+              unless quorate_schedule_runs_total
+                == last_over_time(quorate_schedule_runs_total[5m] offset 15m))
+          )
         labels: { severity: warning }
         annotations:
           summary: "A run has failed. Run `quorate schedule {{ $labels.path }}`."
-      # After an outage, a process reports its loss before its first scrape, which `increase` misses.
       - alert: QuorateScheduledRunLost
         expr: >-
           sum by (job, path, outcome) (
             increase(quorate_schedule_losses_total{outcome!="paused"}[15m]) > 0
             or (quorate_schedule_losses_total{outcome!="paused"} > 0
-              unless quorate_schedule_losses_total offset 15m)
+              unless quorate_schedule_losses_total
+                == last_over_time(quorate_schedule_losses_total[5m] offset 15m))
           )
         labels: { severity: critical }
         annotations:
           summary: "A due time is {{ $labels.outcome }}. Run `quorate schedule {{ $labels.path }}`."
       - alert: QuorateClaimLost
-        expr: increase(quorate_recipe_losses_total[15m]) > 0
+        expr: >-
+          increase(quorate_recipe_losses_total[15m]) > 0
+          or (quorate_recipe_losses_total > 0
+            unless quorate_recipe_losses_total
+              == last_over_time(quorate_recipe_losses_total[5m] offset 15m))
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has lost {{ $labels.path }}: {{ $labels.cause }}."
+      # A drained candidate counts as a waiter, and a finished job has none. Scrape all candidates.
       - alert: QuorateElectionVacant
-        expr: sum by (job, path) (quorate_recipe_holders{recipe="election"}) == 0
+        expr: >-
+          sum by (job, path) (quorate_recipe_waiters{recipe="election"}) > 0
+          unless sum by (job, path) (quorate_recipe_holders{recipe="election"}) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "No instance leads. Run `quorate jobs {{ $labels.path }}`."
+          summary: "No instance leads {{ $labels.path }}. `quorate jobs` shows drains and failures."
       # The next three need the metrics of `quorate ui`, which work when every instance is down.
       - alert: QuorateJobProblem
         expr: quorate_job_problem{problem!="paused"} == 1

@@ -291,6 +291,7 @@ impl Call {
 }
 
 async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
+    request.prepare_metrics();
     let Some(outer) = Term::running() else { return acquire_until_shutdown(request).await };
     let refused = outer.refuses_locks().map(|()| None);
     let acquire = async {
@@ -326,6 +327,7 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
     let service = request.service.inner.monitored();
     let campaign = async {
         if !delay.is_zero() {
+            let _waiter = request.count_as_waiter();
             service.client.sleep(delay).await;
         }
         acquire_while_fit(&request).await

@@ -118,17 +118,29 @@ impl Request {
         Ok(self.role(&*recipe).root(recipe.path()))
     }
 
-    /// Creates the series that alerts need of a job that runs for long.
+    /// Creates the counters of this job at 0, so that an alert sees their first increase.
     pub(super) fn prepare_metrics(&self) {
-        if let Some((role, path)) = self.role.zip(self.path()) {
-            role.prepare_losses(path);
+        let Ok(recipe) = &self.recipe else { return };
+        let role = self.role(&**recipe);
+        role.prepare_losses(recipe.path());
+        if role == reporter::Role::Leadership {
+            // A supervisor creates the counter of failures. An election has none until it fails.
+            drop(self.service.supervisor("election", recipe.path()));
         }
+    }
+
+    /// Counts the call as a waiter while it stays out of the queue. An election whose candidates
+    /// all do so would otherwise look like one whose job has finished.
+    pub(super) fn count_as_waiter(&self) -> Option<Counted> {
+        let recipe = self.recipe.as_ref().ok()?;
+        Some(Meter::new(recipe.label()?, recipe.path()).count(&WAITERS))
     }
 
     /// Waits until this instance can write and is not drained.
     pub(super) async fn wait_until_fit(&self) -> Result<(), Error> {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
+        let _waiter = self.count_as_waiter();
         let _wait = Recovery::new(&self.service, self.role(&*recipe), recipe.path()).wait();
         unless(service.closing.wait(), service.fitness.regained(&self.job_path()?)).await
     }
