@@ -16,7 +16,9 @@ use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
-use quorate::{CreateMode, Member, Service, client::Error, node::SubmitError};
+use quorate::{
+    CreateMode, Member, Service, client::Error, node::SubmitError, service::FailurePolicy,
+};
 use testkit::{ports, wait};
 
 /// An exporter that keeps the last value of each series, and the sample count of each histogram.
@@ -100,7 +102,9 @@ impl Recorder for Exporter {
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(self.series(key))
+        let series = self.series(key);
+        series.change(|count| count);
+        Histogram::from_arc(series)
     }
 }
 
@@ -183,6 +187,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
     assert_eq!(exporter.value(leader, "quorate_role{role=leader}"), 0.0, "it was stopped");
     assert!(exporter.value(leader, "quorate_has_leader").is_nan(), "it triggers no alert");
     exporter.until("an election", |it| it.value(other, "quorate_elections_total") > before);
+    exporter.until("its time", |it| it.value(other, "quorate_election_seconds") > 0.0);
     let next = exporter.leader(1..=3);
     exporter.until("one is missed", |it| it.value(next, "quorate_members_behind") == 1.0);
 }
@@ -290,6 +295,53 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
     for (name, (kind, _)) in &exporter.0.lock().unwrap().described {
         assert!(page.contains(&format!("| `{name}` | {kind} |")), "{name}");
     }
+}
+
+#[test]
+fn a_snapshot_is_timed() {
+    let exporter = Exporter::installed();
+    let data = tempfile::tempdir().unwrap();
+    let mut limits = quorate::Limits::default();
+    limits.snapshot_log_bytes = 1 << 10;
+    let members = drivers(data.path(), [51], |config| config.limits(limits.clone()));
+    let service = Service::with_ttl(members[0].client().clone(), wait::NEVER);
+    exporter.until("two snapshots", |exporter| {
+        service.put("/a", vec![0; 1 << 10]).wait().unwrap();
+        exporter.value(51, "quorate_snapshot_seconds") >= 2.0
+    });
+}
+
+#[test]
+fn alerts_can_see_a_first_loss_and_tell_a_vacant_election_from_a_finished_one() {
+    let exporter = Exporter::default();
+    let total = |name: &str, path: &str| {
+        let seen = exporter.0.lock().unwrap();
+        let is_wanted =
+            |key: &Key| key.name() == name && key.labels().any(|label| label.value() == path);
+        let series = seen.values.iter().filter(|(key, _)| is_wanted(key));
+        series.map(|(_, value)| *value).reduce(|sum, value| sum + value)
+    };
+    let data = tempfile::tempdir().unwrap();
+    let members = drivers(data.path(), [52], |config| config);
+    let policy = FailurePolicy::restart(|_| {}).delays(wait::NEVER, wait::NEVER);
+    let service = Service::with_ttl(members[0].client().clone(), wait::NEVER);
+    let service = service.with_failure_policy(policy);
+    metrics::with_local_recorder(&exporter, || {
+        service.write_lock("/lock").run_blocking(|_| ()).unwrap();
+        assert_eq!(total("quorate_recipe_losses_total", "/lock"), Some(0.0));
+
+        service.lead_blocking("/finished", |_| ()).unwrap();
+        assert_eq!(total("quorate_job_failures_total", "/finished"), Some(0.0));
+        assert_eq!(total("quorate_recipe_waiters", "/finished"), Some(0.0));
+
+        let mut failing = Box::pin(service.lead("/vacant", |term| async move { term.fail("no") }));
+        wait::until("a waiter after the failure", || {
+            assert!(failing.as_mut().now_or_never().is_none());
+            total("quorate_job_failures_total", "/vacant") == Some(1.0)
+                && total("quorate_recipe_waiters", "/vacant") == Some(1.0)
+        });
+        assert_eq!(total("quorate_recipe_holders", "/vacant"), Some(0.0));
+    });
 }
 
 /// `docs/observing.md` must list the name, kind, unit and labels of each metric.

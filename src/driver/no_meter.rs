@@ -67,7 +67,7 @@ impl DiskTimer {
     }
 
     pub(super) fn time<E>(
-        &self,
+        &mut self,
         _: &Write,
         persist: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {

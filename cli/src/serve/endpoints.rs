@@ -13,9 +13,12 @@ use std::{
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use quorate::zookeeper::Monitor;
 
-use super::server::{
-    self, Failure, ListenAddress,
-    listen::{listen, look_up},
+use super::{
+    server::{
+        self, Failure, ListenAddress,
+        listen::{listen, look_up},
+    },
+    zookeeper_metrics,
 };
 use crate::{
     console,
@@ -81,7 +84,9 @@ impl Endpoints {
     fn get(&self, target: &str) -> (&'static str, String) {
         let result = match target.split('?').next() {
             Some("/metrics") => {
-                return ("200 OK", self.metrics.render() + &self.zookeeper_metrics());
+                let native = self.metrics.render();
+                let compatible = zookeeper_metrics::render(&self.mntr(), &native);
+                return ("200 OK", native + &compatible);
             }
             Some("/alive") => self.health().map(drop),
             Some("/ready") => self.health().and_then(|ready| ready),
@@ -94,12 +99,12 @@ impl Endpoints {
     }
 
     /// Returns the values of `mntr`, or nothing if the member does not respond.
-    fn zookeeper_metrics(&self) -> String {
+    fn mntr(&self) -> String {
         let observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
         let monitor = observation.as_ref().map(|observation| observation.monitor.clone());
         drop(observation);
         let values = monitor.and_then(|monitor| monitor.values(SCRAPE_TIME_MAX));
-        values.unwrap_or_default().lines().filter_map(sample).collect()
+        values.unwrap_or_default()
     }
 
     /// Returns the readiness. Fails if the member does not respond.
@@ -118,18 +123,6 @@ impl Endpoints {
         }
         Ok(ready.clone().and_then(|()| Ok(monitor.check_ready()?)))
     }
-}
-
-/// Converts a line of `mntr` to the sample of ZooKeeper's `PrometheusMetricsProvider`, which has
-/// only the numbers.
-fn sample(line: &str) -> Option<String> {
-    let (name, value) = line.strip_prefix("zk_")?.split_once('\t')?;
-    value.parse::<f64>().ok()?;
-    Some(match name.split_once('_') {
-        Some(("cnt", summary)) => format!("{summary}_count {value}\n"),
-        Some(("sum", summary)) => format!("{summary}_sum {value}\n"),
-        _ => format!("{name} {value}\n"),
-    })
 }
 
 /// The upper bounds of the histogram buckets, in seconds.

@@ -4,6 +4,7 @@ mod dynamic_config;
 mod endpoints;
 pub(crate) mod server;
 pub(crate) mod zoo_cfg;
+mod zookeeper_metrics;
 
 use std::ffi::OsString;
 

@@ -343,7 +343,7 @@ impl Worker {
     /// Persists the waiting writes, up to the first that fails transiently.
     fn persist(&mut self, ends: &mut VecDeque<JobResult>) {
         while let Some((write, _)) = self.waiting.front().filter(|_| !self.is_closed()) {
-            let persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
+            let mut persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
             let mut result = persist(&mut self.log);
             if matches!(result, Err(WriteError::Transient)) && self.log.skip_snapshot() {
                 ends.push_back(JobResult::SnapshotDropped);

@@ -22,7 +22,7 @@ use crate::{
     client::mailbox::Mailbox,
     driver::{Link, SystemClock, Traffic, Transport},
     id::NodeId,
-    node::{Node, Output, Ready, RequestError, Role, Status, SubmitError, Write},
+    node::{Node, Output, Ready, RequestError, Role, SnapshotWrite, Status, SubmitError, Write},
     op::OpError,
     task::Clock,
 };
@@ -38,6 +38,8 @@ pub(super) struct Meter {
     /// By kind and outcome, in the order of [`KINDS`] and [`OUTCOMES`].
     answers: [[u64; OUTCOMES.len()]; KINDS.len()],
     watch_events: u64,
+    /// The node's count of elections at the last drain.
+    elections: u64,
     /// The number of requests that were refused while the node was blocked, by reason.
     gave_up: BTreeMap<&'static str, u64>,
     /// The transport's totals at the last publication.
@@ -64,6 +66,7 @@ impl Meter {
             proposed: VecDeque::new(),
             answers: Default::default(),
             watch_events: 0,
+            elections: 0,
             gave_up: BTreeMap::new(),
             links: traffic.peers,
             overflows: 0,
@@ -87,6 +90,12 @@ impl Meter {
         let ready = drain(node);
         if node.applied_index() > applied {
             self.apply.record(clock.now().saturating_sub(began));
+        }
+        if node.counts().elections > self.elections {
+            self.elections = node.counts().elections;
+            if let Some(time) = node.last_election_time() {
+                self.series.histogram("quorate_election_seconds").record(time);
+            }
         }
         if !node.is_leader() {
             self.proposed.clear();
@@ -173,6 +182,10 @@ impl Meter {
         // The exporter may have been installed after the host was created.
         self.commit = self.series.histogram("quorate_commit_seconds");
         self.apply = self.series.histogram("quorate_apply_seconds");
+        // These events are rare, and a rate would miss the one that creates its series.
+        for name in ["quorate_election_seconds", "quorate_snapshot_seconds"] {
+            drop(self.series.histogram(name));
+        }
         self.publish_consensus(status, node);
         self.publish_sizes(status);
         self.publish_requests(node, mailbox);
@@ -277,26 +290,46 @@ fn publish_inbound(
 pub(super) struct DiskTimer {
     series: Box<Series>,
     clock: Clock,
+    /// The duration of the writes of the current snapshot, without the pauses between them.
+    snapshot_time: Duration,
 }
 
 impl DiskTimer {
     pub(super) fn new(member: NodeId) -> Self {
-        Self { series: Box::new(Series::new(member)), clock: SystemClock::start().handle() }
+        Self {
+            series: Box::new(Series::new(member)),
+            clock: SystemClock::start().handle(),
+            snapshot_time: Duration::ZERO,
+        }
     }
 
-    /// Performs a write, and records its duration if it includes an fsync.
+    /// Performs a write, and records its duration if it includes an fsync or part of a snapshot.
     pub(super) fn time<E>(
-        &self,
+        &mut self,
         write: &Write,
         persist: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
         let began = self.clock.now();
         persist()?;
+        let took = self.clock.now().saturating_sub(began);
+        if !write.snapshot.is_empty() {
+            self.count_snapshot(&write.snapshot, took);
+        }
         if !write.entries.is_empty() || write.hard_state.is_some() {
-            let took = self.clock.now().saturating_sub(began);
             self.series.histogram("quorate_fsync_seconds").record(took);
         }
         Ok(())
+    }
+
+    fn count_snapshot(&mut self, steps: &[SnapshotWrite], took: Duration) {
+        self.snapshot_time += took;
+        for step in steps {
+            if matches!(step, SnapshotWrite::Begin { .. }) {
+                self.snapshot_time = took;
+            } else if matches!(step, SnapshotWrite::Install { .. }) {
+                self.series.histogram("quorate_snapshot_seconds").record(self.snapshot_time);
+            }
+        }
     }
 }
 

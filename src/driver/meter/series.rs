@@ -175,7 +175,9 @@ const COUNTERS: [(&str, Unit, &str); 11] = [
     ("quorate_received_bytes_total", Unit::Bytes, "bytes of frames received from peers"),
 ];
 
-const HISTOGRAMS: [(&str, Unit, &str); 3] = [
+const HISTOGRAMS: [(&str, Unit, &str); 5] = [
+    ("quorate_election_seconds", Unit::Seconds, "time from the loss of a leader to the next one"),
+    ("quorate_snapshot_seconds", Unit::Seconds, "total duration of the writes of a snapshot"),
     ("quorate_fsync_seconds", Unit::Seconds, "duration of a log write and its fsync"),
     ("quorate_commit_seconds", Unit::Seconds, "time from a leader's write to its commit"),
     ("quorate_apply_seconds", Unit::Seconds, "time to apply entries and build responses"),

@@ -1,6 +1,6 @@
 //! Counters that the driver publishes as metrics.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     id::NodeId,
@@ -56,6 +56,12 @@ impl Node {
 
     pub(crate) fn counts(&self) -> &Counts {
         &self.counts
+    }
+
+    /// Returns the time from the loss of the previous leader until the current one was known.
+    pub(crate) fn last_election_time(&self) -> Option<Duration> {
+        let (_, outage) = self.elections.recent.back()?.successor?;
+        Some(outage)
     }
 
     /// Returns the commit index known to this member.

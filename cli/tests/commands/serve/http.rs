@@ -22,6 +22,16 @@ fn the_http_port_serves_metrics_and_probes() {
         assert!(metrics.lines().any(|line| line == sample), "{sample}: {metrics}");
     }
     assert!(!metrics.contains("\nversion ") && !metrics.contains("\nserver_state "), "{metrics}");
+    for kind in ["znode_count gauge", "readlatency summary", "snapshottime summary"] {
+        assert!(metrics.contains(&format!("\n# TYPE {kind}\n")), "{kind}: {metrics}");
+    }
+    for name in ["election_time_count ", "fsynctime_sum "] {
+        wait::until(name, || {
+            let metrics = get("/metrics");
+            let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+            value.unwrap().parse::<f64>().unwrap() > 0.0
+        });
+    }
     assert!(get("/other").starts_with("HTTP/1.1 404"));
     assert!(exchange(port, "\0\r\n\r\n").starts_with("HTTP/1.1 400"));
 }
