@@ -60,8 +60,11 @@ fn is_loopback_host(host: &str) -> bool {
 
 pub(super) fn loopback(text: &str) -> Result<SocketAddr, String> {
     let address = text.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback());
-    address
-        .ok_or_else(|| "must be a loopback address with a port, such as 127.0.0.1:7080".to_owned())
+    address.ok_or_else(|| {
+        "must be a loopback address with a port, such as 127.0.0.1:7080; for a Prometheus on \
+         another machine, use --metrics-listen"
+            .to_owned()
+    })
 }
 
 #[cfg(test)]

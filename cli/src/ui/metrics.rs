@@ -1,12 +1,26 @@
 //! The problems of jobs in Prometheus's format. They are known even if every instance is dead.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, io, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::formatting::{
     sanitize_label_value, write_help_line, write_type_line,
 };
 
-use super::state::Latest;
+use super::state::{Latest, State};
+use crate::http::{self, Request, Response, Server};
+
+/// Serves `/metrics` and nothing else, until the process exits. Returns the bound address.
+pub(super) fn serve(address: SocketAddr, state: Arc<State>) -> io::Result<SocketAddr> {
+    let listener = http::bind(address)?;
+    let bound = listener.local_addr()?;
+    // With a server of its own, no request can reach the page or use up its connections.
+    let server = Server::new(move |request: &Request| match request.target.split('?').next() {
+        Some("/metrics") => Response::text("200 OK", render(&state.latest())),
+        _ => Response::text("404 Not Found", "use /metrics\n"),
+    });
+    server.spawn(listener)?;
+    Ok(bound)
+}
 
 pub(super) fn render(latest: &Latest) -> String {
     let mut text = String::new();

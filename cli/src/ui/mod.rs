@@ -33,6 +33,10 @@ pub(crate) struct Ui {
     /// File with the secret part of the URL, of at least 16 letters and digits [default: random]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Further address, such as 0.0.0.0:7081, that serves only /metrics, without authentication.
+    /// The metrics contain the paths of jobs that have problems
+    #[arg(long, value_name = "IP:PORT")]
+    metrics_listen: Option<SocketAddr>,
 }
 
 impl Ui {
@@ -49,7 +53,15 @@ impl Ui {
             ..answer(request, &token, &shared)
         };
         Server::new(handler).spawn(listener).map_err(failed)?;
-        print::result(cluster.json, &json!({ "url": url }), &url)?;
+        let mut urls = json!({ "url": url });
+        if let Some(address) = self.metrics_listen {
+            let bound = metrics::serve(address, Arc::clone(&state))
+                .map_err(|error| Failure::failed(format!("cannot listen on {address}: {error}")))?;
+            let metrics_url = format!("http://{bound}/metrics");
+            print::note(format_args!("serving metrics at {metrics_url}"));
+            urls["metrics_url"] = metrics_url.into();
+        }
+        print::result(cluster.json, &urls, &url)?;
         state.poll(&mut fleet)
     }
 }

@@ -1,10 +1,12 @@
-//! `health` and `watch` when the quorum is lost.
+//! `health` and `watch` when the quorum is lost, and the metrics of `ui`.
 
 use testkit::{ports, wait};
 
 use crate::{
+    Server,
     processes::{Background, Servers, assert_exit},
     quorate,
+    serve::exchange,
 };
 
 #[test]
@@ -37,4 +39,23 @@ fn health_fails_if_no_member_is_reachable() {
     let [address] = ports::addresses();
     let output = quorate().args(["--connect", &address, "health", "--timeout=100ms"]).output();
     assert_exit(&output.expect("it runs"), 5, "no member");
+}
+
+#[test]
+fn the_metrics_port_of_the_page_serves_nothing_else() {
+    let server = Server::start();
+    let token = "0123456789abcdef";
+    std::fs::write(server.path("token"), token).expect("written");
+    let port = ports::port();
+    let address = format!("127.0.0.1:{port}");
+    let arguments = ["ui", "--metrics-listen", &address, "--token-file", &server.path("token")];
+    let _page = Background::start(&mut server.command(&arguments), server.path("log"));
+    let get = |path: &str, host: &str| {
+        exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n"))
+    };
+    wait::until("a survey", || get("/metrics", "ops.test").contains("\nquorate_jobs_fresh 1\n"));
+    for path in ["/", "/tree", &format!("/{token}/"), &format!("/{token}/tree")] {
+        assert!(get(path, "localhost").starts_with("HTTP/1.1 404"), "{path}");
+    }
+    assert_exit(&server.run(&arguments), 1, &format!("cannot listen on {address}"));
 }

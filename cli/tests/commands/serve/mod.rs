@@ -145,7 +145,7 @@ impl Drop for Servers {
 }
 
 /// Sends `request` to a port, and returns the response. It is empty after an error.
-fn exchange(port: u16, request: &str) -> String {
+pub(crate) fn exchange(port: u16, request: &str) -> String {
     let mut response = String::new();
     if let Ok(mut socket) = TcpStream::connect(("127.0.0.1", port)) {
         let _ = socket
