@@ -83,7 +83,11 @@ class ClusterTest(unittest.TestCase):
         label = f"instance-{self.names.index(name)}"
         instance = [str(BUILD / "examples/operated_instance"), name, str(self.directory / label)]
         addresses = [self.addresses[name], self.connect, self.metrics[name]]
-        return self.start(instance + addresses, label)
+        return self.start(self.wrapper() + instance + addresses, label)
+
+    def wrapper(self) -> list[str]:
+        """Returns the command that prepares the environment of an instance, and executes it."""
+        return []
 
     def start_page(self, *options: str) -> tuple[subprocess.Popen[str], str]:
         """Returns `quorate ui`, and its URL."""

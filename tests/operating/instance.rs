@@ -8,6 +8,8 @@
 //! | `hang-leader`, `hang-ingest` | The job blocks its thread while the value is its name. |
 //! | `fail-leader`, `fail-invoices` | The job fails, with the value as its error. |
 //! | `sweep` | The instance of this name runs a schedule that no other has. |
+//! | `digest` | It runs a schedule that misses the times that are 10 s late. |
+//! | `migrate` | It leads once, with a job that finishes. |
 //! | `bulk` | It takes 10,000 locks and as many partitions. |
 //! | `flood` | It writes as fast as it can while that is the value. |
 
@@ -102,6 +104,17 @@ fn start_jobs(service: &Service, name: &str) -> Result<(), quorate::Error> {
     spawn(service, move |service| {
         sweep.wait();
         service.schedule_blocking("/sweep", Schedule::every(Duration::from_secs(1)), |_, _| {})
+    });
+    let digest = switch("digest")?;
+    spawn(service, move |service| {
+        digest.wait();
+        let schedule = Schedule::every(Duration::from_secs(2)).max_delay(Duration::from_secs(10));
+        service.schedule_blocking("/digest", schedule, |_, _| {})
+    });
+    let migrate = switch("migrate")?;
+    spawn(service, move |service| {
+        migrate.wait();
+        service.lead_blocking("/migration", |_| {})
     });
     let flood = switch("flood")?;
     spawn(service, move |service| {
