@@ -2,12 +2,17 @@
 
 use std::{
     fs::{self, File},
-    os::unix::process::CommandExt as _,
+    os::unix::process::{CommandExt as _, ExitStatusExt as _},
     path::Path,
     process::{Command, Stdio},
     sync::Arc,
+    time::Duration,
 };
 
+use quorate::{
+    Client, Consistency,
+    node::{ReadOp, ReadOutcome},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::wait;
 
@@ -52,6 +57,14 @@ fn assert_no_overlap(server: &Server, name: &str) {
     assert!(next.status.success(), "{name}: {next:?}");
 }
 
+/// If the tests were started with these signals ignored, the holders must not inherit that.
+fn stop_ignoring_signals() {
+    for signal in [Signal::HUP, Signal::INT, Signal::QUIT] {
+        signal_hook::flag::register_conditional_default(signal.as_raw(), Arc::new(true.into()))
+            .expect("a handler");
+    }
+}
+
 fn terminal() -> Stdio {
     File::options().read(true).write(true).open("/dev/ptmx").expect("a terminal").into()
 }
@@ -63,11 +76,7 @@ fn supervisor(server: &Server, name: &str) -> Pid {
 #[test]
 fn no_process_outlives_the_lock_whatever_signal_the_holder_gets() {
     let server = Server::start();
-    // If the tests were started with these signals ignored, the holders must not inherit that.
-    for signal in [Signal::HUP, Signal::QUIT] {
-        signal_hook::flag::register_conditional_default(signal.as_raw(), Arc::new(true.into()))
-            .expect("a handler");
-    }
+    stop_ignoring_signals();
     let mut holders = Vec::new();
     for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::KILL, Signal::STOP]
     {
@@ -105,6 +114,7 @@ fn the_holder_ends_the_job_if_the_supervisor_cannot() {
 
 #[test]
 fn signals_are_forwarded_unchanged() {
+    stop_ignoring_signals();
     let server = Server::start();
     let script = r#"for s in USR1 USR2; do trap "echo got $s" $s; done
         trap "echo got INT; exit" INT
@@ -117,6 +127,81 @@ fn signals_are_forwarded_unchanged() {
         leader.wait_for(&format!("got {name}"));
     }
     assert!(leader.wait().success());
+}
+
+#[test]
+fn lock_dies_of_a_sigint_that_ends_its_wait_or_kills_its_command() {
+    stop_ignoring_signals();
+    let server = Server::start();
+    let start = |name: &str, setup: &str| {
+        let script = format!("{setup}; echo started; while :; do sleep 0.1; done");
+        let arguments = ["lock", "/job", "--ttl", LONG_TTL, "--", "sh", "-c", &script];
+        Background::start(&mut server.command(&arguments), server.path(name))
+    };
+    let mut holder = start("holder", ":");
+    holder.wait_for("started");
+    let mut waiter = start("waiter", ":");
+    wait::until("the waiter", || server.say(&["ls", "/job"]).lines().count() == 2);
+    for process in [&mut waiter, &mut holder] {
+        process.signal(Signal::INT);
+        assert_eq!(process.wait().signal(), Some(Signal::INT.as_raw()), "{}", process.output());
+    }
+    assert!(waiter.output().contains("interrupted waiting"), "{}", waiter.output());
+
+    // It starts only if both have left the queue.
+    let mut handler = start("handler", "trap 'exit 130' INT");
+    handler.wait_for("started");
+    handler.signal(Signal::INT);
+    assert_eq!(handler.wait().code(), Some(130));
+}
+
+#[test]
+fn signals_that_are_ignored_at_the_start_stay_ignored() {
+    let server = Server::start();
+    let run = |job: &str| {
+        let mut command = Command::new("sh");
+        let script = r#"trap "" INT TERM; HOLDER=$$ exec "$0" lock /a -- sh -c "$1""#;
+        command.args(["-c", script, env!("CARGO_BIN_EXE_quorate"), job]);
+        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+        command.output().expect("it runs")
+    };
+    assert_exit(&run("kill -INT $HOLDER $$; kill -TERM $HOLDER $$; exit 7"), 7, "");
+    assert_exit(&run("exec env --default-signal sh -c 'kill -INT $$'"), 130, "");
+}
+
+#[test]
+fn a_taken_lock_can_have_another_exit_code_than_a_lost_one() {
+    let server = Server::start();
+    let arguments = ["lock", "/job", "-E", "75", "--", "sh", "-c", "echo started; exec sleep 900"];
+    let mut holder = Background::start(&mut server.command(&arguments), server.path("log"));
+    holder.wait_for("started");
+    let attempt = |code| {
+        server.run(&["lock", "/job", "--wait=0", "--conflict-exit-code", code, "--", "false"])
+    };
+    assert_exit(&attempt("75"), 75, "timed out waiting for lock /job");
+    let expected = attempt("0");
+    assert!(expected.status.success() && expected.stderr.is_empty(), "{expected:?}");
+    server.say(&["rm", "-r", "/job"]);
+    assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
+}
+
+#[test]
+fn a_ttl_that_cannot_be_renewed_in_time_is_raised() {
+    let server = Server::start();
+    let client = Client::connect([format!("127.0.0.1:{}", server.peer)]).start().expect("valid");
+    // Unlike `lock`, it tries again if a busy machine delays a renewal.
+    let mut command = server.command(&["lead", "/job", "--ttl=1", "--", "sleep", "900"]);
+    let leader = Background::start(&mut command, server.path("log"));
+    leader.wait_for("warning: --ttl 1s leaves no time to renew the session; using 2s");
+    let ttl = wait::until_some("its session", || {
+        let name = String::from_utf8(server.run(&["ls", "/job"]).stdout).ok()?;
+        let claim = format!("/job/{}", name.lines().next()?).parse().ok()?;
+        let lease = client.exists(&claim, Consistency::Linearizable).wait().ok()??.owner?;
+        let answer = client.read(ReadOp::Lease(lease), Consistency::Linearizable).wait().ok()?;
+        let ReadOutcome::Lease(stat) = answer.outcome else { return None };
+        Some(stat.ttl)
+    });
+    assert_eq!(ttl, Duration::from_secs(2));
 }
 
 #[test]

@@ -128,6 +128,19 @@ fn ctrl_c_reaches_the_job_once_and_ends_lead_whoever_has_the_terminal() {
 }
 
 #[test]
+fn ctrl_c_ends_the_script_around_lock_whoever_has_the_terminal() {
+    let server = Server::start();
+    let mut shell = Shell::start(&server);
+    for (first, input) in [("true", ""), ("read line", "line\n")] {
+        let job = format!("echo started; {first}; echo ready; exec sleep 900");
+        shell.step(&format!("bash -c '$Q lock /a -- sh -c \"{job}\"; echo next'\n"), "started");
+        shell.step(input, "ready");
+        let output = shell.step(CTRL_C, "]");
+        assert!(output.ends_with("[130]") && !output.contains("next"), "{output}");
+    }
+}
+
+#[test]
 fn a_signal_to_the_process_group_reaches_the_job_once() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
@@ -218,4 +231,26 @@ fn a_simple_command_has_the_terminal_without_asking() {
     let job = r#"trap "" TTIN; echo ready; sleep 1; read line; echo got $line"#;
     shell.step(&format!("$Q lock /a -- sh -c '{job}'\n"), "ready");
     shell.step("first\n", "got first");
+}
+
+#[test]
+fn jobs_fits_the_terminal_and_shows_problems_first_and_in_colour() {
+    let server = Server::start();
+    server.say(&["set", "/vacant", "quorate:schedule"]);
+    server.say(&["set", "/vacant/last", "12345678"]);
+    server.say(&["set", "/held/a-lock-0000000001", ""]);
+    let piped = server.say(&["jobs"]);
+    assert!(piped.find("/held") < piped.find("/vacant") && !piped.contains('\x1b'), "{piped}");
+
+    let mut shell = Shell::start(&server);
+    shell.step("unset NO_COLOR CLICOLOR CLICOLOR_FORCE; export TERM=xterm\n", "[0]");
+    let coloured = shell.step("stty rows 24 cols 200; $Q jobs\n", "[0]");
+    let problem = coloured.lines().find(|line| line.contains("VACANT")).unwrap();
+    assert!(problem.starts_with("\x1b[31m"), "{coloured:?}");
+    for width in [30, 60] {
+        let screen = shell.step(&format!("stty cols {width}; NO_COLOR=1 $Q jobs\n"), "[0]");
+        assert!(screen.lines().all(|line| line.len() <= width), "{screen}");
+        assert!(screen.find("VACANT").unwrap() < screen.find("/held").unwrap(), "{screen}");
+        assert!(!screen.contains('\x1b'), "{screen:?}");
+    }
 }

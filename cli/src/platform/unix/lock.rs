@@ -22,6 +22,7 @@ use quorate::{
     node::RequestError,
     service::Term,
 };
+use signal_hook::consts::SIGINT;
 
 use super::{
     job::{Exit, Job, Lease, POLL_INTERVAL, Signals},
@@ -44,6 +45,10 @@ pub(crate) struct Lock {
     /// taken [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait: Option<Duration>,
+    /// Exit code if the lock is still taken after --wait, to tell that from a lost lock [default:
+    /// 124]
+    #[arg(long, short = 'E', value_name = "CODE")]
+    conflict_exit_code: Option<u8>,
     /// Let up to N commands hold the lock at the same time; all must give the same N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     permits: Option<u32>,
@@ -68,7 +73,8 @@ pub(crate) struct Lead {
 
 #[derive(Args)]
 struct Run {
-    /// Session timeout: the time until the lock or leadership is released if this machine fails
+    /// Session timeout: the time until the lock or leadership is released if this machine fails;
+    /// at least 2s
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "20s")]
     ttl: Duration,
     /// Time after the command has exited until its remaining processes are killed
@@ -85,25 +91,51 @@ struct Run {
 impl Lock {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<ExitCode, Failure> {
         let (client, mut signals) = start(cluster)?;
+        self.run.warn_of_short_ttl();
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
+        let exit = self.run_session(cluster, client, &mut waiter);
+        match (exit, waiter.gave_up, self.conflict_exit_code) {
+            (Ok(Exit::Exited(status)), ..) => {
+                if status.signal() == Some(SIGINT) {
+                    signals.raise_interrupt();
+                }
+                Ok(exit_code(status))
+            }
+            (Ok(Exit::Lost), ..) => Err(Failure::not_held(format!(
+                "lost lock {}; the command was terminated",
+                self.path
+            ))),
+            (Err(failure), Some(GaveUp::Interrupted), _) => {
+                print::note(format_args!("error: {failure}"));
+                signals.raise_interrupt();
+                Ok(exit_code(ExitStatus::from_raw(SIGINT)))
+            }
+            // The caller expects this outcome, and cron would mail a message about it.
+            (Err(_), Some(GaveUp::Taken), Some(0)) => Ok(ExitCode::SUCCESS),
+            (Err(failure), Some(GaveUp::Taken), Some(code)) => Err(Failure::not_run(code, failure)),
+            (Err(failure), ..) => Err(failure),
+        }
+    }
+
+    /// Runs the command in a session of its own, and closes the session and the client.
+    fn run_session(
+        &self,
+        cluster: &Cluster,
+        client: Client,
+        waiter: &mut Waiter<'_>,
+    ) -> Result<Exit, Failure> {
         let mut outage =
             self.wait.filter(|wait| !wait.is_zero()).map(|_| OutageProbe::new(cluster));
         waiter.check_quorum(&client, || outage.as_mut().is_some_and(OutageProbe::is_certain))?;
         let service = self.run.service(client)?;
-        let exit = self.run_in(&service, &mut waiter);
+        let exit = self.run_in(&service, waiter);
         if let Ok(Exit::Lost) = exit {
             // The cluster is probably unreachable. If it is not, the exit waits for the close.
             drop(service.close());
         } else {
             wait_for_close(service.close());
         }
-        match exit? {
-            Exit::Exited(status) => Ok(exit_code(status)),
-            Exit::Lost => Err(Failure::not_held(format!(
-                "lost lock {}; the command was terminated",
-                self.path
-            ))),
-        }
+        exit
     }
 
     /// Acquires the lock, runs the command, and releases the lock.
@@ -132,6 +164,7 @@ impl Lead {
     /// Runs the command whenever this process is the leader, until a signal stops it.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let (client, mut signals) = start(cluster)?;
+        self.run.warn_of_short_ttl();
         // An invalid name would otherwise be retried.
         self.run.service(client.clone())?;
         let mut last_reason = String::new();
@@ -189,8 +222,17 @@ impl Lead {
 }
 
 impl Run {
+    fn warn_of_short_ttl(&self) {
+        if self.ttl < TTL_MIN {
+            print::note(format_args!(
+                "warning: --ttl {:?} leaves no time to renew the session; using {TTL_MIN:?}",
+                self.ttl
+            ));
+        }
+    }
+
     fn service(&self, client: Client) -> Result<Service, Failure> {
-        let service = Service::with_ttl(client, self.ttl);
+        let service = Service::with_ttl(client, self.ttl.max(TTL_MIN));
         self.name.iter().try_for_each(|name| service.set_name(name)).map_err(Failure::usage)?;
         Ok(service)
     }
@@ -231,11 +273,28 @@ struct Waiter<'a> {
     /// The time that each step gets, however short `limit` is.
     response_time: Duration,
     signals: &'a mut Signals,
+    gave_up: Option<GaveUp>,
+}
+
+/// A cause of a failed wait that changes how `lock` exits.
+#[derive(Clone, Copy)]
+enum GaveUp {
+    /// Others still had the lock after `--wait`.
+    Taken,
+    /// SIGINT has arrived.
+    Interrupted,
 }
 
 impl<'a> Waiter<'a> {
     fn new(path: &'a Path, limit: Option<Duration>, signals: &'a mut Signals) -> Self {
-        Self { path, start: Instant::now(), limit, response_time: FIRST_RESPONSE_TIME_MIN, signals }
+        Self {
+            path,
+            start: Instant::now(),
+            limit,
+            response_time: FIRST_RESPONSE_TIME_MIN,
+            signals,
+            gave_up: None,
+        }
     }
 
     fn time_left(&self) -> Option<Duration> {
@@ -277,14 +336,20 @@ impl<'a> Waiter<'a> {
     ) -> Result<Term, Failure> {
         let path = self.path;
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
-        self.poll(|| match holder.as_mut().poll(&mut Context::from_waker(&waker)) {
+        let mut is_taken = false;
+        let acquired = self.poll(|| match holder.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Pending => granted.take().map(Ok),
             Poll::Ready(Err(Error::NotAcquired { .. })) => {
+                is_taken = true;
                 Some(Err(Failure::not_held(format!("timed out waiting for lock {path}"))))
             }
             Poll::Ready(Err(Error::LockLost)) => Some(Err(Failure::not_held(LOST_EARLY))),
             Poll::Ready(Err(error)) => Some(Err(error.into())),
-        })
+        });
+        if is_taken {
+            self.gave_up = Some(GaveUp::Taken);
+        }
+        acquired
     }
 
     fn poll<T>(&mut self, step: impl FnMut() -> Option<Result<T, Failure>>) -> Result<T, Failure> {
@@ -305,6 +370,9 @@ impl<'a> Waiter<'a> {
                 .zip(step_start)
                 .is_some_and(|(allowed, start)| start.elapsed() >= allowed.max(self.response_time));
             if self.signals.is_stopping() {
+                if self.signals.is_interrupted() {
+                    self.gave_up = Some(GaveUp::Interrupted);
+                }
                 let path = self.path;
                 return Err(Failure::not_held(format!("interrupted waiting for lock {path}")));
             }
@@ -356,6 +424,10 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 }
 
 const LOST_EARLY: &str = "lost the lock before the command was started";
+/// A keep-alive is sent after a third of the TTL, and the job is terminated after three quarters.
+/// A healthy cluster needs up to 0.65 s of the time between them (docs/design/sessions.md, "The
+/// margin for an election").
+const TTL_MIN: Duration = Duration::from_secs(2);
 /// Covers the release and the close, at round trips and commits of 300 ms.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Covers a connection with TLS and a secret and then a read, at round trips of 300 ms.

@@ -2,16 +2,21 @@
 
 use std::{
     fs, io,
-    process::{Command, Stdio},
+    process::{self, Command, Stdio},
     sync::Arc,
 };
 
 use rustix::process::Signal;
 
 use super::{suspension::Suspension, terminal};
+use crate::console;
 
 /// The handlers of the forwarded signals. They prevent the default action, which ends the process.
-pub(super) struct Handlers(signal_hook::iterator::Signals);
+pub(super) struct Handlers {
+    signals: signal_hook::iterator::Signals,
+    /// The signals that were ignored when the process started, and have no handler.
+    ignored: Vec<Signal>,
+}
 
 /// The signals of the holder.
 pub(crate) struct Signals {
@@ -20,6 +25,7 @@ pub(crate) struct Signals {
     /// Whether SIGHUP means that the terminal was closed. Otherwise it requests a reload.
     has_terminal: bool,
     stopping: bool,
+    interrupted: bool,
 }
 
 impl Handlers {
@@ -28,15 +34,15 @@ impl Handlers {
         signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default())?;
         // A handler would undo `nohup`: the job inherits only ignored signals.
         let ignored = ignored_by_proc().unwrap_or_else(ignored_by_shell);
-        let others = OPTIONAL.into_iter().map(|(signal, _)| signal);
-        let others = others.filter(|signal| !ignored.contains(signal));
-        let handled = [Signal::TERM, Signal::INT].into_iter().chain(others).map(Signal::as_raw);
-        signal_hook::iterator::Signals::new(handled).map(Self)
+        let forwarded = FORWARDED.into_iter().map(|(signal, _)| signal);
+        let handled = forwarded.filter(|signal| !ignored.contains(signal)).map(Signal::as_raw);
+        let signals = signal_hook::iterator::Signals::new(handled)?;
+        Ok(Self { signals, ignored })
     }
 
     /// Returns the signals that have arrived since the last call.
     pub(super) fn take(&mut self) -> Vec<Signal> {
-        self.0.pending().filter_map(Signal::from_named_raw).collect()
+        self.signals.pending().filter_map(Signal::from_named_raw).collect()
     }
 }
 
@@ -48,7 +54,10 @@ impl Signals {
         let prepared = prepare();
         let handlers = Handlers::install()?;
         let has_terminal = terminal::exists();
-        Ok((Self { handlers, suspension, has_terminal, stopping: false }, prepared))
+        Ok((
+            Self { handlers, suspension, has_terminal, stopping: false, interrupted: false },
+            prepared,
+        ))
     }
 
     /// Returns whether a signal has asked this process to stop. Discards the pending signals, so it
@@ -58,6 +67,25 @@ impl Signals {
         self.stopping
     }
 
+    /// Returns whether SIGINT is among the signals that have asked this process to stop.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interrupted
+    }
+
+    /// Ends this process with SIGINT, or returns if that signal cannot end it.
+    ///
+    /// After Ctrl-C, a shell stops its script only if the command has died of the signal. It takes
+    /// any exit code, even 130, to mean that the command has handled it.
+    pub(crate) fn raise_interrupt(&self) {
+        // The first process of a container survives the signal, and `signal_hook` would then abort.
+        if self.handlers.ignored.contains(&Signal::INT) || process::id() == 1 {
+            return;
+        }
+        // The guard in `main` will not be dropped.
+        drop(console::FlushGuard);
+        let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
+    }
+
     /// Returns the signals that have arrived since the last call.
     pub(super) fn take(&mut self) -> Vec<Signal> {
         let received = self.handlers.take();
@@ -65,6 +93,7 @@ impl Signals {
             is_stop_request(*signal) || *signal == Signal::HUP && self.has_terminal
         };
         self.stopping |= received.iter().any(stops);
+        self.interrupted |= received.contains(&Signal::INT);
         received
     }
 }
@@ -74,34 +103,36 @@ pub(super) fn is_stop_request(signal: Signal) -> bool {
     matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
 }
 
-/// Returns the optional signals that are ignored, if the system reports them. This needs no shell,
+/// Returns the forwarded signals that are ignored, if the system reports them. This needs no shell,
 /// which a container may lack.
 fn ignored_by_proc() -> Option<Vec<Signal>> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
     let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
-    let optional = OPTIONAL.into_iter().map(|(signal, _)| signal);
-    Some(optional.filter(|signal| mask & (1 << (signal.as_raw() - 1)) != 0).collect())
+    let forwarded = FORWARDED.into_iter().map(|(signal, _)| signal);
+    Some(forwarded.filter(|signal| mask & (1 << (signal.as_raw() - 1)) != 0).collect())
 }
 
-/// Returns the optional signals that are ignored. Reading a disposition needs unsafe code, but
+/// Returns the forwarded signals that are ignored. Reading a disposition needs unsafe code, but
 /// POSIX lets no script trap a signal that was ignored when its shell started.
 fn ignored_by_shell() -> Vec<Signal> {
     const SCRIPT: &str = r#"for name; do trap "echo $name" $name; kill -s $name $$; done"#;
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", SCRIPT, "sh"]).args(OPTIONAL.map(|(_, name)| name)).env_clear();
+    shell.args(["-c", SCRIPT, "sh"]).args(FORWARDED.map(|(_, name)| name)).env_clear();
     let output = shell.stdin(Stdio::null()).stderr(Stdio::null()).output();
     let Some(output) = output.ok().filter(|output| output.status.success()) else {
         return Vec::new();
     };
     let trapped = String::from_utf8_lossy(&output.stdout);
     let ignored =
-        OPTIONAL.into_iter().filter(|(_, name)| !trapped.lines().any(|line| line == *name));
+        FORWARDED.into_iter().filter(|(_, name)| !trapped.lines().any(|line| line == *name));
     ignored.map(|(signal, _)| signal).collect()
 }
 
 /// The signals that are forwarded unless they are ignored, with their names in a shell.
-const OPTIONAL: [(Signal, &str); 5] = [
+const FORWARDED: [(Signal, &str); 7] = [
+    (Signal::TERM, "TERM"),
+    (Signal::INT, "INT"),
     (Signal::HUP, "HUP"),
     (Signal::QUIT, "QUIT"),
     (Signal::USR1, "USR1"),
