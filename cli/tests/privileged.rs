@@ -147,3 +147,14 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// Together, the values of these znodes do not fit into the small file system.
 const PATHS: [&str; 8] = ["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h"];
 const VALUE_BYTES: usize = 1_000_000;
+
+#[test]
+fn lock_reports_sigint_as_the_first_process_of_a_namespace() {
+    let server = Server::start();
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--pid", "--fork", "--mount-proc", "env", "--default-signal"]);
+    command.args([env!("CARGO_BIN_EXE_quorate"), "lock", "/a", "--", "sh", "-c", "kill -INT $$"]);
+    command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+    let output = command.output().expect("it runs");
+    assert_eq!(output.status.code(), Some(130), "{output:?}");
+}

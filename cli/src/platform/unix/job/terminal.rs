@@ -7,9 +7,7 @@ use std::{fs::File, io, time::Duration};
 
 use rustix::{
     io::Errno,
-    process::{
-        Pid, Signal, getpgid, getpgrp, getppid, kill_process_group, test_kill_process_group,
-    },
+    process::{Pid, Signal, getpgrp, getppid, kill_process_group, test_kill_process_group},
     termios::{tcgetpgrp, tcsetpgrp},
 };
 
@@ -37,7 +35,9 @@ enum Suspended {
 impl Terminal {
     /// Returns `None` without a controlling terminal. `job` is the group of the command.
     pub(super) fn of_job(job: Pid) -> Option<Self> {
-        let holder = getpgid(Some(getppid()?)).ok()?;
+        // A group whose leader is outside the PID namespace has the id 0, at which rustix panics.
+        let holder = nix::unistd::getpgid(Some(nix::unistd::getppid())).ok()?;
+        let holder = Pid::from_raw(holder.as_raw())?;
         Some(Self { file: open().ok()?, holder, job, lent_at: None, suspension: None })
     }
 
