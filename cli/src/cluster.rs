@@ -164,21 +164,11 @@ pub(crate) fn member_id(text: &str) -> Result<NodeId, String> {
     id.ok_or_else(|| "must be a member id, which is a number of at least 1".to_owned())
 }
 
-/// Parses a duration such as `30s`, `1.5 min` or `500ms`. The default unit is seconds.
+/// Parses a duration such as `30s`, `1.5 min` or `1h30m`. The default unit is seconds.
 pub(crate) fn time(text: &str) -> Result<std::time::Duration, String> {
-    let unit_at = text.find(char::is_alphabetic).unwrap_or(text.len());
-    let (count, unit) = text.split_at(unit_at);
-    let seconds = match unit.trim().to_lowercase().as_str() {
-        "" | "s" | "sec" | "seconds" => 1.0,
-        "ms" => 0.001,
-        "m" | "min" | "minutes" => 60.0,
-        "h" | "hours" => 3_600.0,
-        _ => return Err("must be a duration such as `30s`, `500ms` or `2min`".to_owned()),
-    };
-    let count: Option<f64> = count.trim().parse().ok();
-    let time = count.map(|count| std::time::Duration::try_from_secs_f64(count * seconds));
-    time.and_then(Result::ok)
-        .ok_or_else(|| "must be a duration such as `30s`, `500ms` or `2min`".to_owned())
+    let ms = crate::serve::server::values::milliseconds(text, 1_000.0);
+    ms.and_then(|ms| std::time::Duration::try_from_secs_f64(ms / 1_000.0).ok())
+        .ok_or_else(|| "must be a duration such as `30s`, `500ms`, `1h30m` or `2 days`".to_owned())
 }
 
 /// Checks that `path` is an existing directory.
@@ -189,5 +179,35 @@ pub(crate) fn directory(path: &Path) -> Result<&Path, Failure> {
             Err(Failure::failed(format!("{}: {error}", path.display())))
         }
         _ => Err(Failure::failed(format!("{}: no such directory", path.display()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn durations_are_read_as_they_are_typed_and_printed() {
+        for (text, ms) in [
+            ("90", 90_000),
+            (".5s", 500),
+            ("5M", 300_000),
+            ("1 minute", 60_000),
+            ("1h30m", 5_400_000),
+            (" 1 hour 0.5 mins ", 3_630_000),
+            ("2d", 172_800_000),
+        ] {
+            assert_eq!(time(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for duration in
+            [0, 300, 119_000, 180_000, 7_200_000, 259_200_000].map(Duration::from_millis)
+        {
+            assert_eq!(time(&crate::format::duration(duration)), Ok(duration));
+        }
+        for text in ["", "h", "1h30", "1h-5m", "1 5s", "inf", "1\u{e9}", &"9".repeat(400)] {
+            assert!(time(text).is_err(), "{text}");
+        }
     }
 }

@@ -32,11 +32,12 @@ fn values_are_taken_as_they_are_typed_and_refused_by_name() {
         ("1.5 s", 1_500),
         ("10 min", 600_000),
         ("1H", 3_600_000),
+        ("2 days", 172_800_000),
         ("0", 0),
     ] {
         assert_eq!(values::duration("--a", typed), Ok(Duration::from_millis(ms)), "{typed}");
     }
-    for typed in ["", "s", "2 days", "-1", "1,5 s", "0.5", "nan", "1e3", "2s3", "2000 2"] {
+    for typed in ["", "s", "2 ticks", "-1", "1,5 s", "0.5", "nan", "1e3", "2s3", "2000 2"] {
         let refused = values::duration("--a", typed).expect_err(typed);
         assert!(
             refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
@@ -139,7 +140,7 @@ fn programs_say_what_is_wrong_and_what_helps() {
         (&["--peers", "1=127.0.0.1:1, 2=127.0.0.1"][..], "--peers: `2=127.0.0.1` is no member"),
         (&["--peers", ""], "--peers: "),
         (&["--words", "srvr, rouk"], "--words: no word is `rouk`"),
-        (&["--tick-ms", "2 days"], "--tick-ms takes whole milliseconds"),
+        (&["--tick-ms", "2 ticks"], "--tick-ms takes whole milliseconds"),
         (&["--id", "0"], "--id is 1 or more"),
         (
             &["--peer", "127.0.0.1:0", "--peers", "2=127.0.0.1:1"],

@@ -5,22 +5,40 @@ use std::{str::FromStr, time::Duration};
 
 /// Parses a duration such as `2000`, `2s`, `1.5 s` or `10 min`. The default unit is milliseconds.
 pub(crate) fn duration(option: &str, text: &str) -> Result<Duration, String> {
-    let unit_at = text.find(char::is_alphabetic).unwrap_or(text.len());
-    let (count, unit) = text.split_at(unit_at);
-    let unit_ms = match unit.trim().to_lowercase().as_str() {
-        "" | "ms" => Some(1.0),
-        "s" | "sec" | "seconds" => Some(1_000.0),
-        "m" | "min" | "minutes" => Some(60_000.0),
-        "h" | "hours" => Some(3_600_000.0),
-        _ => None,
-    };
-    let count: Option<f64> = count.trim().replace('_', "").parse().ok();
-    let ms = count.zip(unit_ms).map(|(count, unit_ms)| count * unit_ms);
-    let whole = ms.filter(|ms| *ms >= 0.0 && ms.fract() == 0.0);
+    let whole = milliseconds(text, 1.0).filter(|ms| ms.fract() == 0.0);
     let duration = whole.map(|ms| Duration::from_millis(ms as u64));
     duration.ok_or_else(|| {
         format!("{option} takes whole milliseconds, or a duration such as `2s`, not `{text}`")
     })
+}
+
+/// Returns the milliseconds in a duration such as `1.5 s`, `1h30m` or `1 minute`. A number alone
+/// has a unit of `default_unit_ms`.
+///
+/// `humantime` would take `5M` for months and `1 5s` for 15 s, and would refuse `.5s`.
+pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
+    let count = |text: &str| text.trim().parse::<f64>().ok().filter(|count| *count >= 0.0);
+    let text = text.replace('_', "").to_lowercase();
+    let mut rest = text.trim();
+    if !rest.contains(char::is_alphabetic) {
+        return Some(count(rest)? * default_unit_ms);
+    }
+    let mut total_ms = 0.0;
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
+        rest = tail.trim_start_matches(char::is_alphabetic);
+        let unit_ms = match tail.strip_suffix(rest)? {
+            "ms" | "msec" | "millis" | "millisecond" | "milliseconds" => 1.0,
+            "s" | "sec" | "secs" | "second" | "seconds" => 1_000.0,
+            "m" | "min" | "mins" | "minute" | "minutes" => 60_000.0,
+            "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000.0,
+            "d" | "day" | "days" => 86_400_000.0,
+            "w" | "week" | "weeks" => 604_800_000.0,
+            _ => return None,
+        };
+        total_ms += count(number)? * unit_ms;
+    }
+    Some(total_ms)
 }
 
 /// Parses a size such as `4194304`, `4M` or `4 MiB`. The default unit is bytes.
