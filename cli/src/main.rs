@@ -14,6 +14,7 @@ mod drain;
 mod du;
 mod elections;
 mod ended;
+mod environment;
 mod evict;
 mod fleet;
 mod format;
@@ -99,7 +100,7 @@ fn parse() -> Result<Arguments, Failure> {
     if matches!(arguments.command, Command::Serve(_) | Command::Import(_)) {
         return Ok(arguments);
     }
-    let mut command = Arguments::command();
+    let mut command = parser();
     for (name, value) in properties::read(file)? {
         let known = command.get_arguments().any(|argument| argument.get_long() == Some(&name));
         if !known || name == "config" {
@@ -115,11 +116,16 @@ fn parse() -> Result<Arguments, Failure> {
 /// Parses flags and the environment, or exits. An invalid option of `serve` has the exit code 1, as
 /// in release 0.2.
 fn parse_words(words: &[OsString]) -> Arguments {
-    Arguments::try_parse_from(words).unwrap_or_else(|error| {
-        let lenient = Arguments::command().ignore_errors(true).try_get_matches_from(words);
+    let matches = parser().try_get_matches_from(words);
+    matches.and_then(|matches| Arguments::from_arg_matches(&matches)).unwrap_or_else(|error| {
+        let lenient = parser().ignore_errors(true).try_get_matches_from(words);
         let is_serve = lenient.is_ok_and(|matches| matches.subcommand_name() == Some("serve"));
         exit_with(&error, if is_serve { 1 } else { 2 })
     })
+}
+
+fn parser() -> clap::Command {
+    environment::ignore_empty(Arguments::command())
 }
 
 /// Prints the help and exits with 0, or prints an error and exits with `code`.
@@ -129,5 +135,9 @@ fn exit_with(error: &clap::Error, code: i32) -> ! {
     }
     // The error quotes the invalid value, which clap does not escape.
     print::note(error.render().to_string().trim_end());
+    // For an empty path, clap names only the flag, which the user has not typed.
+    for name in environment::wrongly_empty() {
+        print::note(format_args!("note: {name} is empty: give it a value, or unset it"));
+    }
     std::process::exit(code)
 }

@@ -1,8 +1,8 @@
-//! Options that are checked without a cluster, and shell completions.
+//! Options, environment variables and shell completions.
 
 use testkit::ports;
 
-use crate::{processes::assert_exit, quorate};
+use crate::{Server, processes::assert_exit, quorate};
 
 #[test]
 fn incomplete_credentials_are_rejected() {
@@ -38,4 +38,33 @@ fn a_switch_in_the_options_file_may_be_spelled_in_any_case() {
     let output =
         quorate().arg("--config").arg(file.path()).args(["health", "--timeout=0"]).output();
     assert!(output.expect("it runs").stdout.starts_with(b"{"));
+}
+
+#[test]
+fn an_empty_variable_counts_as_unset() {
+    let server = Server::start();
+    let empty = |names: &[&str]| -> Vec<(String, &'static str)> {
+        names.iter().map(|name| (format!("QUORATE_{name}"), "")).collect()
+    };
+    let mut command = server.command(&["ls"]);
+    command.envs(empty(&["CONFIG", "CLUSTER", "USER", "MEMBER_HOSTS"]));
+    assert_exit(&command.output().expect("it runs"), 0, "");
+
+    let file = server.path("options");
+    std::fs::write(&file, format!("connect = 127.0.0.1:{}\n", server.peer)).expect("written");
+    let output = quorate().args(["--config", &file, "ls"]).envs(empty(&["CONNECT"])).output();
+    assert_exit(&output.expect("it runs"), 0, "");
+
+    let output = quorate().arg("serve").envs(empty(&["ID", "DATA", "PEERS", "HTTP"])).output();
+    assert_exit(&output.expect("it runs"), 1, "is missing");
+}
+
+#[test]
+fn an_empty_variable_never_turns_a_protection_off() {
+    let names = "SECRET_FILE ACCEPT_SECRET_FILE CLIENT_SECRET_FILE PASSWORD_FILE SUPER_DIGEST \
+        CERTIFICATE KEY AUTHORITIES MEMBER_TLS NEVER_FOUND";
+    for name in names.split(' ').map(|name| format!("QUORATE_{name}")) {
+        let output = quorate().arg("serve").env(&name, "").output();
+        assert_exit(&output.expect("it runs"), 1, &format!("{name} is empty"));
+    }
 }

@@ -54,13 +54,13 @@ async fn run() -> Result<(), Box<dyn Error>> {
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
     builder = credentials::configure(builder)?;
-    if let Ok(address) = env::var("ADVERTISE") {
+    if let Some(address) = env::var("ADVERTISE").ok().filter(|address| !address.is_empty()) {
         builder = builder.advertise(address);
     }
     // Any other value forbids it too, so that a typing error is on the safe side.
     builder = builder.never_found(env::var_os("NEVER_FOUND").is_some_and(|value| value != "no"));
     let member = Arc::new(builder.start()?);
-    if let Ok(address) = env::var("PROBES") {
+    if let Some(address) = env::var("PROBES").ok().filter(|address| !address.is_empty()) {
         probes::serve(&address, &member)?;
     }
     while let Some(why) = member.waiting() {

@@ -325,7 +325,10 @@ fn addresses(name: &str, text: &str) -> Result<Addresses, String> {
     parse_peers(text).map_err(|error| format!("{name}: {error}"))
 }
 
-fn files(_: &str, text: &str) -> Result<Files, String> {
+fn files(name: &str, text: &str) -> Result<Files, String> {
+    if text.is_empty() {
+        return Err(format!("{name} must name at least one file"));
+    }
     Ok(text.split(',').map(|part| part.trim().into()).collect())
 }
 

@@ -1,0 +1,48 @@
+//! Empty environment variables, which templates and Compose files produce for a missing value.
+
+use std::{env, mem};
+
+use clap::{Arg, Command};
+
+/// Makes `command` and its subcommands treat empty variables as unset, where that is safe.
+pub(crate) fn ignore_empty(command: Command) -> Command {
+    let mut command =
+        command.mut_args(
+            |argument| {
+                if counts_as_unset(&argument) { argument.env(None) } else { argument }
+            },
+        );
+    for subcommand in command.get_subcommands_mut() {
+        *subcommand = ignore_empty(mem::take(subcommand));
+    }
+    command
+}
+
+/// Returns the variables that are empty although they must not be.
+pub(crate) fn wrongly_empty() -> impl Iterator<Item = &'static str> {
+    NEVER_EMPTY.into_iter().filter(|name| is_empty(name))
+}
+
+fn counts_as_unset(argument: &Arg) -> bool {
+    let Some(name) = argument.get_env().and_then(|name| name.to_str()) else { return false };
+    // An empty list disables all four-letter words, while the default enables them all.
+    is_empty(name) && !NEVER_EMPTY.contains(&name) && name != "QUORATE_WORDS"
+}
+
+fn is_empty(name: &str) -> bool {
+    env::var_os(name).is_some_and(|value| value.is_empty())
+}
+
+/// The variables whose absence turns a protection off.
+const NEVER_EMPTY: [&str; 10] = [
+    "QUORATE_ACCEPT_SECRET_FILE",
+    "QUORATE_AUTHORITIES",
+    "QUORATE_CERTIFICATE",
+    "QUORATE_CLIENT_SECRET_FILE",
+    "QUORATE_KEY",
+    "QUORATE_MEMBER_TLS",
+    "QUORATE_NEVER_FOUND",
+    "QUORATE_PASSWORD_FILE",
+    "QUORATE_SECRET_FILE",
+    "QUORATE_SUPER_DIGEST",
+];
