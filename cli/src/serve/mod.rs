@@ -42,9 +42,16 @@ impl Serve {
             for remark in &cfg.remarks {
                 console::log(format_args!("{}: {remark}", file.display()));
             }
+            if http.is_some() && cfg.http.is_some() {
+                let warning = "warning: metricsProvider.*: ignored; --http takes precedence";
+                console::log(format_args!("{}: {warning}", file.display()));
+            }
             http = http.or_else(|| cfg.http.clone());
             let enforced = cfg.check_restrictions(http.is_some());
             enforced.map_err(|why| Failure::in_file(file, why))?;
+            for warning in cfg.unused_restrictions() {
+                console::log(format_args!("{}: {warning}", file.display()));
+            }
             options = cfg.options;
         }
         let probes = http

@@ -145,6 +145,19 @@ impl Options {
         let tls13 = (!settings.disables_tls13).then_some(TlsVersion::Tls13);
         builder = builder.versions(tls12.into_iter().chain(tls13));
         if let Some(names) = &settings.cipher_suites {
+            // The builder skips unknown names, and fails only if none is left.
+            let is_unsupported = |name: &&str| {
+                let alone = builder.clone().cipher_suites([*name]).load();
+                matches!(alone, Err(TlsError::NoCipherSuite { .. }))
+            };
+            let unsupported: Vec<_> =
+                names.iter().map(String::as_str).filter(is_unsupported).collect();
+            if !unsupported.is_empty() {
+                console::log(format_args!(
+                    "warning: {prefix}ciphersuites: ignoring unsupported {}",
+                    unsupported.join(", ")
+                ));
+            }
             builder = builder.cipher_suites(names);
         }
         builder.load().map_err(|error| {

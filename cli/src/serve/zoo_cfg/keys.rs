@@ -1,37 +1,57 @@
 //! The keys of a `zoo.cfg`, and parsers for their values. Reading a key removes it, so that the
 //! remaining keys are those without effect.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use crate::serve::server::values;
 
 /// The unread keys. As in Java, the last line with a key determines its value.
-pub(super) struct Keys(BTreeMap<String, String>);
+pub(super) struct Keys {
+    unread: BTreeMap<String, String>,
+    /// The keys that have several lines with different values.
+    pub(super) repeated: BTreeSet<String>,
+}
 
 type Parser<T> = fn(&str, &str) -> Result<T, String>;
 
 impl Keys {
     pub(super) fn new(lines: Vec<(String, String)>) -> Self {
-        Self(lines.into_iter().collect())
+        let mut keys = Self { unread: BTreeMap::new(), repeated: BTreeSet::new() };
+        keys.extend(lines);
+        keys
     }
 
     pub(super) fn extend(&mut self, lines: Vec<(String, String)>) {
-        self.0.extend(lines);
+        for (key, value) in lines {
+            if self.unread.get(&key).is_some_and(|earlier| *earlier != value) {
+                self.repeated.insert(key.clone());
+            }
+            self.unread.insert(key, value);
+        }
+    }
+
+    pub(super) fn unread(&self) -> &BTreeMap<String, String> {
+        &self.unread
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
-        self.0.contains_key(key)
+        self.unread.contains_key(key)
     }
 
     pub(super) fn text(&mut self, key: &str) -> Option<String> {
-        self.0.remove(key)
+        self.unread.remove(key)
     }
 
     /// Reads all keys that start with `prefix`.
     pub(super) fn with_prefix(&mut self, prefix: &str) -> Vec<(String, String)> {
-        let (matching, rest): (BTreeMap<_, _>, _) =
-            std::mem::take(&mut self.0).into_iter().partition(|(key, _)| key.starts_with(prefix));
-        self.0 = rest;
+        let (matching, rest): (BTreeMap<_, _>, _) = std::mem::take(&mut self.unread)
+            .into_iter()
+            .partition(|(key, _)| key.starts_with(prefix));
+        self.unread = rest;
         matching.into_iter().collect()
     }
 
@@ -83,7 +103,7 @@ impl Keys {
     }
 
     pub(super) fn into_names(self) -> impl Iterator<Item = String> {
-        self.0.into_keys()
+        self.unread.into_keys()
     }
 }
 

@@ -10,6 +10,7 @@ mod security;
 mod server_line;
 #[cfg(test)]
 mod tests;
+mod unused;
 
 use std::path::{Component, Path, PathBuf};
 
@@ -62,6 +63,8 @@ impl ZooCfg {
         for key in ignored.iter().map(|key| key.trim()).filter(|key| keys.text(key).is_some()) {
             cfg.remarks.push(format!("{key}: ignored because of --ignore-setting"));
         }
+        let mut values = keys.unread().clone();
+        let overridden = unused::overridden_keys(&cfg.options);
         cfg.read_directories(&mut keys)?;
         let hosts = cfg.read_ensemble(&mut keys)?;
         // ZooKeeper takes an unknown key for a system property, so it can still read the file.
@@ -77,6 +80,12 @@ impl ZooCfg {
         cfg.read_words(&mut keys);
         cfg.read_metrics(&mut keys)?;
         cfg.read_security(&mut keys, hosts)?;
+        for key in &keys.repeated {
+            cfg.remarks.push(format!("warning: {key} has several values; only the last counts"));
+        }
+        // The keys that were not read get remarks of their own.
+        values.retain(|key, _| !keys.contains(key));
+        cfg.warn_of_unused(&values, &overridden);
         cfg.remarks.extend(remarks::about(keys.into_names()));
         Ok(cfg)
     }

@@ -6,7 +6,7 @@ use crate::serve::server::{self, TlsSettings};
 /// A setting that the server cannot enforce.
 #[derive(Debug)]
 pub(super) struct Restriction {
-    key: String,
+    pub(super) key: String,
     why: &'static str,
     scope: Scope,
 }
@@ -52,6 +52,13 @@ impl ZooCfg {
         let reasons = reasons.collect::<String>();
         let keys = keys.join(",");
         Err(format!("{reasons}To start without this protection, pass --ignore-setting {keys}"))
+    }
+
+    /// Returns a warning for each restriction, for a server that none of them keeps from starting.
+    pub(in crate::serve) fn unused_restrictions(&self) -> impl Iterator<Item = String> {
+        let warning =
+            |Restriction { key, why, .. }: &Restriction| format!("warning: {key}: ignored; {why}");
+        self.restrictions.iter().map(warning)
     }
 
     /// `hosts` are those of the `server.N` lines.
@@ -133,8 +140,6 @@ impl ZooCfg {
             // The permissive mode would also waive a secret, which the file knows nothing about.
             let is_permissive = is_unified && options.secret_file.is_none();
             fill(&mut options.accept_unproven, is_permissive.then_some(true));
-        } else if settings.key_store.is_some() {
-            self.remarks.push("ssl.quorum.*: not used, because sslQuorum is not true".to_owned());
         }
         Ok(())
     }
@@ -182,6 +187,12 @@ impl ZooCfg {
                     self.restrict(&key, "only TLSv1.2 and TLSv1.3 are supported", scope)
                 }
                 (tls12, tls13) => {
+                    for name in &names {
+                        if !["", "TLS", "TLSv1.2", "TLSv1.3"].contains(&name.as_str()) {
+                            self.remarks
+                                .push(format!("warning: {key}: ignoring unsupported {name}"));
+                        }
+                    }
                     settings.disables_tls12 = !tls12;
                     settings.disables_tls13 = !tls13;
                 }
@@ -240,7 +251,7 @@ const CHOICES: [(&str, &[&str], &str, Scope); 4] = [
 ];
 
 /// TLS keys without their prefix that restrict nothing. The type of a store shows in its contents.
-const HARMLESS_TLS_KEYS: [&str; 8] = [
+pub(super) const HARMLESS_TLS_KEYS: [&str; 8] = [
     "keyStore.type",
     "keyStore.password",
     "keyStore.passwordPath",

@@ -226,3 +226,47 @@ fn an_error_in_the_dynamic_file_names_it() {
         assert!(error.contains("servers.dynamic"), "{lines}: {error}");
     }
 }
+
+#[test]
+fn each_value_without_effect_gets_a_warning() {
+    for lines in [
+        "client.portUnification=yes",
+        "maxClientCnxns=",
+        "tickTime=1000\ntickTime=2000",
+        "maxCnxns=5",
+        "secureClientPortAddress=127.0.0.1",
+        "metricsProvider.httpHost=127.0.0.1",
+        "metricsProvider.ssl.keyStore.password=hidden",
+        "portUnification=true",
+        "ssl.clientAuth=need",
+        "ssl.crl=true",
+        "ssl.keyStore.location=a.pem",
+        "ssl.quorum.trustStore.location=a.pem",
+        "ssl.quorum.clientAuth=none\nsslQuorum=true",
+        "ssl.quorum.clientHostnameVerification=false\nsslQuorum=true",
+        "ssl.hostnameVerification=true\nsecureClientPort=2",
+        "ssl.keyStore.password=hidden\nsecureClientPort=2",
+        "ssl.sslProvider=OPENSSL\nsecureClientPort=2",
+        "ssl.enabledProtocols=TLSv1.1,TLSv1.2\nsecureClientPort=2",
+        "ssl.protocol=TLSv1.2\nssl.enabledProtocols=TLSv1.3\nsecureClientPort=2",
+    ] {
+        let flags = Options { connections: Some(1), ..Options::default() };
+        let text = format!("clientPort=1\nserver.1=a:1:2\n{lines}");
+        let cfg = parse_with(&text, "1", &[], flags).unwrap();
+        let remarks: Vec<_> = cfg.unused_restrictions().chain(cfg.remarks.clone()).collect();
+        let [remark] = &remarks[..] else { panic!("{lines}: {remarks:?}") };
+        let (key, _) = lines.split_once('=').unwrap();
+        assert!(remark.starts_with(&format!("warning: {key}")), "{remark}");
+        assert!(!remark.contains("hidden"), "{remark}");
+    }
+}
+
+#[test]
+fn values_that_take_effect_get_no_warning() {
+    let cfg = parse(
+        "clientPort=1\nclientPort=1\nserver.1=a:1:2\nclient.portUnification=TRUE\n\
+         4lw.commands.whitelist=\nssl.keyStore.location=a.pem\nssl.keyStore.type=PEM\n\
+         sslQuorum=true\nportUnification=true\nssl.quorum.clientAuth=need",
+    );
+    assert_eq!(cfg.unwrap().remarks, [""; 0]);
+}

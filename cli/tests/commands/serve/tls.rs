@@ -70,6 +70,7 @@ fn an_unusable_tls_setting_is_named() {
     let (mut servers, authority) = (Servers::new(), Authority::new());
     let lines = format!("secureClientPort={}\n", ports::port()) + &stores(&authority, "a", "ssl.");
     let log = servers.refused(1, &(lines.clone() + "ssl.ciphersuites=TLS_RSA_WITH_RC4_128_SHA"));
+    assert!(log.contains("ignoring unsupported TLS_RSA_WITH_RC4_128_SHA"), "{log}");
     assert!(log.contains("ssl.ciphersuites: ") && log.contains("TLS_AES_128_GCM_SHA256"), "{log}");
     let store = servers.path("store.jks");
     fs::write(&store, [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2]).unwrap();

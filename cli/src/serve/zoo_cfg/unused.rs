@@ -1,0 +1,139 @@
+//! Warnings about keys that the server reads, but whose values have no effect.
+//!
+//! They never quote a value, which may be a password.
+
+use std::collections::BTreeMap;
+
+use super::{ZooCfg, security::HARMLESS_TLS_KEYS};
+use crate::serve::server::{Options, values};
+
+type Values = BTreeMap<String, String>;
+
+impl ZooCfg {
+    /// Adds one warning for each reason. Call it after all `values` have been applied.
+    pub(super) fn warn_of_unused(&mut self, values: &Values, overridden: &[&str]) {
+        let mut keys_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (key, value) in values {
+            // A restriction may still stop the start, so it is reported later.
+            if self.restrictions.iter().any(|restriction| restriction.key == *key) {
+                continue;
+            }
+            let reason = if overridden.contains(&key.as_str()) {
+                Some("a flag or an environment variable takes precedence")
+            } else if value.is_empty() && key != "4lw.commands.whitelist" {
+                Some("the value is empty")
+            } else if key.starts_with("ssl.") {
+                self.why_tls_key_is_unused(key, value, values)
+            } else {
+                self.why_unused(key, value, values)
+            };
+            if let Some(reason) = reason {
+                keys_by_reason.entry(reason).or_default().push(key);
+            }
+        }
+        for (reason, keys) in keys_by_reason {
+            // Whether the member port uses such a store depends on the certificate in it.
+            let scope = if reason == NO_CLIENT_USE { " for clients" } else { "" };
+            self.remarks.push(format!("warning: {}: ignored{scope}; {reason}", keys.join(", ")));
+        }
+    }
+
+    fn why_unused(&self, key: &str, value: &str, all: &Values) -> Option<&'static str> {
+        let options = &self.options;
+        let is = |word: &str| value.eq_ignore_ascii_case(word);
+        let is_on = values::yes(key, value) == Ok(true);
+        let has_servers = || all.keys().any(|key| key.starts_with("server."));
+        Some(match key {
+            "client.portUnification" if is("false") => return None,
+            "client.portUnification" if !is("true") => "the value must be `true` or `false`",
+            "client.portUnification" | "clientPortAddress" if options.client.is_none() => {
+                "there is no clientPort"
+            }
+            "secureClientPortAddress" if options.secure_client.is_none() => NO_SECURE_PORT,
+            "sslQuorum" if is_on && options.peer.is_none() => NO_SERVERS,
+            "quorate.secretFile" if options.peer.is_none() => NO_SERVERS,
+            "quorumListenOnAllIPs" if is_on && !has_servers() => NO_SERVERS,
+            "portUnification" if is_on && options.zoo_cfg.quorum_tls.is_none() => {
+                "ssl.quorum.keyStore.location is not set"
+            }
+            "portUnification" if is_on && options.accept_unproven != Some(true) => {
+                "servers without TLS are refused, unless you pass `--accept-unproven yes`"
+            }
+            "metricsProvider.httpHost" | "metricsProvider.httpPort" if self.http.is_none() => {
+                "metrics need a port, and no className other than that for Prometheus"
+            }
+            _ => return None,
+        })
+    }
+
+    fn why_tls_key_is_unused(&self, key: &str, value: &str, all: &Values) -> Option<&'static str> {
+        let settings = &self.options.zoo_cfg;
+        let is_for_quorum = key.starts_with("ssl.quorum.");
+        let prefix = if is_for_quorum { "ssl.quorum." } else { "ssl." };
+        let name = key.strip_prefix(prefix)?;
+        let has_tls_clients = self.options.secure_client.is_some() || settings.unifies_client_port;
+        let protocols = all.get(&format!("{prefix}enabledProtocols"));
+        Some(match name {
+            _ if is_for_quorum && settings.quorum_tls.is_none() => "sslQuorum is not true",
+            "keyStore.location" | "trustStore.location" if !is_for_quorum && !has_tls_clients => {
+                NO_CLIENT_USE
+            }
+            _ if !is_for_quorum && !has_tls_clients => NO_SECURE_PORT,
+            "trustStore.location" if !is_for_quorum && settings.ignores_client_certificates => {
+                NO_CLIENT_USE
+            }
+            "clientAuth" if is_for_quorum && !value.eq_ignore_ascii_case("need") => {
+                "servers always present certificates"
+            }
+            "clientHostnameVerification" if is_for_quorum => {
+                "ssl.quorum.hostnameVerification applies in both directions"
+            }
+            "hostnameVerification" if !is_for_quorum => "host names of clients are not checked",
+            "protocol" if protocols.is_some_and(|list| !list.is_empty()) => {
+                "enabledProtocols takes precedence"
+            }
+            "keyStore.type" | "trustStore.type" if value.eq_ignore_ascii_case("PEM") => {
+                return None;
+            }
+            _ if !HARMLESS_TLS_KEYS.contains(&name) => return None,
+            _ if name.contains("Store.") => "stores are read as unencrypted PEM files",
+            _ => "only Java's TLS has this setting",
+        })
+    }
+}
+
+/// Returns the keys whose values `flags` replace.
+pub(super) fn overridden_keys(flags: &Options) -> Vec<&'static str> {
+    let has_key_store = flags.certificate.is_some() && flags.key.is_some();
+    let keys = [
+        ("4lw.commands.whitelist", flags.words.is_some()),
+        ("DigestAuthenticationProvider.superDigest", flags.super_digest.is_some()),
+        ("clientPort", flags.client.is_some()),
+        ("clientPortAddress", flags.client.is_some()),
+        ("enforceQuota", flags.enforce_quota.is_some()),
+        ("jute.maxbuffer", flags.jute_maxbuffer.is_some()),
+        ("maxClientCnxns", flags.connections_of_address.is_some()),
+        ("maxCnxns", flags.connections.is_some()),
+        ("maxSessionTimeout", flags.session_max_ms.is_some()),
+        ("minSessionTimeout", flags.session_min_ms.is_some()),
+        ("quorate.clusterName", flags.cluster_name.is_some()),
+        ("quorate.secretFile", flags.secret_file.is_some()),
+        ("quorumListenOnAllIPs", flags.peer.is_some()),
+        ("reconfigEnabled", flags.reconfig.is_some()),
+        ("secureClientPort", flags.secure_client.is_some()),
+        ("secureClientPortAddress", flags.secure_client.is_some()),
+        ("ssl.clientAuth", flags.clients_without_certificate == Some(false)),
+        ("ssl.keyStore.location", has_key_store),
+        ("ssl.quorum.keyStore.location", has_key_store),
+        ("ssl.quorum.trustStore.location", flags.authorities.is_some()),
+        ("ssl.trustStore.location", flags.authorities.is_some()),
+        ("sslQuorum", flags.member_tls == Some(false)),
+        ("tickTime", flags.tick_ms.is_some()),
+        ("znode.container.checkIntervalMs", flags.container_interval_ms.is_some()),
+    ];
+    keys.into_iter().filter(|(_, is_overridden)| *is_overridden).map(|(key, _)| key).collect()
+}
+
+const NO_SECURE_PORT: &str = "there is no secureClientPort";
+const NO_CLIENT_USE: &str = "there is no secureClientPort, or ssl.clientAuth is `none`";
+const NO_SERVERS: &str = "there is no server.N line";
