@@ -1539,7 +1539,7 @@ pub struct AskRecord {
     pub number: u64,
     #[prost(
         oneof = "ask_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub kind: ::core::option::Option<ask_record::Kind>,
 }
@@ -1599,6 +1599,9 @@ pub mod ask_record {
         /// Since version 5: tracks a claim until `unwatch`. The response is `claim_checked`.
         #[prost(message, tag = "21")]
         Claim(super::ClaimAsk),
+        /// Since version 5: the client's name, of up to 128 bytes. Has no response.
+        #[prost(string, tag = "22")]
+        Name(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2142,6 +2145,9 @@ pub struct ClientLoadRecord {
     pub read_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub events: u64,
+    /// Since version 5.
+    #[prost(string, optional, tag = "11")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRecord {

@@ -206,6 +206,7 @@ mod tests {
             kind,
             connection: (1, number),
             address: String::new(),
+            name: None,
             sessions: Vec::new(),
             load: Load { reads, ..Load::default() },
         };

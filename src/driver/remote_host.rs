@@ -85,6 +85,9 @@ impl RemoteHost {
             self.dispatcher.give_up(now.saturating_sub(timeout));
             self.ticked = now;
         }
+        if let Some(name) = &*self.shared.name.lock() {
+            self.link.announce_name(name);
+        }
         self.link.send_throttled();
         // Process rejections first: the next write must reuse a sequence number that they free.
         let more = self.answer();

@@ -42,6 +42,8 @@ pub struct ClientLoad {
     pub connection: (u64, u64),
     /// Its address, if that is known.
     pub address: String,
+    /// The name that it has given itself, if it and its member run release 0.6 or later.
+    pub name: Option<String>,
     /// Some of its sessions.
     pub sessions: Vec<SessionId>,
     /// Its totals.
@@ -59,6 +61,11 @@ pub enum ClientKind {
     Gateway,
     /// The sum of the connections that have closed.
     Closed,
+}
+
+impl ClientLoad {
+    /// The longest name of an instance.
+    pub(crate) const NAME_BYTES_MAX: usize = 128;
 }
 
 impl Load {

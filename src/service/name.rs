@@ -4,12 +4,13 @@ use super::{Service, operating::drain_marker};
 use crate::{
     client::{Client, Error},
     platform::system::host_name,
+    request::ClientLoad,
 };
 
 /// # The name of the instance
 impl Service {
-    /// Sets the name under which `quorate jobs` shows this instance, and by which `quorate drain`
-    /// selects it. The default is the name of the host.
+    /// Sets the name under which `quorate jobs` and `quorate clients` show this instance, and by
+    /// which `quorate drain` selects it. The default is the name of the host.
     ///
     /// The name applies to all services of the same member or remote client. Set it before the
     /// first job starts, so that a drained instance takes on no work.
@@ -55,4 +56,4 @@ fn is_valid(name: &str) -> bool {
         && drain_marker(name).is_ok_and(|marker| marker.name() == name)
 }
 
-const BYTES_MAX: usize = 128;
+const BYTES_MAX: usize = ClientLoad::NAME_BYTES_MAX;

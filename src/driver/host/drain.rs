@@ -20,7 +20,7 @@ impl Host {
     /// Flushes messages and wakes handles in one batch, before this thread does anything slow.
     fn hand_over(&mut self) {
         self.transport.flush();
-        self.server.hand_over(&mut self.node, &mut self.dispatcher.routes);
+        self.server.hand_over(&mut self.node, &mut self.dispatcher.routes, &self.shared.name);
         self.dispatcher.wake();
     }
 

@@ -292,6 +292,7 @@ impl Gateways {
                 kind: ClientKind::Gateway,
                 connection: (queue, number),
                 address: client.address.clone(),
+                name: None,
                 sessions: client.session().into_iter().collect(),
                 load: client.load,
             })

@@ -2,6 +2,8 @@
 
 use std::{cmp::Reverse, mem};
 
+use parking_lot::Mutex;
+
 use super::Server;
 use crate::{
     dispatch::routes::{Routed, Routes},
@@ -12,15 +14,21 @@ use crate::{
 
 impl Server {
     /// Answers the remote clients that have asked for the load.
-    pub(super) fn report_loads(&mut self, node: &Node, routes: &Routes) {
+    pub(super) fn report_loads(
+        &mut self,
+        node: &Node,
+        routes: &Routes,
+        own_name: &Mutex<Option<String>>,
+    ) {
         let requests = mem::take(&mut self.remote.load_requests);
         if requests.is_empty() {
             return;
         }
-        let row = |kind, sessions, load| ClientLoad {
+        let row = |kind, name, sessions, load| ClientLoad {
             kind,
             connection: (0, 0),
             address: String::new(),
+            name,
             sessions,
             load,
         };
@@ -31,8 +39,12 @@ impl Server {
         let mut clients: Vec<_> = self.remote.loads().chain(self.gateways.loads()).collect();
         clients.sort_unstable_by_key(|client| (Reverse(client.load.messages()), client.connection));
         clients.truncate(CLIENTS_MAX);
-        clients.push(row(ClientKind::Local, routes.sessions.of_handles(SESSIONS_MAX), local));
-        clients.push(row(ClientKind::Closed, Vec::new(), closed));
+        for client in clients.iter_mut().skip(NAMES_MAX) {
+            client.name = None;
+        }
+        let sessions = routes.sessions.of_handles(SESSIONS_MAX);
+        clients.push(row(ClientKind::Local, own_name.lock().clone(), sessions, local));
+        clients.push(row(ClientKind::Closed, None, Vec::new(), closed));
         let report = ClientLoads { member: node.id(), clients }.encode();
         for (id, number) in requests {
             self.remote.send_report(id, number, report.clone());
@@ -61,4 +73,5 @@ pub(super) fn ip_address(identities: &Identities) -> String {
 
 /// With these limits, a report is smaller than a chunk of an image.
 const CLIENTS_MAX: usize = 4_096;
+const NAMES_MAX: usize = 1_024;
 pub(super) const SESSIONS_MAX: usize = 16;

@@ -12,6 +12,8 @@ mod route;
 
 use std::{mem, time::Duration};
 
+use parking_lot::Mutex;
+
 use self::{channels::Channels, gateways::Gateways, remote::RemoteServer};
 pub(super) use self::{channels::ClientPacket, route::Route};
 use crate::{
@@ -115,9 +117,14 @@ impl Server {
     }
 
     /// Passes the queued messages to the gateways and the transport.
-    pub(super) fn hand_over(&mut self, node: &mut Node, routes: &mut Routes) {
+    pub(super) fn hand_over(
+        &mut self,
+        node: &mut Node,
+        routes: &mut Routes,
+        own_name: &Mutex<Option<String>>,
+    ) {
         self.gateways.hand_over(node, routes);
-        self.report_loads(node, routes);
+        self.report_loads(node, routes, own_name);
         self.remote.hand_over();
     }
 

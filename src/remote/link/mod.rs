@@ -87,6 +87,8 @@ pub(crate) struct Link {
     draw: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
     /// The user name and password.
     login: Option<(String, Password)>,
+    /// The name that the connected member has been sent.
+    announced_name: Option<String>,
     now: Duration,
     /// The last number that was assigned to a request, a watch or a keep-alive.
     last: u64,
@@ -216,6 +218,7 @@ impl Link {
             options,
             draw: Box::new(draw),
             login: None,
+            announced_name: None,
             now,
             last: 0,
             connection: ConnectionState::Down,
@@ -260,6 +263,15 @@ impl Link {
         self.login = Some((user, password));
     }
 
+    /// Sends the name of this client, unless the member has it or could not decode it.
+    pub(crate) fn announce_name(&mut self, name: &str) {
+        if self.is_up() && self.member_version >= 5 && self.announced_name.as_deref() != Some(name)
+        {
+            self.announced_name = Some(name.to_owned());
+            self.out.push_back(ClientMessage { number: 0, what: ClientPayload::Name(name.into()) });
+        }
+    }
+
     /// Accepts only a member of this cluster at first contact.
     pub(crate) fn expect_cluster(&mut self, cluster: ClusterId) {
         self.affinity = Affinity::Named(cluster);
@@ -286,6 +298,7 @@ impl Link {
         self.rejection = None;
         self.rollback_check = None;
         self.out.clear();
+        self.announced_name = None;
         self.window = SendWindow::default();
         self.incoming = ReceiveWindow::default();
         self.liveness.disconnected();

@@ -195,6 +195,21 @@ fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
 }
 
 #[test]
+fn the_name_is_sent_once_to_each_member_that_can_decode_it() {
+    let mut link = link();
+    for (version, expected) in [(5, 1), (4, 0), (5, 1)] {
+        link.connected();
+        link.announce_name("web");
+        tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
+        link.announce_name("web");
+        link.announce_name("web");
+        let sent = ClientMessage::all(link.send(usize::MAX).unwrap_or_default()).flatten();
+        let names = sent.filter(|message| matches!(message.what, ClientPayload::Name(_)));
+        assert_eq!(names.count(), expected, "version {version}");
+    }
+}
+
+#[test]
 fn the_requests_of_0_4_are_not_sent_to_a_member_of_0_3() {
     let list = crate::List::of(path("/a"));
     let read = |op| Read { caller: Caller::world(), op, consistency: Consistency::Local };

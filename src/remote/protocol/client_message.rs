@@ -17,7 +17,9 @@ use crate::{
     proto::{self, ask_record, op_record, read_ask},
     record::put_delimited,
     remote::Password,
-    request::{AdminRequest, Caller, Claim, Consistency, Read, ReadOp, Request, Seq, Watch},
+    request::{
+        AdminRequest, Caller, Claim, ClientLoad, Consistency, Read, ReadOp, Request, Seq, Watch,
+    },
     time::as_micros,
 };
 
@@ -67,6 +69,8 @@ pub(crate) enum ClientPayload {
         user: String,
         password: Password,
     },
+    /// Names the client in the reports of the load. Has no response.
+    Name(String),
     /// Requests the next chunk of a watch's initial content or of an administrative response.
     More,
     /// An administrative request.
@@ -125,6 +129,7 @@ impl ClientPayload {
                 user: text(user),
                 password: text(password.expose()),
             }),
+            Self::Name(name) => Record::Name(name.clone()),
             Self::More => Record::More(true),
             Self::Admin(AdminRequest::Status) => Record::Inquiry(1),
             Self::Admin(AdminRequest::Image) => Record::Inquiry(2),
@@ -160,6 +165,8 @@ impl ClientPayload {
                 user: String::from_utf8(login.user.to_vec()).ok()?,
                 password: Password::new(String::from_utf8(login.password.to_vec()).ok()?),
             },
+            Record::Name(name) if name.len() > ClientLoad::NAME_BYTES_MAX => return None,
+            Record::Name(name) => Self::Name(name),
             Record::More(_) => Self::More,
             Record::Inquiry(1) => Self::Admin(AdminRequest::Status),
             Record::Inquiry(2) => Self::Admin(AdminRequest::Image),

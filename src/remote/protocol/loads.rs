@@ -35,6 +35,7 @@ fn to_record(client: &ClientLoad) -> ClientLoadRecord {
         queue: client.connection.0,
         number: client.connection.1,
         address: client.address.clone(),
+        name: client.name.clone(),
         sessions: client.sessions.iter().map(|session| session.as_u64()).collect(),
         reads,
         writes,
@@ -56,6 +57,7 @@ fn from_record(record: ClientLoadRecord) -> Option<ClientLoad> {
         },
         connection: (record.queue, record.number),
         address: record.address,
+        name: record.name,
         sessions: record.sessions.into_iter().filter_map(SessionId::new).collect(),
         load: Load { reads, writes, written_bytes, read_bytes, events },
     })

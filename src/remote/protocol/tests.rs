@@ -363,7 +363,17 @@ fn the_encoding_of_the_additions_of_version_5_is_unchanged() {
     let statuses = [ClaimStatus::Present, ClaimStatus::Removed, ClaimStatus::Detached];
     let mut tells = Vec::from(statuses.map(ServerPayload::ClaimChecked));
     tells.push(ServerPayload::ClaimRemoved);
-    assert_encoding(vec![ClientPayload::Claim(claim)], tells, include_str!("version_5.txt"));
+    let asks = vec![ClientPayload::Claim(claim), ClientPayload::Name("web".to_owned())];
+    assert_encoding(asks, tells, include_str!("version_5.txt"));
+}
+
+#[test]
+fn the_name_of_a_client_has_at_most_128_bytes() {
+    for (bytes, is_valid) in [(128, true), (129, false)] {
+        let mut frame = BytesMut::new();
+        ClientMessage { number: 0, what: ClientPayload::Name("x".repeat(bytes)) }.put(&mut frame);
+        assert_eq!(ClientMessage::all(frame.freeze()).next().unwrap().is_ok(), is_valid);
+    }
 }
 
 /// Asserts that the messages round-trip, and have the encodings in the lines of `known`.

@@ -57,6 +57,7 @@ impl ClientPayload {
             | Self::Progress
             | Self::Unwatch
             | Self::Login { .. }
+            | Self::Name(_)
             | Self::More => Traffic::Uncounted,
         }
     }

@@ -58,6 +58,7 @@ impl RemoteServer {
             kind: ClientKind::Remote,
             connection: (id.queue, id.number),
             address: client.address.clone(),
+            name: client.name.clone(),
             sessions: client.sessions.keys().copied().take(SESSIONS_MAX).collect(),
             load: client.load,
         })

@@ -67,6 +67,7 @@ struct OpenQueue {
 struct RemoteClient {
     who: Identities,
     address: String,
+    name: Option<String>,
     load: Load,
     /// The number of its requests that the node has accepted and not answered.
     unanswered: usize,
@@ -349,6 +350,10 @@ impl RemoteServer {
                 if client.has(session, epoch) {
                     node.shorten_session(session, ttl);
                 }
+                return;
+            }
+            ClientPayload::Name(name) => {
+                client.name = Some(name);
                 return;
             }
             // The transport handles these.
