@@ -17,6 +17,7 @@ use super::{
     failure::{Streak, Subject},
     fitness::{JobFitness, Monitored},
     inner::Inner,
+    operating::FailedJob,
     recipes::{Claim, Request},
     releases::Tracked,
     reporter::Role,
@@ -269,6 +270,7 @@ impl Call {
             return Err(failure.into_error(&path));
         }
         let Some(supervisor) = service.supervisor("election", &path) else {
+            failure.publish(service, &path, FailedJob::Leader);
             return Err(failure.raise(service, &path));
         };
         self.delay =

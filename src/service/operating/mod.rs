@@ -4,12 +4,14 @@
 
 mod drain_scope;
 mod evict;
+mod last_failure;
 mod layout;
 mod runs;
 mod session_record;
 
 pub use drain_scope::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force};
 pub use evict::{Eviction, evict, ttl_to_await};
+pub use last_failure::{FailedJob, LastFailure};
 pub(super) use layout::{
     BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER, is_placeholder_name,
 };

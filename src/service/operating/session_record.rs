@@ -1,6 +1,11 @@
 //! The record in which a service names its session, and describes its jobs.
 
-use std::{collections::BTreeMap, fmt::Write as _, str, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    str,
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -29,6 +34,9 @@ pub struct SessionRecord {
     pub ttl: Duration,
     /// The ages of the claims that were granted over a second after their znodes were created.
     pub held: BTreeMap<Zxid, Duration>,
+    /// The [checksums](RecentFailure::checksum_of) of the recipes at which the service has waited.
+    /// For these, `held` also has every other claim that has lasted for a second.
+    pub contended: BTreeSet<u32>,
     /// The ages of the scheduled runs in progress, by the claim of their leader.
     pub running: BTreeMap<Zxid, Duration>,
     /// The times for which async jobs have been blocking their threads.
@@ -82,6 +90,9 @@ impl SessionRecord {
             "pid" => self.pid = value.parse().ok()?,
             "ttl" => self.ttl = Duration::from_millis(value.parse().ok()?),
             "held" => add_age(&mut self.held)?,
+            "contended" => {
+                self.contended.insert(value.parse().ok()?);
+            }
             "running" => add_age(&mut self.running)?,
             "stalled" => add_age(&mut self.stalled)?,
             "failed" => self.failures.push(RecentFailure {
@@ -106,6 +117,9 @@ impl SessionRecord {
             for (claim, age) in ages {
                 let _ = writeln!(text, "{key} {} {}", claim.as_u64(), age.as_millis());
             }
+        }
+        for checksum in &self.contended {
+            let _ = writeln!(text, "contended {checksum}");
         }
         for RecentFailure { checksum, partition, count, age } in &self.failures {
             let partition = partition.map_or(String::new(), |partition| format!(" {partition}"));
@@ -132,7 +146,8 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "quorate:session\nname web 1\nhost h\npid 7\nversion 0.5.0\nttl 1500\n\
-        held 4 1000\nrunning 5 2000\nstalled 6 5000\nfailed 9 2 300 3\nfailed 8 1 0\ntruncated\n";
+        held 4 1000\nrunning 5 2000\nstalled 6 5000\ncontended 7\nfailed 9 2 300 3\n\
+        failed 8 1 0\ntruncated\n";
 
     #[test]
     fn the_format_is_stable() {

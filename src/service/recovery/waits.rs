@@ -86,6 +86,18 @@ impl Waits {
         self.waiting.lock().values().any(|waiting| waiting.since.is_none_or(|since| since <= time))
     }
 
+    /// Returns the paths of the calls that [`has_waiter_since`](Self::has_waiter_since) counts.
+    pub(in crate::service) fn paths_since(&self, time: Duration) -> Vec<Path> {
+        let waiting = self.waiting.lock();
+        let calls = waiting.values().filter(|call| call.since.is_none_or(|since| since <= time));
+        calls.map(|call| call.job.path.clone()).collect()
+    }
+
+    /// Returns whether a call was woken long ago, and has not been polled since.
+    pub(in crate::service) fn has_unpolled_call(&self, now: Duration) -> bool {
+        self.waiting.lock().values().any(|call| call.wakeups.check(now) >= PATIENCE)
+    }
+
     /// Logs that the job at `path` cannot run, unless that was logged recently.
     pub(super) fn warn(&self, client: &Client, path: &Path, cause: Cause, why: &dyn fmt::Display) {
         let now = client.now();

@@ -13,7 +13,7 @@ use crate::{
         Term,
         inner::Inner,
         meter::{Counted, Meter, Metric},
-        operating::SessionRecord,
+        operating::{RecentFailure, SessionRecord},
         term::Loss,
     },
 };
@@ -141,12 +141,22 @@ impl RunningJob {
         if self.role == Role::Run && now.saturating_sub(self.began) >= BRIEF {
             add(&mut record.running, self.began);
         }
-        if self.has_waited {
+        if self.has_waited || self.is_contended(record, now) {
             record.is_truncated |= !add(&mut record.held, self.began);
         }
         if let Some((_, since)) = self.poll.filter(|_| self.stall.is_some()) {
             add(&mut record.stalled, since);
         }
+    }
+
+    /// Returns whether a reader of `record` would wrongly take the claim for one that was just
+    /// granted, unless it is listed.
+    fn is_contended(&self, record: &SessionRecord, now: Duration) -> bool {
+        let is_queued = matches!(self.role, Role::Lock(_) | Role::Leadership | Role::Scheduler);
+        if !is_queued || record.contended.is_empty() || now.saturating_sub(self.began) < BRIEF {
+            return false;
+        }
+        record.contended.contains(&RecentFailure::checksum_of(&self.role.root(self.term.path())))
     }
 }
 

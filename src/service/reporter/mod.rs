@@ -6,7 +6,11 @@
 mod job;
 mod publisher;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -25,6 +29,8 @@ pub(super) struct Reporter {
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
     /// The latest failures, oldest first, each with its time in place of its age.
     failures: Mutex<Vec<RecentFailure>>,
+    /// The checksums of the recipes at which calls have waited.
+    contended: Mutex<BTreeSet<u32>>,
     publisher: Mutex<Publisher>,
 }
 
@@ -65,6 +71,7 @@ impl Reporter {
         let session = service.session.current();
         // It has times in place of ages, so that it changes only with the facts.
         let mut record = SessionRecord::default();
+        self.describe_waits(service, &mut record, now);
         let mut notices = Vec::new();
         for job in self.jobs.lock().values_mut() {
             notices.extend(job.check(service, now).into_iter().flatten());
@@ -86,6 +93,22 @@ impl Reporter {
         if let Some((session, ttl)) = session {
             self.publisher.lock().publish(service, &session, SessionRecord { ttl, ..record });
         }
+    }
+
+    /// Announces the recipes whose claims may be much younger than their znodes. A grant is
+    /// published too late for that (docs/design/operating.md, "The age of a claim").
+    fn describe_waits(&self, service: &Inner, record: &mut SessionRecord, now: Duration) {
+        let paths = service.waits.paths_since(now.saturating_sub(job::BRIEF));
+        let current: BTreeSet<u32> = paths.iter().map(RecentFailure::checksum_of).collect();
+        // A call that is not polled never begins its job, so its claim would look new forever.
+        record.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
+        // Earlier recipes stay, so that the next wait at one of them costs no write.
+        let mut contended = self.contended.lock();
+        contended.extend(&current);
+        if contended.len() > ENTRIES_MAX {
+            *contended = current.into_iter().take(ENTRIES_MAX).collect();
+        }
+        record.contended.clone_from(&contended);
     }
 }
 

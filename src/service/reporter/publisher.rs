@@ -139,6 +139,7 @@ fn is_refusal(error: &Error) -> bool {
 /// The entry of a claim that has ended misleads nobody, so its end costs no write.
 fn has_news(record: &SessionRecord, stored: &SessionRecord) -> bool {
     record.held.keys().any(|claim| !stored.held.contains_key(claim))
+        || record.contended != stored.contended
         || (record.is_truncated && !stored.is_truncated)
         || record.failures.iter().any(|failure| !stored.failures.contains(failure))
         || (&record.name, &record.running, &record.stalled)

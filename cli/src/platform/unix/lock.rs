@@ -20,7 +20,10 @@ use quorate::{
     Consistency, Error, Path, Service, Zxid,
     client::{Client, Completion, LeaseState},
     node::RequestError,
-    service::Term,
+    service::{
+        Term,
+        operating::{FailedJob, LastFailure},
+    },
 };
 use signal_hook::consts::SIGINT;
 
@@ -168,8 +171,9 @@ impl Lead {
         // An invalid name would otherwise be retried.
         self.run.service(client.clone())?;
         let mut last_reason = String::new();
+        let mut failures = 0;
         while !signals.is_stopping() {
-            let reason = match self.term(&client, &mut signals) {
+            let reason = match self.term(&client, &mut signals, &mut failures) {
                 _ if signals.is_stopping() => break,
                 Ok(Exit::Exited(status)) => format!("the command exited ({status})"),
                 Ok(Exit::Lost) => "lost leadership; the command was terminated".to_owned(),
@@ -187,16 +191,27 @@ impl Lead {
         Ok(())
     }
 
-    fn term(&self, client: &Client, signals: &mut Signals) -> Result<Exit, Failure> {
+    fn term(
+        &self,
+        client: &Client,
+        signals: &mut Signals,
+        failures: &mut u32,
+    ) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
         waiter.check_quorum(client, || false)?;
         let service = self.run.service(client.clone())?;
-        let exit = self.lead(&service, &mut waiter);
+        let exit = self.lead(&service, &mut waiter, failures);
         wait_for_close(service.close());
         exit
     }
 
-    fn lead(&self, service: &Service, waiter: &mut Waiter<'_>) -> Result<Exit, Failure> {
+    /// Runs the command for one term, and counts its consecutive `failures`.
+    fn lead(
+        &self,
+        service: &Service,
+        waiter: &mut Waiter<'_>,
+        failures: &mut u32,
+    ) -> Result<Exit, Failure> {
         let granted = Cell::new(None);
         // It leads until it is dropped.
         let mut leader = pin!(service.lead_with(&self.path, host_name(), |term| {
@@ -217,7 +232,37 @@ impl Lead {
             (LeaseState::Held { .. }, Some(until)) => LeaseState::Held { until },
             (state, _) => state,
         };
-        self.run.hold(service.client(), term.ttl(), term.token(), state, waiter)
+        let began = Instant::now();
+        let client = service.client();
+        let exit = self.run.hold(client, term.ttl(), term.token(), state, waiter);
+        // A command that was told to stop, or has lost its term, has not failed.
+        if waiter.signals.is_stopping() || term.is_stopping() || !term.is_held() {
+            return exit;
+        }
+        let error = error_of(&exit);
+        if error.is_none() || began.elapsed() >= LastFailure::RETENTION {
+            *failures = 0;
+        }
+        if let Some(error) = error {
+            *failures = failures.saturating_add(1);
+            let failure = LastFailure::new(client, *failures, &error);
+            failure.publish(client, &self.path, FailedJob::Leader, RETRY_DELAY);
+        }
+        exit
+    }
+}
+
+/// Describes the failure of a command for `quorate jobs`. Its arguments may have secrets.
+fn error_of(exit: &Result<Exit, Failure>) -> Option<String> {
+    match exit {
+        Ok(Exit::Lost) => None,
+        Ok(Exit::Exited(status)) => match status.code() {
+            Some(0) => None,
+            Some(126) => Some(format!("a command cannot be executed ({status})")),
+            Some(127) => Some(format!("a command was not found ({status})")),
+            _ => Some(format!("the command exited ({status})")),
+        },
+        Err(failure) => Some(failure.to_string()),
     }
 }
 

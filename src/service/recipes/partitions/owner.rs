@@ -18,7 +18,7 @@ use crate::{
         inner::Latch,
         job::{JobGuard, check_released},
         meter::Metric,
-        operating::PARTITIONS_MARKER,
+        operating::{FailedJob, PARTITIONS_MARKER},
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
         recovery::Recovery,
         registration::deleted,
@@ -170,6 +170,10 @@ impl Task<'_> {
 
     /// Ends the call, which does not restart its jobs, if this one has failed.
     fn raise<T>(&self, failure: Option<Failure>) -> Result<(), Exit<T>> {
+        if let Some(failure) = &failure {
+            let job = FailedJob::Partition(self.partition);
+            failure.publish(&self.member.service, &self.member.paths.root, job);
+        }
         match failure {
             None => Ok(()),
             // The other jobs get their notice before the panic is resumed.

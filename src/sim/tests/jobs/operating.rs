@@ -12,8 +12,8 @@ use crate::{
     path::Path,
     request::Consistency,
     service::{
-        Schedule,
-        operating::{Eviction, SessionRecord, evict},
+        FailurePolicy, Schedule,
+        operating::{Eviction, LastFailure, RecentFailure, SessionRecord, evict},
     },
 };
 
@@ -339,6 +339,45 @@ fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
     let since = Duration::from_millis(stat.mtime_ms) - record.held[&terms.last().token()];
     assert!(since.abs_diff(granted_ms) < 2 * PROMPT, "{since:?} is not {granted_ms:?}");
     assert!(terms.last().ttl() == 500 * MS && record.ttl >= 2 * SECOND, "{record:?}");
+}
+
+#[test]
+fn the_record_announces_a_wait_before_the_grant_and_then_dates_every_claim_at_that_path() {
+    let mut fleet = Fleet::new();
+    let terms = Log::new();
+    let service = fleet.service(1);
+    let _other = fleet.lead(&service, "/other", &terms);
+    let first = fleet.lead(&fleet.service(0), "/job", &Log::new());
+    fleet.run_for(2 * SECOND);
+    let second = fleet.lead(&service, "/job", &terms);
+    fleet.run_for(2 * SECOND);
+    let (waiting, _) = record(&mut fleet, &terms.last()).unwrap();
+    assert_eq!(waiting.contended, [RecentFailure::checksum_of(&path("/job"))].into());
+
+    drop((second, first));
+    fleet.run_for(2 * SECOND);
+    let _uncontended = fleet.lead(&service, "/job", &terms);
+    fleet.run_for(2 * SECOND);
+    let (holding, _) = record(&mut fleet, &terms.last()).unwrap();
+    assert_eq!(Vec::from_iter(holding.held.into_keys()), [terms.last().token()]);
+}
+
+#[test]
+fn the_last_failure_stays_until_a_minute_after_the_restart() {
+    let mut fleet = Fleet::new();
+    let delay = 30 * SECOND;
+    let policy = FailurePolicy::restart(|_| {}).delays(delay, delay);
+    let service = fleet.service(0).with_failure_policy(policy);
+    let terms = Log::new();
+    let _call = fleet.lead(&service, "/job", &terms);
+    fleet.until(|| terms.len() == 1);
+    terms.last().fail("no disk");
+    fleet.run_for(delay + LastFailure::RETENTION - SECOND);
+    let data = fleet.wait(service.get("/job/quorate-failure")).unwrap().unwrap();
+    assert_eq!(LastFailure::parse(&data).unwrap().message, "no disk");
+    assert!(terms.last().is_held());
+    fleet.run_for(5 * SECOND);
+    assert_eq!(fleet.wait(service.get("/job/quorate-failure")), Ok(None));
 }
 
 fn logged() -> (Fleet, LogCapture) {
