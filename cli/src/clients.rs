@@ -18,7 +18,9 @@ use crate::{
     cluster::{Cluster, time},
     ended::Failure,
     fleet::{Fleet, Loads},
-    format, print,
+    format,
+    member_names::MemberNames,
+    print,
     survey::Instances,
 };
 
@@ -46,6 +48,9 @@ impl Clients {
             return Err(Failure::usage(format!("--interval must be at least {INTERVAL_MIN:?}")));
         }
         let mut fleet = Fleet::new(cluster, cluster.client()?);
+        fleet.set_name("clients");
+        let status = fleet.client.status().wait()?;
+        let names = fleet.names(&status);
         let mut before = fleet.loads()?;
         let start = Instant::now();
         if before.values().all(Result::is_err) {
@@ -59,6 +64,7 @@ impl Clients {
             if let Some(failure) =
                 loads.as_ref().err().or(before.get(member).and_then(|loads| loads.as_ref().err()))
             {
+                let member = names.label(*member);
                 print::note(format_args!(
                     "warning: the clients of member {member} are missing: {failure}"
                 ));
@@ -72,9 +78,9 @@ impl Clients {
         if cluster.json {
             return rates
                 .iter()
-                .try_for_each(|rate| print::say(&print::json(&rate.json(&instances))));
+                .try_for_each(|rate| print::say(&print::json(&rate.json(&instances, &names))));
         }
-        let rows: Vec<_> = rates.iter().map(|rate| rate.cells(&instances)).collect();
+        let rows: Vec<_> = rates.iter().map(|rate| rate.cells(&instances, &names)).collect();
         print::table(&Rate::HEADS, &rows)
     }
 }
@@ -144,16 +150,19 @@ impl Rate {
     pub(crate) const HEADS: [&str; 9] =
         ["CLIENT", "KIND", "ADDRESS", "READS/S", "WRITES/S", "EVENTS/S", "IN/S", "OUT/S", "MEMBER"];
 
-    pub(crate) fn cells(&self, instances: &Instances) -> Vec<String> {
+    pub(crate) fn cells(&self, instances: &Instances, names: &MemberNames) -> Vec<String> {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
         let named = sessions.iter().find(|session| instances.record(**session).is_some());
-        let name = match (named, sessions.first()) {
-            (Some(session), _) => instances.label(Some(*session)),
-            (None, Some(session)) => format!("session {session}"),
-            (None, None) if *kind == ClientKind::Closed => {
-                "connections that have closed".to_owned()
-            }
-            (None, None) => "no session".to_owned(),
+        let name = if let Some(session) = named {
+            instances.label(Some(*session))
+        } else if let Some(name) = &self.client.name {
+            format::text(name, 48)
+        } else if let Some(session) = sessions.first() {
+            format!("session {session}")
+        } else if *kind == ClientKind::Closed {
+            "connections that have closed".to_owned()
+        } else {
+            "no session".to_owned()
         };
         vec![
             name,
@@ -164,7 +173,7 @@ impl Rate {
             self.events().map_or("-".to_owned(), |events| events.to_string()),
             format::bytes(self.load.written_bytes),
             format::bytes(self.load.read_bytes),
-            self.member.to_string(),
+            names.brief(self.member),
         ]
     }
 
@@ -173,15 +182,16 @@ impl Rate {
         (self.client.kind != ClientKind::Gateway).then_some(self.load.events)
     }
 
-    fn json(&self, instances: &Instances) -> serde_json::Value {
+    fn json(&self, instances: &Instances, names: &MemberNames) -> serde_json::Value {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
         let record = sessions.iter().find_map(|session| instances.record(*session));
         json!({
             "member": self.member.to_string(),
+            "member_address": names.address(self.member),
             "kind": kind_name(*kind),
             "address": address,
             "sessions": sessions.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "name": record.map(|record| &record.name),
+            "name": record.map(|record| &record.name).or(self.client.name.as_ref()),
             "host": record.map(|record| &record.host),
             "pid": record.map(|record| record.pid),
             "reads_per_second": self.load.reads,

@@ -70,7 +70,9 @@ impl Merged<'_> {
                 None => reasons.push((&election.why, vec![self.name(*member)])),
             }
         }
-        let line = |(why, members): (&str, Vec<String>)| format!("{}: {why}", members.join(", "));
+        let line = |(why, members): (&str, Vec<String>)| {
+            format!("{}: {}", members.join(", "), self.statuses.names.annotate(why))
+        };
         reasons.into_iter().map(line).collect()
     }
 
@@ -78,6 +80,7 @@ impl Merged<'_> {
         let account = |(member, election): &(NodeId, Election)| {
             json!({
                 "member": member.to_string(),
+                "member_address": self.statuses.names.address(*member),
                 "at_ms": election.at_ms,
                 "cause": election.cause,
                 "why": election.why,

@@ -35,6 +35,20 @@ impl Failure {
         Self { code: 3, why: format!("there is no job at {path}: `quorate jobs` lists them") }
     }
 
+    /// Creates the error for a search for jobs at a path that does not exist.
+    pub(crate) fn no_path(path: &quorate::Path) -> Self {
+        let why = format!(
+            "{path} does not exist: check its spelling with `quorate jobs`. An idle lock or an \
+             election without candidates has no path"
+        );
+        Self { code: 3, why }
+    }
+
+    /// Creates the verdict of `jobs --check` on `count` jobs with problems.
+    pub(crate) fn problems(count: usize) -> Self {
+        Self { code: 6, why: format!("found problems in {}", crate::format::count(count, "job")) }
+    }
+
     /// Creates the error for a search that an ACL has kept from looking at `path`.
     pub(crate) fn unreadable(path: &quorate::Path) -> Self {
         Self::failed(format!(
@@ -69,6 +83,12 @@ impl Failure {
     /// Creates the error for a command that cannot be executed. `code` follows shell conventions.
     pub(crate) fn not_run(code: u8, why: impl fmt::Display) -> Self {
         Self { code, why: why.to_string() }
+    }
+
+    /// Changes the message, and keeps the exit code.
+    pub(crate) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
+        self.why = reword(&self.why);
+        self
     }
 
     pub(crate) fn code(&self) -> ExitCode {

@@ -2,22 +2,29 @@
 
 use std::{
     collections::BTreeMap,
+    process, thread,
     time::{Duration, Instant},
 };
 
 use quorate::{
-    Error, NodeId,
+    Error, NodeId, Service,
     client::{Client, ClientLoads, Completion},
     node::Status,
 };
 
-use crate::{cluster::Cluster, ended::Failure};
+use crate::{
+    cluster::Cluster,
+    ended::Failure,
+    member_names::{MemberNames, is_server_number},
+};
 
 pub(crate) struct Fleet<'a> {
     cluster: &'a Cluster,
     pub(crate) client: Client,
     /// The client for each address that was asked.
     clients: BTreeMap<String, Client>,
+    /// The last result of [`find_address`](Self::find_address), which costs connections.
+    found_address: Option<(NodeId, String)>,
 }
 
 pub(crate) struct Statuses {
@@ -25,6 +32,7 @@ pub(crate) struct Statuses {
     pub(crate) asked: Status,
     /// Those of the other members that have answered.
     pub(crate) others: Vec<Status>,
+    pub(crate) names: MemberNames,
 }
 
 /// The clients of each member, or the reason why they are unknown.
@@ -32,13 +40,32 @@ pub(crate) type Loads = BTreeMap<NodeId, Result<ClientLoads, Failure>>;
 
 impl<'a> Fleet<'a> {
     pub(crate) fn new(cluster: &'a Cluster, client: Client) -> Self {
-        Self { cluster, client, clients: BTreeMap::new() }
+        Self { cluster, client, clients: BTreeMap::new(), found_address: None }
+    }
+
+    /// Names this process after its `command` in the lists of clients. Returns the name.
+    pub(crate) fn set_name(&self, command: &str) -> String {
+        let name = format!("quorate {command} (pid {})", process::id());
+        Service::new(self.client.clone()).set_name(&name).expect("the name is short and plain");
+        name
     }
 
     pub(crate) fn statuses(&mut self) -> Result<Statuses, Failure> {
         let asked = self.client.status().wait()?;
         let answers = self.ask_peers(&asked, Client::status, |status| status.id);
-        Ok(Statuses { asked, others: answers.into_values().flatten().flatten().collect() })
+        let others: Vec<Status> = answers.into_values().flatten().flatten().collect();
+        let mut names = MemberNames::of_peers([&asked].into_iter().chain(&others));
+        self.add_own_address(&mut names, asked.id, &[]);
+        Ok(Statuses { asked, others, names })
+    }
+
+    /// Returns the addresses of the member with this `status` and of its peers.
+    pub(crate) fn names(&mut self, status: &Status) -> MemberNames {
+        let mut names = MemberNames::of_peers([status]);
+        let connected = status.peers.values().filter(|peer| peer.connected);
+        let peers = Vec::from_iter(connected.map(|peer| peer.address.as_str()).take(WITNESSES_MAX));
+        self.add_own_address(&mut names, status.id, &peers);
+        names
     }
 
     pub(crate) fn loads(&mut self) -> Result<Loads, Failure> {
@@ -58,15 +85,48 @@ impl<'a> Fleet<'a> {
         Ok(members.map(|&id| (id, explain(answers.remove(&id).flatten()))).collect())
     }
 
-    /// Returns the address in `--connect` at which `member` answers.
-    pub(crate) fn dialed_address(&mut self, member: NodeId) -> Option<String> {
-        let addresses = self.cluster.addresses();
-        let leads_there = |address: &&str| {
-            let status =
-                self.client_for(address).and_then(|client| client.status().wait_timeout(TIMEOUT));
-            status.and_then(Result::ok).is_some_and(|status| status.id == member)
-        };
-        addresses.into_iter().find(leads_there).map(str::to_owned)
+    /// Adds the address of the member that has answered. Its `peers` are asked first, because
+    /// `--connect` may name a load balancer.
+    fn add_own_address(&mut self, names: &mut MemberNames, member: NodeId, peers: &[&str]) {
+        if names.address(member).is_some() {
+            return;
+        }
+        if self.found_address.as_ref().is_none_or(|(id, _)| *id != member) {
+            let dialed = self.cluster.addresses();
+            let found = self.find_address(member, peers);
+            let found = found.or_else(|| self.find_address(member, &dialed));
+            self.found_address = found.map(|address| (member, address));
+        }
+        if let Some((_, address)) = &self.found_address {
+            names.add(member, address);
+        }
+    }
+
+    /// Asks all `addresses` where `member` is. It takes the first answer, so that a member that is
+    /// down causes no delay.
+    fn find_address(&mut self, member: NodeId, addresses: &[&str]) -> Option<String> {
+        let mut requests = Vec::new();
+        for address in addresses {
+            requests.extend(self.client_for(address).map(|client| (*address, client.status())));
+        }
+        let deadline = Instant::now() + TIMEOUT;
+        while !requests.is_empty() && Instant::now() < deadline {
+            thread::sleep(POLL_INTERVAL);
+            for (address, mut request) in std::mem::take(&mut requests) {
+                match request.try_take() {
+                    None => requests.push((address, request)),
+                    Some(Ok(status)) if status.id == member => return Some(address.to_owned()),
+                    Some(Ok(mut status)) => {
+                        if let Some(peer) = status.peers.remove(&member) {
+                            return Some(peer.address);
+                        }
+                    }
+                    // Another address may still answer.
+                    Some(Err(_)) => {}
+                }
+            }
+        }
+        None
     }
 
     /// Asks the members that are connected to the one with this `status`, all at the same time.
@@ -116,11 +176,16 @@ impl Statuses {
         [&self.asked].into_iter().chain(&self.others)
     }
 
-    /// Returns the address at which the other members reach `member`. It does not report its own.
+    /// Returns the address of `member`, unless it is a numbered server that no peer knows. Its
+    /// address would only repeat `--connect`.
     pub(crate) fn address(&self, member: NodeId) -> Option<&str> {
-        self.all().find_map(|status| Some(status.peers.get(&member)?.address.as_str()))
+        let has_peer = self.all().any(|status| status.peers.contains_key(&member));
+        if is_server_number(member) && !has_peer { None } else { self.names.address(member) }
     }
 }
 
+/// The number of peers that are asked for the address of a member.
+const WITNESSES_MAX: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Covers a connection with TLS and a secret and then a request, at round trips of 300 ms.
 const TIMEOUT: Duration = Duration::from_secs(2);

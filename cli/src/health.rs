@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate::NodeId;
+use quorate::{Client, NodeId, node::Status};
 use serde_json::json;
 
 use crate::{
     cluster::{Cluster, time},
     ended::Failure,
+    fleet::Fleet,
+    member_names::{MemberNames, is_server_number},
     print, status,
 };
 
@@ -27,8 +29,10 @@ impl Health {
         let mut local = client.status();
         let current = status::current(&client, self.timeout);
         let local = local.try_take().and_then(Result::ok);
-        let troubles = current.as_ref().ok().or(local.as_ref()).map(status::troubles);
-        let troubles = troubles.unwrap_or_default();
+        let known = current.as_ref().ok().or(local.as_ref());
+        let names = known.map(|status| member_names(cluster, &client, status));
+        let names = names.unwrap_or_default();
+        let troubles = known.map(|status| status::troubles(status, &names)).unwrap_or_default();
         let leader = current.as_ref().ok().and_then(|status| status.leader);
         let is_ready = current.as_ref().is_ok_and(|status| status.check_ready().is_ok());
         if cluster.json {
@@ -36,13 +40,15 @@ impl Health {
                 "healthy": leader.is_some(),
                 "leader": leader.map(NodeId::as_u64),
                 "leader_text": leader.map(|leader| leader.to_string()),
+                "leader_address": leader.and_then(|leader| names.address(leader)),
                 "ready": is_ready,
                 "troubles": troubles,
             });
             // A closed pipe must not turn a failure into a success.
             print::say_if_open(&print::json(&line));
         } else {
-            let verdict = leader.map(|leader| format!("healthy: member {leader} is the leader"));
+            let verdict = leader
+                .map(|leader| format!("healthy: member {} is the leader", names.brief(leader)));
             print::say_if_open(verdict.as_deref().unwrap_or("unhealthy"));
             for trouble in troubles {
                 print::say_if_open(&format!("trouble: {}", print::line(&trouble)));
@@ -54,4 +60,16 @@ impl Health {
             _ => Err(Failure::failed("the cluster has no leader that can reach a quorum")),
         }
     }
+}
+
+/// Returns the addresses that the output needs. That of the member itself costs further
+/// connections, which a frequent probe should not open in vain.
+fn member_names(cluster: &Cluster, client: &Client, status: &Status) -> MemberNames {
+    let peers = MemberNames::of_peers([status]);
+    let is_shown_as_leader =
+        status.leader == Some(status.id) && (cluster.json || !is_server_number(status.id));
+    if is_shown_as_leader || !status::troubles(status, &peers).is_empty() {
+        return Fleet::new(cluster, client.clone()).names(status);
+    }
+    peers
 }

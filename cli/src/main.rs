@@ -24,6 +24,7 @@ mod import;
 mod input;
 mod inspect;
 mod jobs;
+mod member_names;
 mod members;
 mod platform;
 mod print;

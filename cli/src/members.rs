@@ -17,6 +17,7 @@ use crate::{
     cluster::{Cluster, member_id, time},
     ended::Failure,
     fleet::Fleet,
+    member_names::MemberNames,
     print, progress, status,
 };
 
@@ -81,25 +82,26 @@ pub(crate) struct TransferLeader {
 impl Members {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
-        match &self.change {
-            None => list(&client, cluster),
-            Some(Change::Add(add)) => add.run(&client),
-            Some(Change::Promote(promote)) => promote.run(&client),
-            Some(Change::Remove(remove)) => remove.run(&client),
+        let Some(change) = &self.change else { return list(&client, cluster) };
+        let status = status::current(&client, TIMEOUT)?;
+        let names = Fleet::new(cluster, client.clone()).names(&status);
+        match change {
+            Change::Add(add) => add.run(&client, &status, &names),
+            Change::Promote(promote) => promote.run(&client, &status, &names),
+            Change::Remove(remove) => remove.run(&client, &status, &names),
         }
     }
 }
 
 fn list(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
-    let mut fleet = Fleet::new(cluster, client.clone());
-    let statuses = fleet.statuses()?;
+    let statuses = Fleet::new(cluster, client.clone()).statuses()?;
     let status = &statuses.asked;
     let mut rows = Vec::new();
     for &id in status.members.keys() {
         let (role, state) = role_and_state(status, id);
         let address = statuses.address(id);
         if cluster.json {
-            let address = address.map(str::to_owned).or_else(|| fleet.dialed_address(id));
+            let address = statuses.names.address(id);
             let line = json!({
                 "id": id.as_u64(),
                 "id_text": id.to_string(),
@@ -134,21 +136,23 @@ pub(crate) fn role_and_state(status: &Status, id: NodeId) -> (&'static str, &'st
 
 impl Add {
     /// Adds the learner and publishes its address. Repeating it completes an interrupted run.
-    fn run(&self, client: &Client) -> Result<(), Failure> {
+    fn run(&self, client: &Client, status: &Status, names: &MemberNames) -> Result<(), Failure> {
         let id = self.id;
-        let member = status::current(client, TIMEOUT)?.members.get(&id).copied();
+        let name = names.brief(id);
+        let member = status.members.get(&id).copied();
         if member.is_some_and(|member| member.voter) {
             // A restored cluster adds and promotes its configured servers by itself.
             if self.address.is_none() {
-                print::note(format_args!("member {id} is already a voter"));
+                print::note(format_args!("member {name} is already a voter"));
                 return Ok(());
             }
-            return Err(Failure::failed(format!("member {id} is already a voter")));
+            return Err(Failure::failed(format!("member {name} is already a voter")));
         }
         // Reject an address that cannot be published before the id is used up.
         self.edited_config(client)?;
         if member.is_none() {
-            retry(TIMEOUT, || client.add_learner(id).wait()).map_err(change_failure)?;
+            retry(TIMEOUT, || client.add_learner(id).wait())
+                .map_err(|error| change_failure(error, names))?;
         }
         let start = Instant::now();
         while let Some((text, version)) = self.edited_config(client)? {
@@ -158,11 +162,11 @@ impl Add {
                 Err(error)
                     if matches!(error.op(), Some(OpError::BadVersion { .. }))
                         && start.elapsed() < TIMEOUT => {}
-                Err(error) => return Err(change_failure(error)),
+                Err(error) => return Err(change_failure(error, names)),
             }
         }
         print::note(format_args!(
-            "member {id} is a learner; `quorate members promote {id}` makes it a voter"
+            "member {name} is a learner; `quorate members promote {id}` makes it a voter"
         ));
         Ok(())
     }
@@ -202,28 +206,28 @@ impl Add {
 }
 
 impl Promote {
-    fn run(&self, client: &Client) -> Result<(), Failure> {
+    fn run(&self, client: &Client, status: &Status, names: &MemberNames) -> Result<(), Failure> {
         let id = self.id;
-        let describe = || format!("waiting for member {id} to catch up");
-        let status = status::current(client, TIMEOUT)?;
-        if !is_voter(&status, id)? {
+        let name = names.brief(id);
+        let describe = || format!("waiting for member {name} to catch up");
+        if !is_voter(status, id, names)? {
             progress::report(describe, || retry(self.wait, || client.promote(id).wait()))
-                .map_err(change_failure)?;
+                .map_err(|error| change_failure(error, names))?;
         }
-        print::note(format_args!("member {id} is a voter"));
+        print::note(format_args!("member {name} is a voter"));
         Ok(())
     }
 }
 
 impl Remove {
-    fn run(&self, client: &Client) -> Result<(), Failure> {
+    fn run(&self, client: &Client, status: &Status, names: &MemberNames) -> Result<(), Failure> {
         let id = self.id;
-        let status = status::current(client, TIMEOUT)?;
-        is_voter(&status, id)?;
+        let name = names.brief(id);
+        is_voter(status, id, names)?;
         if status.leader == Some(id)
             && status.members.values().filter(|member| member.voter).count() > 1
         {
-            transfer(client, successor(&status)?)?;
+            transfer(client, successor(status)?, names)?;
         }
         let remove = || if self.force { client.force_remove(id) } else { client.remove(id) }.wait();
         match retry(TIMEOUT, remove) {
@@ -233,9 +237,9 @@ impl Remove {
                 if error.outcome_unknown()
                     && status::current(client, TIMEOUT)
                         .is_ok_and(|status| !status.members.contains_key(&id)) => {}
-            Err(error) => return Err(change_failure(error)),
+            Err(error) => return Err(change_failure(error, names)),
         }
-        print::note(format_args!("member {id} was removed"));
+        print::note(format_args!("member {name} was removed"));
         Ok(())
     }
 }
@@ -245,31 +249,35 @@ impl TransferLeader {
         let client = cluster.client()?;
         let status = status::current(&client, TIMEOUT)?;
         let to = self.id.map_or_else(|| successor(&status), Ok)?;
-        if !is_voter(&status, to)? {
+        let names = Fleet::new(cluster, client.clone()).names(&status);
+        if !is_voter(&status, to, &names)? {
+            let name = names.brief(to);
             return Err(Failure::failed(format!(
-                "member {to} is a learner: run `quorate members promote {to}` first"
+                "member {name} is a learner: run `quorate members promote {to}` first"
             )));
         }
-        transfer(&client, to)
+        transfer(&client, to, &names)
     }
 }
 
 /// Transfers the leadership, and waits until `to` has it.
-fn transfer(client: &Client, to: NodeId) -> Result<(), Failure> {
-    retry(TIMEOUT, || client.transfer_leader(to).wait())
-        .map_err(|error| Failure::of_superuser("a leadership transfer", error))?;
+fn transfer(client: &Client, to: NodeId, names: &MemberNames) -> Result<(), Failure> {
+    let name = names.brief(to);
+    retry(TIMEOUT, || client.transfer_leader(to).wait()).map_err(|error| {
+        Failure::of_superuser("a leadership transfer", error).reworded(|why| names.annotate(why))
+    })?;
     // It is not repeated: the leader accepts no writes while it waits for `to`.
     let start = Instant::now();
     while client.status().wait()?.leader != Some(to) {
         if start.elapsed() >= TRANSFER_TIMEOUT {
             return Err(Failure::failed(format!(
-                "member {to} did not become the leader within {TRANSFER_TIMEOUT:?}: check that it \
-                 is running and has caught up"
+                "member {name} did not become the leader within {TRANSFER_TIMEOUT:?}: check that \
+                 it is running and has caught up"
             )));
         }
         thread::sleep(RETRY_DELAY);
     }
-    print::note(format_args!("member {to} is the leader"));
+    print::note(format_args!("member {name} is the leader"));
     Ok(())
 }
 
@@ -281,9 +289,9 @@ fn successor(status: &Status) -> Result<NodeId, Failure> {
 }
 
 /// Returns whether `id` is a voter. Fails if it is not a member.
-fn is_voter(status: &Status, id: NodeId) -> Result<bool, Failure> {
+fn is_voter(status: &Status, id: NodeId, names: &MemberNames) -> Result<bool, Failure> {
     status.members.get(&id).map(|member| member.voter).ok_or_else(|| {
-        let members = status::list(&status.members.keys().copied().collect());
+        let members = names.brief_list(&status.members.keys().copied().collect());
         Failure::failed(format!("id {id} is not a member; the members are {members}"))
     })
 }
@@ -308,8 +316,8 @@ fn retry(timeout: Duration, request: impl Fn() -> Result<(), Error>) -> Result<(
     }
 }
 
-fn change_failure(error: Error) -> Failure {
-    Failure::of_superuser("a membership change", error)
+fn change_failure(error: Error, names: &MemberNames) -> Failure {
+    Failure::of_superuser("a membership change", error).reworded(|why| names.annotate(why))
 }
 
 /// Parses an address that is valid in a line of `/zookeeper/config`.

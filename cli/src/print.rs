@@ -1,6 +1,9 @@
 //! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use base64::prelude::*;
 use quorate::{Lifetime, Stat};
@@ -59,10 +62,21 @@ pub(crate) fn json(value: &Value) -> String {
     text
 }
 
-fn check_write(result: io::Result<()>) -> Result<(), Failure> {
+/// Keeps a closed pipe from ending the process with 0, for a command whose exit code is a verdict.
+pub(crate) fn ignore_closed_pipe() {
+    IGNORES_CLOSED_PIPE.store(true, Ordering::Relaxed);
+}
+
+/// Handles the result of a write to standard output.
+pub(crate) fn check_write(result: io::Result<()>) -> Result<(), Failure> {
     match result {
         // The reader has closed the pipe, as `head` does.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            if !IGNORES_CLOSED_PIPE.load(Ordering::Relaxed) {
+                std::process::exit(0);
+            }
+            Ok(())
+        }
         result => {
             result.map_err(|error| Failure::failed(format!("cannot write to stdout: {error}")))
         }
@@ -117,6 +131,8 @@ pub(crate) fn kind(stat: &Stat) -> &'static str {
         (None, _) => "for a time",
     }
 }
+
+static IGNORES_CLOSED_PIPE: AtomicBool = AtomicBool::new(false);
 
 #[cfg(test)]
 mod tests {

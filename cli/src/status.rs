@@ -10,11 +10,13 @@ use clap::Args;
 use quorate::{
     NodeId, Path,
     client::Client,
-    node::{self, Consistency, NotReady},
+    node::{self, Consistency, Divergence, NotReady},
 };
 use serde_json::json;
 
-use crate::{cluster::Cluster, elections, ended::Failure, fleet::Fleet, print};
+use crate::{
+    cluster::Cluster, elections, ended::Failure, fleet::Fleet, member_names::MemberNames, print,
+};
 
 #[derive(Args)]
 pub(crate) struct Status {}
@@ -30,7 +32,8 @@ impl Status {
                  of the cluster: name another one in --connect",
             );
         }
-        let troubles = troubles(status);
+        let names = &statuses.names;
+        let troubles = troubles(status, names);
         let voters = status.members.values().filter(|member| member.voter).count();
         let predecessors: Vec<_> = status.predecessors.iter().map(ToString::to_string).collect();
         if cluster.json {
@@ -38,9 +41,11 @@ impl Status {
             let line = json!({
                 "member": status.id.as_u64(),
                 "member_text": status.id.to_string(),
+                "member_address": names.address(status.id),
                 "role": format!("{:?}", status.role).to_lowercase(),
                 "leader": status.leader.map(NodeId::as_u64),
                 "leader_text": status.leader.map(|leader| leader.to_string()),
+                "leader_address": status.leader.and_then(|leader| names.address(leader)),
                 "term": status.term,
                 "applied": status.applied,
                 "zxid": status.zxid.as_u64(),
@@ -77,7 +82,7 @@ impl Status {
         };
         let disk = status.disk;
         for (name, value) in [
-            ("asked", format!("member {}", status.id)),
+            ("asked", format!("member {}", names.brief(status.id))),
             ("leader", leader),
             ("members", format!("{}, of which {voters} vote", status.members.len())),
             ("release", status.release.to_string()),
@@ -131,9 +136,9 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
 }
 
 /// Returns the problems that need an operator's attention.
-pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
+pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String> {
     let mut troubles = Vec::new();
-    troubles.extend(status.waiting.as_ref().map(|waiting| waiting.to_string()));
+    troubles.extend(status.waiting.as_ref().map(|waiting| names.annotate(&waiting.to_string())));
     if status.leader.is_none() {
         troubles.push("no leader: nothing can be written".to_owned());
     }
@@ -152,8 +157,8 @@ pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     let voters = status.members.iter().filter(|(_, member)| member.voter);
     let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
     if status.belongs && !status.configured.is_empty() && status.configured != voters {
-        let voters = list(&voters);
-        let configured = list(&status.configured);
+        let voters = names.brief_list(&voters);
+        let configured = names.brief_list(&status.configured);
         troubles.push(format!(
             "the voters ({voters}) differ from the configured ones ({configured}): correct the \
              configuration, or change the membership"
@@ -161,27 +166,34 @@ pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     }
     troubles.extend(status.warnings.iter().cloned());
     if !status.strangers.is_empty() {
-        let strangers = list(&status.strangers);
+        let strangers = names.list(&status.strangers);
         troubles.push(format!("these peers belong to another cluster of this name: {strangers}"));
     }
     if !status.full_disks.is_empty() {
-        troubles.push(format!("the disks of these members are full: {}", list(&status.full_disks)));
+        let full = names.list(&status.full_disks);
+        troubles.push(format!("the disks of these members are full: {full}"));
     }
     if let Some(divergence) = &status.divergence {
-        troubles.push(format!("the states of members differed: {divergence:?}"));
+        let account = if let Divergence::Unresolved { index, digests } = divergence {
+            let digests =
+                digests.iter().map(|(id, digest)| format!("{} has {digest:x}", names.label(*id)));
+            format!(
+                "no digest has a majority at entry {index}: {}",
+                Vec::from_iter(digests).join(", ")
+            )
+        } else {
+            format!("{divergence:?} on member {}", names.label(status.id))
+        };
+        troubles.push(format!("the states of members differed: {account}"));
     }
     if let Some(upgrade) =
         status.upgrade.as_ref().filter(|upgrade| !upgrade.held_back_by.is_empty())
     {
         let to = upgrade.to;
-        let by = list(&upgrade.held_back_by);
+        let by = names.list(&upgrade.held_back_by);
         troubles.push(format!("release {to} waits for these members to run it: {by}"));
     }
     troubles
-}
-
-pub(crate) fn list(members: &BTreeSet<NodeId>) -> String {
-    members.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// `--json` has all that the members remember.

@@ -115,8 +115,12 @@ class ClusterTest(unittest.TestCase):
     def job(self, path: str) -> dict[str, Any]:
         return self.lines("jobs", path)[0]
 
+    def jobs_at(self, path: str) -> list[dict[str, Any]]:
+        """Returns no job while the path does not exist."""
+        return [job for job in self.lines("jobs") if job["path"] == path]
+
     def holders(self, path: str) -> list[str]:
-        jobs = self.lines("jobs", path)
+        jobs = self.jobs_at(path)
         return [claim["name"] for job in jobs for claim in job["holders"]]
 
     def holder(self, path: str) -> str:
@@ -124,7 +128,7 @@ class ClusterTest(unittest.TestCase):
 
     def await_problem(self, path: str, kind: str) -> str:
         def find() -> str | None:
-            problems = (problem for job in self.lines("jobs", path) for problem in job["problems"])
+            problems = (problem for job in self.jobs_at(path) for problem in job["problems"])
             return next((found["detail"] for found in problems if found["problem"] == kind), None)
 
         return until(f"{path} to be {kind}", find)

@@ -73,7 +73,8 @@ class BrowserTest(ClusterTest):
             cdp = "/goog/cdp/execute"
             self.call(cdp, cmd="Emulation.setEmulatedMedia", params={"features": features})
             height = min(self.evaluate("document.body.offsetHeight"), 1600)
-            clip = {"x": 0, "y": 0, "width": 1280, "height": height, "scale": 1}
+            width = self.evaluate("innerWidth")
+            clip = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}
             options = {"clip": clip, "captureBeyondViewport": True}
             image = self.call(cdp, cmd="Page.captureScreenshot", params=options)["data"]
             Path(directory, f"{name}-{scheme}.png").write_bytes(base64.b64decode(image))
@@ -134,6 +135,28 @@ class Page(BrowserTest):
             self.visit(view, **query)
             self.await_text(text)
             self.screenshot(view + query.get("path", "").replace("/", "-"))
+
+    def test_a_phone_shows_the_holder_and_the_state_of_each_job(self) -> None:
+        phone = {"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": True}
+        self.call("/goog/cdp/execute", cmd="Emulation.setDeviceMetricsOverride", params=phone)
+        self.say("set", "/test/fail-invoices", "the mail server refused the connection")
+        self.visit("jobs")
+        self.await_text("failed", "#jobs")
+        self.screenshot("phone")
+        cells = "[...document.querySelectorAll('#jobs .holder, #jobs .age, #jobs .badge')]"
+        filled = f"{cells}.filter(cell => cell.textContent)"
+        boxes = self.evaluate(f"{filled}.map(cell => cell.getBoundingClientRect().toJSON())")
+        self.assertGreater(len(boxes), 4)
+        for box in boxes:
+            self.assertTrue(0 <= box["left"] < box["right"] <= phone["width"], box)
+        self.assertLessEqual(self.evaluate("document.documentElement.scrollWidth"), phone["width"])
+
+    def test_the_page_has_a_name_and_leaves_itself_out(self) -> None:
+        until("its name", lambda: f"quorate ui (pid {self.page.pid})" in self.say("clients"))
+        self.say("set", "/test/flood", "web-2")
+        self.visit("instances")
+        self.await_text(self.addresses["web-2"], "#clients")
+        self.assertNotIn("quorate ui", self.text("#clients"))
 
     def test_ten_thousand_locks_and_partitions_fit(self) -> None:
         self.say("set", "/test/bulk", "web-1")

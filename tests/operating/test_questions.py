@@ -32,7 +32,7 @@ class Questions(ClusterTest):
         self.say("set", "/test/fail-invoices", "no \x1b[31mdisk")
         self.say("set", "/test/fail-leader", "no queue")
         self.assertIn("disk", self.await_problem("/invoices", "failed"))
-        self.assertIn("in a row", self.await_problem("/leader", "failed"))
+        self.assertIn('in a row): "no queue"', self.await_problem("/leader", "failed"))
         self.await_problem("/sweep", "vacant")
         self.await_problem("/sweep", "overdue")
         table = self.say("jobs", "--problems")

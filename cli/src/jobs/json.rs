@@ -15,8 +15,6 @@ use crate::{
 pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
     let claims =
         |claims: &[Claim]| claims.iter().map(|found| claim(found, job, survey)).collect::<Vec<_>>();
-    let problem =
-        |problem: &Problem| json!({ "problem": problem.kind.name(), "detail": problem.detail });
     let mut line = json!({
         "path": job.path.as_str(),
         "kind": job.kind.name(),
@@ -44,6 +42,17 @@ pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
     line
 }
 
+fn problem(problem: &Problem) -> Value {
+    json!({
+        "problem": problem.kind.name(),
+        "detail": problem.detail,
+        "partition": problem.partition,
+        "partitions": problem.partitions,
+        "instance": problem.instance,
+        "error": problem.error,
+    })
+}
+
 fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
     let record = survey.instances.record_of(claim);
     let connection = claim.session.and_then(|session| survey.instances.connection(session));
@@ -60,6 +69,7 @@ fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
         "data": claim.data,
         "since_ms": Some(claim.since_ms).filter(|since| *since > 0),
         "since_is_exact": claim.is_exact,
+        "new": claim.is_new,
         "partition": claim.partition,
         "running_ms": claim.running.map(format::millis),
         "stalled_ms": claim.stalled.map(format::millis),

@@ -1,6 +1,7 @@
 //! The `jobs` command, which shows what runs where.
 
 pub(crate) mod json;
+mod terminal;
 pub(crate) mod text;
 
 use std::{
@@ -9,7 +10,7 @@ use std::{
 };
 
 use clap::Args;
-use quorate::Path;
+use quorate::{Consistency, Path};
 
 use crate::{
     cluster::{Cluster, path},
@@ -27,19 +28,28 @@ pub(crate) struct Jobs {
     /// Refresh every 2 s, until interrupted
     #[arg(long, short)]
     watch: bool,
-    /// List only the jobs that are vacant, stalled, overdue, failed or paused
+    /// List only the jobs that are vacant, stalled, overdue, lost, failed or paused
     #[arg(long)]
     problems: bool,
+    /// Exit with 6 if a job has a problem, and with 1 if ACLs may hide one
+    #[arg(long, conflicts_with = "watch")]
+    check: bool,
 }
 
 impl Jobs {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let mut fleet = Fleet::new(cluster, cluster.client()?);
+        fleet.set_name("jobs");
         let mut surveyor = Surveyor::new(self.path.clone());
         let first =
             progress::report(|| "scanning the tree".to_owned(), || surveyor.survey(&mut fleet))?;
         if !self.watch {
-            return self.print(&first, cluster);
+            self.require_path(&first, &fleet)?;
+            return if self.check {
+                self.check(&first, cluster)
+            } else {
+                self.print(&first, cluster)
+            };
         }
         let mut survey = Ok(first);
         loop {
@@ -50,11 +60,33 @@ impl Jobs {
                 print::say(&format::time(format::now_ms()))?;
             }
             match survey {
-                Ok(survey) => self.print(&survey, cluster)?,
+                Ok(survey) => match self.require_path(&survey, &fleet) {
+                    Ok(()) => self.print(&survey, cluster)?,
+                    Err(failure) => print::note(format_args!("waiting: {failure}")),
+                },
                 Err(failure) => print::note(format_args!("error: {failure}; retrying")),
             }
             thread::sleep(REFRESH_INTERVAL);
             survey = surveyor.survey(&mut fleet);
+        }
+    }
+
+    /// Fails if the path does not exist, so that a misspelled one does not pass for healthy.
+    fn require_path(&self, survey: &Survey, fleet: &Fleet<'_>) -> Result<(), Failure> {
+        if survey.jobs.is_empty()
+            && fleet.client.exists(&self.path, Consistency::Linearizable).wait()?.is_none()
+        {
+            return Err(Failure::no_path(&self.path));
+        }
+        Ok(())
+    }
+
+    fn check(&self, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
+        print::ignore_closed_pipe();
+        self.print(survey, cluster)?;
+        match survey.jobs.iter().filter(|job| !job.problems.is_empty()).count() {
+            0 => survey.require_complete(),
+            count => Err(Failure::problems(count)),
         }
     }
 

@@ -1,26 +1,62 @@
 //! Jobs as tables.
 
+use anstyle::{AnsiColor, Style};
 use quorate::service::{
     ScheduleEntry,
     operating::{Run, outcome_name},
 };
 
+use super::terminal::{Row, Terminal};
 use crate::{
     ended::Failure,
     format, print,
-    survey::{Claim, Job, Kind, Survey},
+    survey::{Claim, Job, Kind, Problem, ProblemKind, Survey},
 };
 
 pub(crate) fn table(jobs: &[&Job], survey: &Survey) -> Result<(), Failure> {
-    let rows: Vec<_> = jobs.iter().flat_map(|job| rows(job, survey)).collect();
-    print::table(&["PATH", "KIND", "HOLDER", "HELD", "WAITING", "NOTE"], &rows)
+    let Some(terminal) = Terminal::detect() else {
+        let rows: Vec<_> = jobs.iter().flat_map(|job| piped_rows(job, survey)).collect();
+        return print::table(&JOB_HEADS, &rows);
+    };
+    let mut jobs = jobs.to_vec();
+    jobs.sort_by_key(|job| (job.problems.is_empty(), job.problems.first().map(|first| first.kind)));
+    let mut rows = Vec::new();
+    for job in jobs {
+        rows.extend(holder_rows(job, survey).into_iter().map(Row::plain));
+        for problem in &job.problems {
+            let cells = row(String::new(), String::new(), problem_note(problem));
+            rows.push(Row { cells, style: style(problem.kind) });
+        }
+    }
+    terminal.table(&JOB_HEADS, rows)
+}
+
+fn style(kind: ProblemKind) -> Style {
+    let colour = if kind == ProblemKind::Paused { AnsiColor::Yellow } else { AnsiColor::Red };
+    colour.on_default()
+}
+
+fn problem_note(problem: &Problem) -> String {
+    format!("{} {}", problem.kind.name().to_uppercase(), problem.detail)
 }
 
 /// Returns one row for each holder, and one for each problem after the first.
-fn rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
-    let row = |holder: String, held: String, note: String| {
-        vec![String::new(), String::new(), holder, held, String::new(), note]
-    };
+fn piped_rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
+    let mut rows = holder_rows(job, survey);
+    for note in job.problems.iter().map(problem_note) {
+        match &mut rows[..] {
+            [only] if only[5].is_empty() => only[5] = note,
+            _ => rows.push(row(String::new(), String::new(), note)),
+        }
+    }
+    rows
+}
+
+fn row(holder: String, held: String, note: String) -> Vec<String> {
+    vec![String::new(), String::new(), holder, held, String::new(), note]
+}
+
+fn holder_rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
     let holders = job.holders_by_session();
     let mut rows: Vec<_> = holders
         .values()
@@ -53,13 +89,6 @@ fn rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
     }
     let notes = [first[5].clone()].into_iter().chain(job.remarks(survey.now_ms));
     first[5] = notes.filter(|note| !note.is_empty()).collect::<Vec<_>>().join(", ");
-    for problem in &job.problems {
-        let note = format!("{} {}", problem.kind.name().to_uppercase(), problem.detail);
-        match &mut rows[..] {
-            [only] if only[5].is_empty() => only[5] = note,
-            _ => rows.push(row(String::new(), String::new(), note)),
-        }
-    }
     rows
 }
 
@@ -90,19 +119,26 @@ pub(crate) fn details(job: &Job, survey: &Survey) -> Result<(), Failure> {
     let queue = queue(job, survey);
     if !queue.is_empty() {
         print::say("")?;
-        print::table(&QUEUE_HEADS, &queue)?;
+        plain_table(&QUEUE_HEADS, queue)?;
     }
     let Kind::Schedule(schedule) = &job.kind else { return Ok(()) };
     if !schedule.entries.is_empty() {
         let rows: Vec<_> = schedule.entries.iter().rev().map(outcome_cells).collect();
         print::say("")?;
-        print::table(&OUTCOME_HEADS, &rows)?;
+        plain_table(&OUTCOME_HEADS, rows)?;
     }
     print::say("")?;
     if schedule.runs.is_empty() {
         return print::say("no run is recorded yet");
     }
-    print::table(&RUN_HEADS, &schedule.runs.iter().rev().map(run_cells).collect::<Vec<_>>())
+    plain_table(&RUN_HEADS, schedule.runs.iter().rev().map(run_cells).collect())
+}
+
+fn plain_table(heads: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
+    match Terminal::detect() {
+        Some(terminal) => terminal.table(heads, rows.into_iter().map(Row::plain).collect()),
+        None => print::table(heads, &rows),
+    }
 }
 
 /// Returns the holders and waiters in order, or the members of a group.
@@ -152,6 +188,7 @@ pub(crate) fn run_cells(run: &Run) -> Vec<String> {
     ]
 }
 
+const JOB_HEADS: [&str; 6] = ["PATH", "KIND", "HOLDER", "HELD", "WAITING", "NOTE"];
 pub(crate) const QUEUE_HEADS: [&str; 4] = ["STATE", "INSTANCE", "FOR", "SESSION"];
 pub(crate) const OUTCOME_HEADS: [&str; 2] = ["DUE", "OUTCOME"];
 pub(crate) const RUN_HEADS: [&str; 6] = ["DUE", "STARTED", "TOOK", "INSTANCE", "OUTCOME", "ERROR"];

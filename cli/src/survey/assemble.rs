@@ -159,7 +159,7 @@ pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances
 }
 
 /// Reads znodes, several at a time. One that is missing or hidden is `None`.
-fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Error> {
+pub(super) fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Error> {
     let mut znodes = Vec::new();
     for paths in paths.chunks(READS_MAX) {
         let reads: Vec<_> = paths.iter().map(|path| client.get(path, Consistency::Local)).collect();

@@ -8,7 +8,7 @@ use quorate::{
     tree::Child,
 };
 
-use super::Claim;
+use super::{Claim, failures::FailureZnode};
 
 pub(super) struct Index {
     /// The possible claims, by their parent.
@@ -18,6 +18,8 @@ pub(super) struct Index {
     /// The checksums of the paths whose jobs have failed, and the znodes that have one of them.
     failed_checksums: BTreeSet<u32>,
     pub(super) failed: Vec<Path>,
+    /// The last failures of jobs, by their recipe.
+    pub(super) failures: BTreeMap<Path, Vec<FailureZnode>>,
     pub(super) drain_markers: Vec<Path>,
     pub(super) znodes: u64,
     /// The znodes whose subtrees an ACL hides.
@@ -46,6 +48,7 @@ impl Index {
             candidates: BTreeSet::new(),
             failed_checksums,
             failed: Vec::new(),
+            failures: BTreeMap::new(),
             znodes: 0,
             drain_markers: Vec::new(),
             hidden: Hidden::default(),
@@ -110,6 +113,12 @@ impl Index {
         let parent = || path.parent().expect("a child has a parent");
         if Part::parse(name).is_some() && MARKER_BYTES.contains(&parent_bytes) {
             self.candidates.insert(parent());
+        }
+        if let Some(failure) = FailureZnode::new(&path, stat) {
+            if failure.is_of_leader() {
+                self.failed.push(parent());
+            }
+            self.failures.entry(parent()).or_default().push(failure);
         }
         let is_ephemeral = stat.owner.is_some();
         let is_contender = Contender::parse(name).is_some();

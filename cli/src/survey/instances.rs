@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate::{
-    Client, Consistency, Error, List, SessionId,
+    Client, Consistency, Error, List, Path, SessionId,
     client::ClientKind,
     service::operating::{RecentFailure, SessionRecord, session_records},
 };
@@ -135,7 +135,7 @@ impl Instances {
     }
 
     /// Adds what the record of a holder says about its claim.
-    pub(super) fn describe(&self, claim: &mut Claim, now_ms: u64) {
+    pub(super) fn describe(&self, claim: &mut Claim, job: &Path, now_ms: u64) {
         let Some((record, written_ms)) =
             claim.session.and_then(|session| self.records.get(&session))
         else {
@@ -147,12 +147,17 @@ impl Instances {
         if claim.is_exact {
             return;
         }
-        let held = record.held.get(&claim.czxid);
-        if let Some(age) = held {
+        if let Some(age) = record.held.get(&claim.czxid) {
             claim.since_ms = written_ms.saturating_sub(format::millis(*age));
+            claim.is_exact = true;
+            return;
         }
-        // A claim that has not waited has no entry.
-        claim.is_exact = held.is_some() || !record.is_truncated;
+        // Such a record does not tell a claim that has not waited from one that was just granted.
+        if record.is_truncated || record.version.starts_with("0.5.") {
+            return;
+        }
+        claim.is_new = record.contended.contains(&RecentFailure::checksum_of(job));
+        claim.is_exact = !claim.is_new;
     }
 
     pub(super) fn recent_failures(&self, now_ms: u64) -> Failures {
@@ -175,7 +180,7 @@ impl Instances {
 }
 
 /// Returns the time since `then_ms`, which is 0 in a cluster without a wall clock.
-fn since(then_ms: u64, now_ms: u64) -> Duration {
+pub(super) fn since(then_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(if then_ms == 0 { 0 } else { now_ms.saturating_sub(then_ms) })
 }
 

@@ -69,6 +69,8 @@ pub(crate) struct Claim {
     pub(crate) since_ms: u64,
     /// Whether that is known, instead of being the earliest possible time.
     pub(crate) is_exact: bool,
+    /// Whether it was granted so recently that its holder has not published the time yet.
+    pub(crate) is_new: bool,
     pub(crate) partition: Option<u32>,
     /// The age of a scheduled run that has lasted for over a second.
     pub(crate) running: Option<Duration>,
@@ -169,6 +171,7 @@ impl Claim {
             czxid: stat.czxid,
             since_ms: stat.ctime_ms,
             is_exact: true,
+            is_new: false,
             partition: None,
             running: None,
             stalled: None,
@@ -182,6 +185,9 @@ impl Claim {
 
     /// Formats the age, with `<=` if it is an upper bound.
     pub(crate) fn age_text(&self, now_ms: u64) -> String {
+        if self.is_new {
+            return "new".to_owned();
+        }
         let bound = if self.is_exact { "" } else { "<=" };
         let seconds = |age: Duration| {
             if age.as_secs() == 0 {

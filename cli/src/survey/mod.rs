@@ -2,6 +2,7 @@
 
 mod assemble;
 mod drains;
+mod failures;
 mod index;
 mod instances;
 mod job;
@@ -121,6 +122,7 @@ impl Surveyor {
         let hidden =
             if index.hidden.count > scanned.count { &index.hidden } else { scanned }.clone();
         let found_markers = mem::take(&mut index.drain_markers);
+        let failure_znodes = mem::take(&mut index.failures);
         let mut jobs = assemble::jobs(&client, index)?;
         self.add_vacant_elections(&mut jobs);
         jobs.sort_by(|one, other| one.path.cmp(&other.path));
@@ -129,10 +131,12 @@ impl Surveyor {
             self.known = index::outermost(subtrees.chain(found_markers.iter().cloned()));
         }
         let now_ms = format::now_ms();
-        let failures = instances.recent_failures(now_ms);
+        let failures = failures::read(&client, &failure_znodes, &jobs, &instances, now_ms)?;
         for job in &mut jobs {
-            job.holders.iter_mut().for_each(|claim| instances.describe(claim, now_ms));
-            job.problems = problems::find(job, &instances, &failures, now_ms);
+            for claim in &mut job.holders {
+                instances.describe(claim, &job.path, now_ms);
+            }
+            job.problems = problems::find(job, &instances, failures.get(&job.path), now_ms);
         }
         if jobs.iter().flat_map(Job::claims).any(|claim| instances.record_of(claim).is_none()) {
             // Without the permission for this, such holders are shown by their sessions.

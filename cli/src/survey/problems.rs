@@ -2,18 +2,23 @@
 
 use std::time::Duration;
 
-use quorate::service::{
-    ScheduleOutcome,
-    operating::{RecentFailure, RunOutcome},
-};
+use quorate::service::{ScheduleOutcome, operating::RunOutcome};
 
-use super::{Claim, Instances, Job, Kind, RECORD_DELAY, ScheduleState, instances::Failures};
+use super::{Claim, Instances, Job, Kind, RECORD_DELAY, ScheduleState, failures::Failing};
 use crate::format;
 
 pub(crate) struct Problem {
     pub(crate) kind: ProblemKind,
     /// It is safe on a terminal.
     pub(crate) detail: String,
+    /// The partition that `detail` is about, or the first of several.
+    pub(crate) partition: Option<u32>,
+    /// All partitions that have this problem, in ascending order.
+    pub(crate) partitions: Vec<u32>,
+    /// The name of the instance that `detail` is about.
+    pub(crate) instance: Option<String>,
+    /// The last error of a job that has failed.
+    pub(crate) error: Option<String>,
 }
 
 /// The most urgent comes first.
@@ -29,17 +34,13 @@ pub(crate) enum ProblemKind {
     Paused,
 }
 
-impl ProblemKind {
-    pub(crate) const ALL: [Self; 7] = [
-        Self::Vacant,
-        Self::Stalled,
-        Self::Overdue,
-        Self::Lost,
-        Self::Failed,
-        Self::Unpausable,
-        Self::Paused,
-    ];
+impl Problem {
+    fn new(kind: ProblemKind, detail: String) -> Self {
+        Self { kind, detail, partition: None, partitions: Vec::new(), instance: None, error: None }
+    }
+}
 
+impl ProblemKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Vacant => "vacant",
@@ -53,56 +54,72 @@ impl ProblemKind {
     }
 }
 
+/// Returns at most one problem of each kind, the most urgent first.
 pub(super) fn find(
     job: &Job,
     instances: &Instances,
-    failures: &Failures,
+    failing: Option<&Failing>,
     now_ms: u64,
 ) -> Vec<Problem> {
-    let schedule = if let Kind::Schedule(schedule) = &job.kind { Some(schedule) } else { None };
-    let running = job.holders.first().and_then(|claim| claim.running);
-    let paused_ms = schedule.and_then(|schedule| schedule.paused_ms);
-    let found = [
-        vacancy(job),
-        stall(job, instances),
-        schedule.and_then(|schedule| delay(schedule, running, now_ms)),
-        schedule.and_then(loss),
-        schedule.map_or_else(
-            || restarts(job, instances, failures),
-            |schedule| failed_run(schedule, now_ms),
-        ),
-        if paused_ms.is_some() { ignored_pause(job, instances, now_ms) } else { None },
-        paused_ms.map(|since| format!("since {}", format::time(since))),
-    ];
-    let problem =
-        |(kind, detail): (ProblemKind, Option<String>)| Some(Problem { kind, detail: detail? });
-    ProblemKind::ALL.into_iter().zip(found).filter_map(problem).collect()
+    let mut problems = Vec::from_iter(vacancy(job, failing));
+    problems.extend(stall(job, instances));
+    let Kind::Schedule(schedule) = &job.kind else {
+        problems.extend(failing.map(restarts));
+        return problems;
+    };
+    let leader = job.holders.first();
+    if let Some(detail) = delay(schedule, leader.and_then(|claim| claim.running), now_ms) {
+        let instance = leader.and_then(|claim| name_of(claim, instances));
+        problems.push(Problem { instance, ..Problem::new(ProblemKind::Overdue, detail) });
+    }
+    problems.extend(loss(schedule).map(|detail| Problem::new(ProblemKind::Lost, detail)));
+    problems.extend(failed_run(schedule, now_ms));
+    if let Some(since) = schedule.paused_ms {
+        if let Some(detail) = ignored_pause(job, instances, now_ms) {
+            problems.push(Problem::new(ProblemKind::Unpausable, detail));
+        }
+        problems.push(Problem::new(ProblemKind::Paused, format!("since {}", format::time(since))));
+    }
+    problems
 }
 
-fn vacancy(job: &Job) -> Option<String> {
+/// A job that waits for its restart has no claim either, but needs another remedy.
+fn vacancy(job: &Job, failing: Option<&Failing>) -> Option<Problem> {
     match job.kind {
-        Kind::Election | Kind::Schedule(_) => {
-            job.holders.is_empty().then(|| "no instance is a candidate".to_owned())
+        Kind::Election if failing.is_some() => None,
+        Kind::Election | Kind::Schedule(_) if job.holders.is_empty() => {
+            Some(Problem::new(ProblemKind::Vacant, "no instance is a candidate".to_owned()))
         }
         Kind::Partitions { count } => {
-            let is_owned = |partition: &u32| {
-                job.holders.binary_search_by_key(&Some(*partition), |claim| claim.partition).is_ok()
+            let is_vacant = |partition: &u32| {
+                let owner =
+                    job.holders.binary_search_by_key(&Some(*partition), |claim| claim.partition);
+                let has_failed =
+                    failing.is_some_and(|failing| failing.partitions.contains(partition));
+                let will_restart = has_failed && !job.members.is_empty();
+                owner.is_err() && !will_restart
             };
-            let vacant: Vec<u32> = (0..count).filter(|partition| !is_owned(partition)).collect();
-            let total = vacant.len();
-            (total > 0)
-                .then(|| format!("{total} of {count} have no owner: {}", format::ranges(vacant)))
+            let partitions: Vec<u32> = (0..count).filter(is_vacant).collect();
+            let partition = Some(*partitions.first()?);
+            let ranges = format::ranges(partitions.iter().copied());
+            let detail = format!("{} of {count} have no owner: {ranges}", partitions.len());
+            Some(Problem { partition, partitions, ..Problem::new(ProblemKind::Vacant, detail) })
         }
         _ => None,
     }
 }
 
-fn stall(job: &Job, instances: &Instances) -> Option<String> {
+fn stall(job: &Job, instances: &Instances) -> Option<Problem> {
     let stalls = job.holders.iter().filter_map(|claim| Some((claim.stalled?, claim)));
-    let (time, claim) = stalls.max_by_key(|(time, _)| *time)?;
-    let partition = claim.partition.map(|partition| format!(" in partition {partition}"));
-    let place = partition.unwrap_or_default();
-    Some(format!("for {}{place} on {}", format::duration(time), instances.label_of(claim)))
+    let (time, claim) = stalls.clone().max_by_key(|(time, _)| *time)?;
+    let place = in_partition(claim.partition);
+    let detail = format!("for {}{place} on {}", format::duration(time), instances.label_of(claim));
+    Some(Problem {
+        partition: claim.partition,
+        partitions: stalls.filter_map(|(_, claim)| claim.partition).collect(),
+        instance: name_of(claim, instances),
+        ..Problem::new(ProblemKind::Stalled, detail)
+    })
 }
 
 /// A due time that is being run is not late, but one that has to wait for that run is.
@@ -145,7 +162,7 @@ fn loss(schedule: &ScheduleState) -> Option<String> {
     None
 }
 
-fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<String> {
+fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<Problem> {
     let runs = schedule.runs.iter().rev();
     let mut failed = runs
         .filter(|run| run.outcome != RunOutcome::Interrupted)
@@ -156,26 +173,49 @@ fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<String> {
         RunOutcome::GivenUp => ", given up",
         _ => "",
     };
-    let message = failed.find(|run| run.due_ms == last.due_ms && !run.message.is_empty());
-    let message = message.map(|run| format!(": \"{}\"", format::text(&run.message, MESSAGE_CHARS)));
-    Some(format!(
-        "{}{what}{}",
-        format::relative(last.started_ms, now_ms),
-        message.unwrap_or_default()
-    ))
+    let explained = failed.find(|run| run.due_ms == last.due_ms && !run.message.is_empty());
+    let error = explained.map(|run| run.message.clone());
+    let quoted = error.as_deref().map(quote).unwrap_or_default();
+    let detail = format!("{}{what}{quoted}", format::relative(last.started_ms, now_ms));
+    let instance = Some(explained.unwrap_or(last).instance.clone());
+    Some(Problem { instance, error, ..Problem::new(ProblemKind::Failed, detail) })
 }
 
-fn restarts(job: &Job, instances: &Instances, failures: &Failures) -> Option<String> {
-    let failures = failures.get(&RecentFailure::checksum_of(&job.path))?;
-    let (session, failure) = failures.iter().min_by_key(|(_, failure)| failure.age)?;
-    let partition = failure.partition.map(|partition| format!(" in partition {partition}"));
-    Some(format!(
-        "{} ago{} on {} ({} in a row; its log has the error)",
-        format::duration(failure.age),
-        partition.unwrap_or_default(),
-        instances.label(Some(*session)),
-        failure.count
-    ))
+fn restarts(failing: &Failing) -> Problem {
+    let Failing { label, count, .. } = failing;
+    let age = format::duration(failing.age);
+    let place = in_partition(failing.partition);
+    let mut detail = match &failing.message {
+        Some(message) => {
+            format!("{age} ago{place} on {label} ({count} in a row){}", quote(message))
+        }
+        None => format!("{age} ago{place} on {label} ({count} in a row; its log has the error)"),
+    };
+    let partitions = Vec::from_iter(failing.partitions.iter().copied());
+    if partitions.len() > 1 {
+        let ranges = format::ranges(partitions.iter().copied());
+        detail += &format!("; {} partitions have failed: {ranges}", partitions.len());
+    }
+    Problem {
+        kind: ProblemKind::Failed,
+        detail,
+        partition: failing.partition,
+        partitions,
+        instance: Some(failing.instance.clone()),
+        error: failing.message.clone(),
+    }
+}
+
+fn name_of(claim: &Claim, instances: &Instances) -> Option<String> {
+    instances.record_of(claim).map(|record| record.name.clone())
+}
+
+fn in_partition(partition: Option<u32>) -> String {
+    partition.map(|partition| format!(" in partition {partition}")).unwrap_or_default()
+}
+
+fn quote(error: &str) -> String {
+    format!(": \"{}\"", format::text(error, MESSAGE_CHARS))
 }
 
 /// The instances of a schedule count as agreeing on the time within this.
@@ -215,10 +255,9 @@ mod tests {
         let failed = "1\t1000\t5\tfailed\tdue\ta\tno disk\n1\t2000\t0\tgiven_up\tdue\ta\t\n";
         let interrupted = format!("{failed}2\t3000\t5\tinterrupted\tdue\ta\t\n");
         let found = failed_run(&schedule(&interrupted), 9_000);
-        assert_eq!(found.unwrap(), "7s ago, given up: \"no disk\"");
-        assert_eq!(
-            failed_run(&schedule(&format!("{failed}2\t3000\t5\tok\tdue\ta\t\n")), 9_000),
-            None
+        assert_eq!(found.unwrap().detail, "7s ago, given up: \"no disk\"");
+        assert!(
+            failed_run(&schedule(&format!("{failed}2\t3000\t5\tok\tdue\ta\t\n")), 9_000).is_none()
         );
     }
 }

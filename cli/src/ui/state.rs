@@ -12,6 +12,7 @@ use crate::{
     clients::{Rate, rates},
     du::Usage,
     fleet::{Fleet, Loads, Statuses},
+    member_names::MemberNames,
     survey::{REFRESH_INTERVAL, Survey, Surveyor},
 };
 
@@ -52,13 +53,15 @@ impl State {
 
     pub(super) fn poll(&self, fleet: &mut Fleet<'_>) -> ! {
         let mut surveyor = Surveyor::new(Path::root());
+        let own_name = fleet.set_name("ui");
         let mut earlier: Option<(Loads, Instant)> = None;
         loop {
             // A member answers these without a quorum, so they explain a survey that fails.
             if let Ok(statuses) = Sample::take(|| fleet.statuses()) {
+                let names = statuses.value.names.clone();
                 lock(&self.latest).statuses = Some(statuses);
                 let loads = fleet.loads().unwrap_or_default();
-                self.set_rates(earlier.as_ref(), &loads);
+                self.set_rates(earlier.as_ref(), &loads, &names, &own_name);
                 earlier = Some((loads, Instant::now()));
             }
             let survey = Sample::take(|| surveyor.survey(fleet));
@@ -70,13 +73,23 @@ impl State {
         }
     }
 
-    fn set_rates(&self, earlier: Option<&(Loads, Instant)>, loads: &Loads) {
+    fn set_rates(
+        &self,
+        earlier: Option<&(Loads, Instant)>,
+        loads: &Loads,
+        names: &MemberNames,
+        own_name: &str,
+    ) {
         let rates = earlier.map(|(earlier, taken_at)| rates(earlier, loads, taken_at.elapsed()));
+        let mut rates = rates.unwrap_or_default();
+        // On a quiet cluster, the surveys of this page would top its own list.
+        rates.retain(|rate| rate.client.name.as_deref() != Some(own_name));
         let missing = loads.iter().filter_map(|(member, loads)| {
+            let member = names.label(*member);
             Some(format!("The clients of member {member} are missing: {}", loads.as_ref().err()?))
         });
         let mut latest = lock(&self.latest);
-        latest.rates = Arc::new(rates.unwrap_or_default());
+        latest.rates = Arc::new(rates);
         latest.missing_rates = missing.collect();
     }
 
@@ -95,6 +108,10 @@ impl State {
 }
 
 impl Latest {
+    pub(super) fn member_names(&self) -> MemberNames {
+        self.statuses.as_ref().map(|statuses| statuses.value.names.clone()).unwrap_or_default()
+    }
+
     /// Returns the age of the jobs if they are out of date.
     pub(super) fn staleness(&self) -> Option<Duration> {
         let survey = self.survey.as_ref()?;

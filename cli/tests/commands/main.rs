@@ -1,6 +1,7 @@
 //! The commands as an operator types them, against a server that one of them has started.
 
 mod backups;
+mod diagnosis;
 mod import;
 // It reads devices.
 #[cfg(unix)]

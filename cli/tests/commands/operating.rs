@@ -1,7 +1,7 @@
 //! The commands for jobs, on holders without a name and under ACLs. tests/operating plays the rest.
 
 use std::{
-    process::Output,
+    process::{Command, Output},
     sync::mpsc,
     thread,
     time::{Duration, UNIX_EPOCH},
@@ -20,38 +20,47 @@ use testkit::wait;
 
 use crate::{processes::assert_exit, server::quorate};
 
-struct Operated {
-    member: Member,
-    _data: TempDir,
+pub(crate) struct Operated {
+    pub(crate) member: Member,
+    pub(crate) data: TempDir,
 }
 
 impl Operated {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let data = TempDir::new().expect("a directory");
         let member = Founders::new("operated", 1, data.path()).start(|builder| builder).remove(0);
         member.ready().wait().expect("it is alone");
-        Self { member, _data: data }
+        Self { member, data }
     }
 
-    fn run(&self, arguments: &[&str]) -> Output {
-        let address = self.member.transport().local_addr().to_string();
-        quorate().args(["--connect", &address]).args(arguments).output().expect("it runs")
+    pub(crate) fn address(&self) -> String {
+        self.member.transport().local_addr().to_string()
     }
 
-    fn json(&self, arguments: &[&str]) -> Vec<Value> {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = quorate();
+        command.args(["--connect", &self.address()]).args(arguments);
+        command
+    }
+
+    pub(crate) fn run(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().expect("it runs")
+    }
+
+    pub(crate) fn json(&self, arguments: &[&str]) -> Vec<Value> {
         let output = self.run(&[arguments, &["--json"]].concat());
         assert!(output.status.success(), "{output:?}");
         let lines = String::from_utf8(output.stdout).expect("text");
         lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
-    fn restrict(&self, text: &str, rights: Rights) {
+    pub(crate) fn restrict(&self, text: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).expect("one entry");
         self.member.client().set_acl(&path(text), acl, None).wait().expect("it is open");
     }
 }
 
-fn path(text: &str) -> Path {
+pub(crate) fn path(text: &str) -> Path {
     text.parse().expect("it is valid")
 }
 
@@ -72,13 +81,14 @@ fn every_recipe_is_found_with_its_holders_and_waiters() {
         ("/a/leader", kazoo.lock("/a/leader")),
     ];
     for (root, lock) in locks {
-        let before = cluster.json(&["jobs", root]);
+        let before = cluster.json(&["jobs"]);
         let claims = |jobs: &[Value]| {
-            let count = |key| jobs.first().and_then(|job| job[key].as_array()).map_or(0, Vec::len);
+            let job = jobs.iter().find(|job| job["path"] == root);
+            let count = |key| job.and_then(|job| job[key].as_array()).map_or(0, Vec::len);
             count("holders") + count("waiters")
         };
         thread::spawn(move || lock.run(|_| std::future::pending::<()>()).wait());
-        wait::until("the claim", || claims(&cluster.json(&["jobs", root])) > claims(&before));
+        wait::until("the claim", || claims(&cluster.json(&["jobs"])) > claims(&before));
     }
     let arrival = service.barrier("/gate", 2);
     thread::spawn(move || arrival.wait());

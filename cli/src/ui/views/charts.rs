@@ -8,7 +8,7 @@ use quorate::service::operating::{Run, RunOutcome};
 use super::holder_link;
 use crate::{
     format,
-    survey::{Claim, Job, ScheduleState, Survey},
+    survey::{Claim, Job, ProblemKind, ScheduleState, Survey},
 };
 
 /// Renders the first `cells_max` partitions, with one colour for each owner.
@@ -28,14 +28,20 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
     }
     let shown = count.min(cells_max);
     let is_numbered = shown <= NUMBERED_MAX;
-    let vacant = (count as usize).saturating_sub(job.holders.len());
+    let partitions_with = |kind| {
+        let problem = job.problems.iter().find(|problem| problem.kind == kind);
+        problem.map_or(&[][..], |problem| &problem.partitions)
+    };
+    let vacant = partitions_with(ProblemKind::Vacant).len();
+    let failed = partitions_with(ProblemKind::Failed);
     html! {
         .grid.dense[!is_numbered] role="img" aria-label="The partitions by owner" {
             @for partition in 0..shown {
                 @let cell = cells.get(&partition);
                 @let owner = cell.filter(|_| is_numbered);
                 @let owner = owner.map(|(_, claim)| survey.instances.label_of(claim));
-                i class=(cell.map_or("vacant", |(index, _)| &classes[*index]))
+                @let class = cell.map_or("vacant", |(index, _)| &classes[*index]);
+                i class=(if failed.binary_search(&partition).is_ok() { "failed" } else { class })
                     title=(owner.unwrap_or_else(|| partition.to_string())) {
                     @if is_numbered { (partition) }
                 }
@@ -51,6 +57,7 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
                 }
             }
             @if owners.len() > LEGEND_MAX { li { "and " (owners.len() - LEGEND_MAX) " more" } }
+            @if !failed.is_empty() { li { i.failed {} "failed" b { (times(failed.len())) } } }
             @if vacant > 0 { li { i.vacant {} "no owner" b { (times(vacant)) } } }
         }
     }

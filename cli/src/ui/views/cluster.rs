@@ -20,9 +20,9 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
         ("Tree", format::bytes(status.tree_bytes)),
         ("Sessions", status.sessions.to_string()),
     ];
-    let troubles = statuses
-        .all()
-        .flat_map(|status| troubles(status).into_iter().map(|trouble| (status.id, trouble)));
+    let troubles = statuses.all().flat_map(|status| {
+        troubles(status, &statuses.names).into_iter().map(|trouble| (status.id, trouble))
+    });
     let troubles: Vec<_> = troubles.collect();
     let elections = elections::merge(statuses);
     html! {
@@ -33,7 +33,7 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
             section #problems { h2 { "Problems" } ul.problems {
                 @for (member, trouble) in troubles {
                     li {
-                        span.badge.bad { "member " (member) }
+                        span.badge.bad { "member " (statuses.names.label(member)) }
                         span { (format::text(&trouble, 400)) }
                     }
                 }
@@ -63,7 +63,7 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
 fn row(member: NodeId, statuses: &Statuses) -> Vec<String> {
     let (role, state) = role_and_state(&statuses.asked, member);
     let state = if state == "asked" { "answers" } else { state };
-    let address = format::text(statuses.address(member).unwrap_or_default(), 64);
+    let address = format::text(statuses.names.address(member).unwrap_or_default(), 64);
     let mut cells = vec![member.to_string(), role.to_owned(), state.to_owned(), address];
     let commit = statuses.all().map(|status| status.commit).max().unwrap_or(0);
     if let Some(own) = statuses.all().find(|status| status.id == member) {

@@ -62,8 +62,9 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
         }
         section #clients {
             h2 { "Busiest clients" }
+            @let names = latest.member_names();
             @let busiest = latest.rates.iter().take(CLIENTS_MAX);
-            (table(&Rate::HEADS, busiest.map(|rate| rate.cells(instances))))
+            (table(&Rate::HEADS, busiest.map(|rate| rate.cells(instances, &names))))
             @for missing in &latest.missing_rates { p.quiet { (missing) } }
         }
     }

@@ -16,7 +16,8 @@ use crate::{
 
 pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
     let statuses = latest.statuses.iter().flat_map(|statuses| statuses.value.all());
-    let mut troubles: Vec<String> = statuses.flat_map(troubles).collect();
+    let names = latest.member_names();
+    let mut troubles: Vec<String> = statuses.flat_map(|status| troubles(status, &names)).collect();
     troubles.sort();
     troubles.dedup();
     let survey = latest.survey.as_ref().map(|survey| &*survey.value);
@@ -131,13 +132,13 @@ fn row(job: &Job, survey: &Survey) -> Markup {
         tr {
             td { (job_link(&job.path)) }
             td { span.kind { (job.kind.name()) } }
-            td {
+            td.holder {
                 @if let Some(claim) = first { (holder_link(claim, survey)) }
                 @else { span.quiet { "nobody" } }
                 @if holders.len() > 1 { span.quiet { " and " (holders.len() - 1) " more" } }
             }
-            td { (first.map(|claim| claim.age_text(survey.now_ms)).unwrap_or_default()) }
-            td {
+            td.age { (first.map(|claim| claim.age_text(survey.now_ms)).unwrap_or_default()) }
+            td.waiting {
                 @if let Some(next) = job.waiters.first() {
                     (job.waiters.len()) span.quiet { " next: " (survey.instances.label_of(next)) }
                 }

@@ -1,0 +1,105 @@
+//! The addresses by which an operator knows the members. The id of a `Member` is a random number.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::{NodeId, node::Status};
+
+use crate::format;
+
+#[derive(Clone, Default)]
+pub(crate) struct MemberNames {
+    addresses: BTreeMap<NodeId, String>,
+}
+
+impl MemberNames {
+    /// Collects the addresses at which these members reach their peers. None reports its own.
+    pub(crate) fn of_peers<'a>(statuses: impl IntoIterator<Item = &'a Status>) -> Self {
+        let mut names = Self::default();
+        for (id, peer) in statuses.into_iter().flat_map(|status| &status.peers) {
+            names.add(*id, &peer.address);
+        }
+        names
+    }
+
+    /// Adds the address of a member that has none yet.
+    pub(crate) fn add(&mut self, member: NodeId, address: &str) {
+        if !address.is_empty() {
+            self.addresses.entry(member).or_insert_with(|| address.to_owned());
+        }
+    }
+
+    pub(crate) fn address(&self, member: NodeId) -> Option<&str> {
+        self.addresses.get(&member).map(String::as_str)
+    }
+
+    /// Returns the id, which commands take, with the address. It is safe on a terminal.
+    pub(crate) fn label(&self, member: NodeId) -> String {
+        match self.address(member) {
+            Some(address) => format!("{member} ({})", format::text(address, ADDRESS_CHARS)),
+            None => member.to_string(),
+        }
+    }
+
+    /// Like [`label`](Self::label), but leaves the number of a server as it is. That is a name
+    /// already, and scripts match the lines that have it.
+    pub(crate) fn brief(&self, member: NodeId) -> String {
+        if is_server_number(member) { member.to_string() } else { self.label(member) }
+    }
+
+    pub(crate) fn list(&self, members: &BTreeSet<NodeId>) -> String {
+        Vec::from_iter(members.iter().map(|id| self.label(*id))).join(", ")
+    }
+
+    pub(crate) fn brief_list(&self, members: &BTreeSet<NodeId>) -> String {
+        Vec::from_iter(members.iter().map(|id| self.brief(*id))).join(", ")
+    }
+
+    /// Adds the addresses to a message from a member, such as `waiting for members 1, 2 and 3`.
+    /// Members of all releases send these as text.
+    pub(crate) fn annotate(&self, message: &str) -> String {
+        let mut words = Vec::new();
+        let mut expects_id = false;
+        for word in message.split(' ') {
+            let number = word.trim_end_matches([',', ':', ';', '.', ')']);
+            let punctuation = &word[number.len()..];
+            match number.parse().ok().and_then(NodeId::new) {
+                Some(id) if expects_id => {
+                    words.push(self.label(id) + punctuation);
+                    expects_id = matches!(punctuation, "" | ",");
+                }
+                _ => {
+                    words.push(word.to_owned());
+                    expects_id = matches!(word, "member" | "members" | "learner")
+                        || (expects_id && word == "and");
+                }
+            }
+        }
+        words.join(" ")
+    }
+}
+
+/// Returns whether an operator has chosen this id, as the `myid` of a server.
+pub(crate) fn is_server_number(member: NodeId) -> bool {
+    member.as_u64() <= SERVER_NUMBER_MAX
+}
+
+const SERVER_NUMBER_MAX: u64 = 255;
+/// The longest DNS name, with a port.
+const ADDRESS_CHARS: usize = 260;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_numbers_that_are_members_get_an_address() {
+        let mut names = MemberNames::default();
+        names.add(NodeId::new(1).unwrap(), "a:1");
+        names.add(NodeId::new(3).unwrap(), "c\n:1");
+        assert_eq!(
+            names.annotate("without members 1, 2 and 3: 1 of 3 voters"),
+            "without members 1 (a:1), 2 and 3 (c\\n:1): 1 of 3 voters"
+        );
+        assert_eq!(names.annotate("learner 1 is 3 behind"), "learner 1 (a:1) is 3 behind");
+    }
+}

@@ -1,0 +1,105 @@
+//! The recent failures of leaders and partitions (docs/design/operating.md, "The last failure").
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use quorate::{
+    Client, Error, Lifetime, Path, Stat,
+    service::operating::{FailedJob, LastFailure, RecentFailure},
+};
+
+use super::{Instances, Job, assemble::read_all, instances::since};
+use crate::format;
+
+/// A znode with the last failure of a job.
+pub(super) struct FailureZnode {
+    path: Path,
+    job: FailedJob,
+    stat: Stat,
+}
+
+/// The failures of one recipe, described by the latest.
+pub(super) struct Failing {
+    pub(super) age: Duration,
+    pub(super) partition: Option<u32>,
+    pub(super) instance: String,
+    /// The best name for the instance. It is safe on a terminal.
+    pub(super) label: String,
+    pub(super) count: u32,
+    /// `None` if the instance has not published it.
+    pub(super) message: Option<String>,
+    /// All partitions that have failed.
+    pub(super) partitions: BTreeSet<u32>,
+}
+
+impl FailureZnode {
+    /// Returns `None` for any other znode, and for one that only awaits its deletion.
+    pub(super) fn new(path: &Path, stat: &Stat) -> Option<Self> {
+        let Lifetime::Ttl(ttl) = stat.lifetime else { return None };
+        let job = FailedJob::parse(path.name())?;
+        if since(stat.mtime_ms, format::now_ms()) >= ttl {
+            return None;
+        }
+        Some(Self { path: path.clone(), job, stat: *stat })
+    }
+
+    pub(super) fn is_of_leader(&self) -> bool {
+        self.job == FailedJob::Leader
+    }
+}
+
+/// Returns the failures of each job that has any. That takes one read for each such job.
+pub(super) fn read(
+    client: &Client,
+    znodes: &BTreeMap<Path, Vec<FailureZnode>>,
+    jobs: &[Job],
+    instances: &Instances,
+    now_ms: u64,
+) -> Result<BTreeMap<Path, Failing>, Error> {
+    let mut found = from_records(jobs, instances, now_ms);
+    let paths: Vec<Path> = znodes.values().map(|znodes| latest(znodes).path.clone()).collect();
+    for ((recipe, znodes), stored) in znodes.iter().zip(read_all(client, &paths)?) {
+        let Some((data, stat)) = stored else { continue };
+        let Some(failure) = LastFailure::parse(&data) else { continue };
+        let mut partitions = found.remove(recipe).map(|known| known.partitions).unwrap_or_default();
+        partitions.extend(znodes.iter().filter_map(|znode| znode.job.partition()));
+        let failing = Failing {
+            age: since(stat.mtime_ms, now_ms),
+            partition: latest(znodes).job.partition(),
+            label: format::text(&failure.instance, 48),
+            instance: failure.instance,
+            count: failure.count,
+            message: Some(failure.message),
+            partitions,
+        };
+        found.insert(recipe.clone(), failing);
+    }
+    Ok(found)
+}
+
+fn latest(znodes: &[FailureZnode]) -> &FailureZnode {
+    znodes.iter().max_by_key(|znode| znode.stat.mzxid).expect("a recipe is listed for a znode")
+}
+
+/// Returns the failures in the records of sessions. There is no other trace of those on release
+/// 0.5, or of one whose znode a quota has refused.
+fn from_records(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Path, Failing> {
+    let recorded = instances.recent_failures(now_ms);
+    let describe = |job: &Job| {
+        let failures = recorded.get(&RecentFailure::checksum_of(&job.path))?;
+        let (session, latest) = failures.iter().min_by_key(|(_, failure)| failure.age)?;
+        let failing = Failing {
+            age: latest.age,
+            partition: latest.partition,
+            instance: instances.record(*session)?.name.clone(),
+            label: instances.label(Some(*session)),
+            count: latest.count,
+            message: None,
+            partitions: failures.iter().filter_map(|(_, failure)| failure.partition).collect(),
+        };
+        Some((job.path.clone(), failing))
+    };
+    jobs.iter().filter_map(describe).collect()
+}
