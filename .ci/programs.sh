@@ -151,6 +151,14 @@ patch_programs() {
             local rules="major: ${newest_rules%.*}, minor: ${newest_rules#*.}"
             edit "/^const NEWEST_RULES/s/major: 0, minor: 5/$rules/" \
                 tests/integration/storage/releases.rs
+            # A unit test builds a `ClientLoad`, which is hidden, and now has the client's name.
+            edit 's/^            connection: (1, number),$/& name: None,/' cli/src/clients.rs
+            # The test compares all metrics with the manual of 0.5, which lacks the two histograms
+            # that ZooKeeper's alerts need.
+            local added='"quorate_election_seconds" | "quorate_snapshot_seconds"'
+            edit "/for key in seen.values.keys() {/a if matches!(key.name(), $added) { continue; }" \
+                tests/metrics.rs
+            edit 's/CERTIFICATE_GAUGES >= described()/2 + &/' tests/metrics.rs
             ;;
     esac
 }
