@@ -16,11 +16,7 @@ use super::{
     meter::{Meter, Metric},
     operating::{FailedJob, LastFailure},
 };
-use crate::{
-    client::{Client, Error},
-    path::Path,
-    task::guarded,
-};
+use crate::{client::Error, path::Path, task::guarded};
 
 /// The handling of a job that fails: it is reported, and restarted after a delay. See
 /// [`Service::with_failure_policy`].
@@ -235,13 +231,13 @@ impl fmt::Display for FailureCause {
 
 impl FailureCause {
     /// Shows this to operators as the last of `count` failures of `job`.
-    fn publish(&self, client: &Client, path: &Path, job: FailedJob, count: u32, delay: Duration) {
+    fn publish(&self, service: &Inner, path: &Path, job: FailedJob, count: u32, delay: Duration) {
         let message = match self {
             Self::Failed { message } => message.clone(),
             Self::Panicked { message } => format!("panicked: {message}"),
             Self::Returned | Self::TimedOut | Self::GivenUp => self.to_string(),
         };
-        LastFailure::new(client, count, &message).publish(client, path, job, delay);
+        LastFailure::new(&service.client, count, &message).publish_in(service, path, job, delay);
     }
 }
 
@@ -256,7 +252,7 @@ impl Failure {
 
     /// Shows operators a failure that ends its call, and often its process.
     pub(super) fn publish(&self, service: &Service, path: &Path, job: FailedJob) {
-        self.cause().publish(service.client(), path, job, 1, Duration::ZERO);
+        self.cause().publish(&service.inner, path, job, 1, Duration::ZERO);
     }
 
     /// Logs the end of a call that would restart its job if it had a policy, and then ends it.
@@ -323,9 +319,8 @@ impl Supervisor {
         self.meter.increment(if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES });
         // A schedule lists its runs itself.
         if let Some(service) = self.service.upgrade().filter(|_| due.is_none()) {
-            service.reporter.failed(&self.path, partition, failures, service.client.now());
             let job = partition.map_or(FailedJob::Leader, FailedJob::Partition);
-            cause.publish(&service.client, &self.path, job, failures, delay);
+            cause.publish(&service, &self.path, job, failures, delay);
         }
         let path = self.path.clone();
         let failure = JobFailure { path, partition, due, cause, failures, delay };

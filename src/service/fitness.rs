@@ -318,7 +318,7 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             // The calls that wait then find that the member has stopped.
             return service.fitness.set(false);
         }
-        if service.fitness.retire_unused() {
+        if !service.reporter.has_recent_end(client.now()) && service.fitness.retire_unused() {
             return;
         }
         if client.now() >= next_access_check {

@@ -254,7 +254,10 @@ impl Call {
     ) -> Result<Option<(T, Releasing)>, Error> {
         let Some(failure) = guard.term.take_failure() else {
             return match (output, self.kind) {
-                (Some(output), _) => {
+                (Some(output), kind) => {
+                    if kind == Kind::Leadership {
+                        self.request.service.inner.reporter.finished(&guard.term);
+                    }
                     let released = guard.released();
                     Ok(Some((output, Tracked::new(&guard.service, guard.term.path(), released))))
                 }

@@ -10,12 +10,13 @@ use quorate::{
     service::operating::{FailedJob, LastFailure, RecentFailure},
 };
 
-use super::{Instances, Job, assemble::read_all, instances::since};
+use super::{Instances, Job, assemble::read_all, index::is_denied, instances::since};
 use crate::format;
 
 /// A znode with the last failure of a job.
 pub(super) struct FailureZnode {
-    path: Path,
+    pub(super) path: Path,
+    pub(super) recipe: Path,
     job: FailedJob,
     stat: Stat,
 }
@@ -38,16 +39,35 @@ impl FailureZnode {
     /// Returns `None` for any other znode, and for one that only awaits its deletion.
     pub(super) fn new(path: &Path, stat: &Stat) -> Option<Self> {
         let Lifetime::Ttl(ttl) = stat.lifetime else { return None };
-        let job = FailedJob::parse(path.name())?;
+        let (recipe, job) = FailedJob::parse(path)?;
         if since(stat.mtime_ms, format::now_ms()) >= ttl {
             return None;
         }
-        Some(Self { path: path.clone(), job, stat: *stat })
+        Some(Self { path: path.clone(), recipe, job, stat: *stat })
     }
 
     pub(super) fn is_of_leader(&self) -> bool {
         self.job == FailedJob::Leader
     }
+}
+
+/// Groups `znodes` by recipe, without those that a client with no access to it could have created.
+pub(super) fn trusted(
+    client: &Client,
+    znodes: Vec<FailureZnode>,
+) -> Result<BTreeMap<Path, Vec<FailureZnode>>, Error> {
+    let mut trusted: BTreeMap<Path, Vec<FailureZnode>> = BTreeMap::new();
+    for znode in znodes {
+        if znode.is_of_leader() {
+            match znode.job.shares_acl(client, &znode.recipe).wait() {
+                Ok(true) => {}
+                Err(error) if !is_denied(&error) => return Err(error),
+                Ok(false) | Err(_) => continue,
+            }
+        }
+        trusted.entry(znode.recipe.clone()).or_default().push(znode);
+    }
+    Ok(trusted)
 }
 
 /// Returns the failures of each job that has any. That takes one read for each such job.
@@ -84,7 +104,7 @@ fn latest(znodes: &[FailureZnode]) -> &FailureZnode {
 }
 
 /// Returns the failures in the records of sessions. There is no other trace of those on release
-/// 0.5, or of one whose znode a quota has refused.
+/// 0.5, or of one that has no znode because of a quota or an ACL.
 fn from_records(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Path, Failing> {
     let recorded = instances.recent_failures(now_ms);
     let describe = |job: &Job| {

@@ -18,8 +18,7 @@ pub(super) struct Index {
     /// The checksums of the paths whose jobs have failed, and the znodes that have one of them.
     failed_checksums: BTreeSet<u32>,
     pub(super) failed: Vec<Path>,
-    /// The last failures of jobs, by their recipe.
-    pub(super) failures: BTreeMap<Path, Vec<FailureZnode>>,
+    pub(super) failures: Vec<FailureZnode>,
     pub(super) drain_markers: Vec<Path>,
     pub(super) znodes: u64,
     /// The znodes whose subtrees an ACL hides.
@@ -48,7 +47,7 @@ impl Index {
             candidates: BTreeSet::new(),
             failed_checksums,
             failed: Vec::new(),
-            failures: BTreeMap::new(),
+            failures: Vec::new(),
             znodes: 0,
             drain_markers: Vec::new(),
             hidden: Hidden::default(),
@@ -88,7 +87,8 @@ impl Index {
         // The size of the data of each ancestor of the current znode.
         let mut sizes = vec![stat.map_or(0, |stat| stat.data_length)];
         self.check_failed(root);
-        if stat.is_some() {
+        if let Some(stat) = &stat {
+            self.failures.extend(FailureZnode::new(root, stat));
             self.check_marker(root);
         }
         for child in scan {
@@ -114,12 +114,7 @@ impl Index {
         if Part::parse(name).is_some() && MARKER_BYTES.contains(&parent_bytes) {
             self.candidates.insert(parent());
         }
-        if let Some(failure) = FailureZnode::new(&path, stat) {
-            if failure.is_of_leader() {
-                self.failed.push(parent());
-            }
-            self.failures.entry(parent()).or_default().push(failure);
-        }
+        self.failures.extend(FailureZnode::new(&path, stat));
         let is_ephemeral = stat.owner.is_some();
         let is_contender = Contender::parse(name).is_some();
         let is_kazoo_permit = is_ephemeral

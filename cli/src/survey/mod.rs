@@ -9,12 +9,12 @@ mod job;
 mod problems;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem, thread,
     time::{Duration, Instant},
 };
 
-use quorate::{Consistency, Path};
+use quorate::{Consistency, Path, Zxid, service::operating::FailedJob};
 
 use self::index::Index;
 pub(crate) use self::{
@@ -44,8 +44,9 @@ pub(crate) struct Surveyor {
     last_scan: Option<Scan>,
     /// The subtrees of the jobs that the last scan has found.
     known: Vec<Path>,
-    /// The time at which each election has last had a candidate. Without one it leaves no trace.
-    elections: BTreeMap<Path, Instant>,
+    /// The last leader's claim in each election, and when it was seen. An election without
+    /// candidates leaves no trace.
+    elections: BTreeMap<Path, (Zxid, Instant)>,
 }
 
 struct Scan {
@@ -102,7 +103,9 @@ impl Surveyor {
         let scans_all = self.is_scan_due();
         if scans_all {
             let start = Instant::now();
-            index.scan(&client, &[self.root.clone(), index::kazoo_mutex(&self.root)])?;
+            let mut roots = vec![self.root.clone(), index::kazoo_mutex(&self.root)];
+            roots.extend(FailedJob::Leader.znode(&self.root));
+            index.scan(&client, &roots)?;
             if index.hidden.example.as_ref() == Some(&self.root) {
                 // The next survey must not report the jobs that were known before as all there is.
                 self.last_scan = None;
@@ -122,12 +125,15 @@ impl Surveyor {
         let hidden =
             if index.hidden.count > scanned.count { &index.hidden } else { scanned }.clone();
         let found_markers = mem::take(&mut index.drain_markers);
-        let failure_znodes = mem::take(&mut index.failures);
+        let failure_znodes = failures::trusted(&client, mem::take(&mut index.failures))?;
+        let of_leaders = failure_znodes.values().flatten().filter(|znode| znode.is_of_leader());
+        index.failed.extend(of_leaders.clone().map(|znode| znode.recipe.clone()));
         let mut jobs = assemble::jobs(&client, index)?;
-        self.add_vacant_elections(&mut jobs);
+        self.add_vacant_elections(&mut jobs, &instances);
         jobs.sort_by(|one, other| one.path.cmp(&other.path));
         if scans_all {
             let subtrees = jobs.iter().flat_map(Job::subtrees);
+            let subtrees = subtrees.chain(of_leaders.map(|znode| znode.path.clone()));
             self.known = index::outermost(subtrees.chain(found_markers.iter().cloned()));
         }
         let now_ms = format::now_ms();
@@ -157,16 +163,19 @@ impl Surveyor {
         })
     }
 
-    fn add_vacant_elections(&mut self, jobs: &mut Vec<Job>) {
+    fn add_vacant_elections(&mut self, jobs: &mut Vec<Job>, instances: &Instances) {
+        let finished: BTreeSet<&Zxid> =
+            instances.records().flat_map(|(_, record)| record.finished.keys()).collect();
+        self.elections.retain(|_, (claim, _)| !finished.contains(&*claim));
         let now = Instant::now();
         let mut vacant = self.elections.clone();
         for job in jobs.iter() {
             vacant.remove(&job.path);
-            if matches!(job.kind, Kind::Election) && !job.holders.is_empty() {
-                self.elections.insert(job.path.clone(), now);
+            if let (Kind::Election, Some(leader)) = (&job.kind, job.holders.first()) {
+                self.elections.insert(job.path.clone(), (leader.czxid, now));
             }
         }
-        self.elections.retain(|_, seen| seen.elapsed() < ELECTION_MEMORY);
+        self.elections.retain(|_, (_, seen)| seen.elapsed() < ELECTION_MEMORY);
         jobs.extend(vacant.into_keys().map(|path| Job::new(path, Kind::Election)));
     }
 }

@@ -1,14 +1,14 @@
 //! The answers that lead an operator from a symptom to its cause (docs/on-call.md).
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
-use std::{future::pending, process::Stdio, thread, time::Duration};
+use std::{future::pending, process::Stdio, sync::mpsc, thread, time::Duration};
 
 use fixtures::cluster::Founders;
 use quorate::{
     Client, Consistency, CreateMode, Path, Service,
     recipes::Layout,
     service::{FailurePolicy, operating::RecentFailure},
-    tree::Rights,
+    tree::{Quota, Rights},
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -117,6 +117,9 @@ fn a_job_that_awaits_its_restart_has_failed_and_is_not_vacant() {
     let table = cluster.text(&["jobs"]);
     assert!(table.contains(r#"on web (1 in a row): "no \u{1b}[2Jqueue""#), "{table}");
 
+    assert!(cluster.text(&["jobs", "/leader"]).contains("queue"));
+    assert_eq!(cluster.text(&["ls", "/leader"]), "", "Curator would take a child for the leader");
+
     // Without a policy, the failure outlasts the call and its session.
     let service = Service::new(cluster.member.client().clone());
     service.lead_blocking("/once", |term| term.fail("no disk")).unwrap_err();
@@ -128,14 +131,69 @@ fn a_job_that_awaits_its_restart_has_failed_and_is_not_vacant() {
 #[cfg(unix)] // Windows has no `lead`.
 fn a_command_that_keeps_crashing_has_failed_and_needs_no_further_permission() {
     let cluster = Operated::start();
-    cluster.member.put("/job", "").wait().unwrap();
-    cluster.restrict("/job", Rights::READ | Rights::CREATE | Rights::DELETE);
-    let mut lead = cluster.command(&["lead", "/job", "--name", "web", "--", "sh", "-c", "exit 7"]);
+    cluster.member.put("/app", "").wait().unwrap();
+    cluster.restrict("/app", Rights::READ | Rights::CREATE | Rights::DELETE);
+    let mut lead =
+        cluster.command(&["lead", "/app/job", "--name", "web", "--", "sh", "-c", "exit 7"]);
     let _lead = Background::start(&mut lead, cluster.data.path().join("lead"));
-    let is_repeated = |problem: &Value| !problem["detail"].to_string().contains("(1 in a row)");
-    let problem = cluster.sole_problem("/job", is_repeated);
+    let is_repeated = |problem: &Value| {
+        problem["error"].is_string() && !problem["detail"].to_string().contains("(1 in a row)")
+    };
+    let problem = cluster.sole_problem("/app/job", is_repeated);
     assert_eq!(problem["error"], "the command exited (exit status: 7)");
     assert_eq!(problem["instance"], "web");
+}
+
+#[test]
+#[cfg(unix)] // Windows has no `lead`.
+fn the_error_of_an_election_with_its_own_acl_is_neither_disclosed_nor_forged() {
+    let cluster = Operated::start();
+    cluster.member.put("/job", "").wait().unwrap();
+    cluster.restrict("/job", Rights::READ | Rights::CREATE | Rights::DELETE);
+    let znode = path("/job.quorate-failure");
+    let forged = "quorate:failure\nweb\n1\nforged";
+    let mode = CreateMode::Ttl(Duration::from_secs(3_600));
+    cluster.member.client().create(&znode, forged, mode).wait().unwrap();
+    assert_exit(&cluster.run(&["jobs", "--check"]), 0, "");
+
+    let mut lead = cluster.command(&["lead", "/job", "--", "false"]);
+    let _lead = Background::start(&mut lead, cluster.data.path().join("lead"));
+    let problem = cluster.sole_problem("/job", |problem| problem["problem"] == "failed");
+    assert_eq!(problem["error"], Value::Null);
+    assert_eq!(cluster.member.get(znode.as_str()).wait().unwrap().unwrap(), forged);
+}
+
+#[test]
+fn a_failure_never_takes_the_room_that_the_restart_needs() {
+    let cluster = Operated::start();
+    let hour = Duration::from_secs(3_600);
+    let policy = FailurePolicy::restart(|_| {}).delays(hour, hour);
+    for (tenant, znodes) in [("/tight", 3), ("/roomy", 200)] {
+        let job = format!("{tenant}/job");
+        cluster.member.put(job.as_str(), "").wait().unwrap();
+        let quota = Quota { nodes_hard: Some(znodes), ..Quota::default() };
+        cluster.member.client().set_quota(&path(tenant), Some(quota)).wait().unwrap();
+        let service = cluster.member.service().with_failure_policy(policy.clone());
+        thread::spawn(move || service.lead_blocking(job, |term| term.fail("no disk")));
+    }
+    cluster.sole_problem("/roomy/job", |problem| problem["error"] == "no disk");
+    cluster.sole_problem("/tight/job", |problem| problem["problem"] == "failed");
+    cluster.member.lead_blocking("/tight/job", |_| ()).unwrap();
+}
+
+#[test]
+fn an_election_whose_job_has_finished_is_not_vacant() {
+    let cluster = Operated::start();
+    cluster.member.set_name("web").unwrap();
+    let (finish, finished) = mpsc::channel::<()>();
+    let service = cluster.member.service().clone();
+    thread::spawn(move || service.lead_blocking("/migration", |_| finished.recv()));
+    wait::until("the leader", || cluster.text(&["jobs"]).contains("web ("));
+    let log = cluster.data.path().join("watch");
+    let watch = Background::start(&mut cluster.command(&["jobs", "--watch"]), log);
+    watch.wait_for("/migration");
+    drop(finish);
+    watch.wait_for("there is no job");
 }
 
 #[test]

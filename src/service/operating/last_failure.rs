@@ -1,15 +1,17 @@
 //! The znode with the last error of a leader's or a partition's job (docs/design/operating.md,
 //! "The last failure").
 
-use std::{str, time::Duration};
+use std::{iter, str, time::Duration};
 
 use bytes::Bytes;
 
+use super::{Part, acl_in_force, partition_count};
 use crate::{
-    client::Client,
+    client::{Client, Completion, Error},
     op::{Check, CreateMode, Guard, Op, Txn},
     path::Path,
-    service::{failure::RECOVERY, name},
+    request::Consistency,
+    service::{Service, failure::RECOVERY, inner::Inner, name},
 };
 
 /// The last failure of one job, on any instance. Its time is that of its znode.
@@ -51,16 +53,40 @@ impl LastFailure {
         })
     }
 
-    /// Stores this below `recipe`, for a job that may restart after `delay`.
-    pub fn publish(&self, client: &Client, recipe: &Path, job: FailedJob, delay: Duration) {
-        let Ok(path) = recipe.join(&job.znode_name()) else { return };
+    /// Shows this to operators, for a job of `recipe` that may restart after `delay`.
+    pub fn publish(&self, service: &Service, recipe: &Path, job: FailedJob, delay: Duration) {
+        self.publish_in(&service.inner, recipe, job, delay);
+    }
+
+    pub(in crate::service) fn publish_in(
+        &self,
+        service: &Inner,
+        recipe: &Path,
+        job: FailedJob,
+        delay: Duration,
+    ) {
+        let client = service.client.clone();
+        // The record of the session shows the failure even if it gets no znode.
+        service.reporter.failed(recipe, job.partition(), self.count, client.now());
+        let Some(path) = job.znode(recipe) else { return };
+        let txn = self.replacement(path, delay);
+        let recipe = recipe.clone();
+        service.client.spawn(async move {
+            if job.shares_acl(&client, &recipe).await == Ok(true)
+                && job.has_room(&client, &recipe).await == Ok(true)
+            {
+                // A retry could hold up the writes of jobs. The log has the error in any case.
+                drop(client.txn(txn));
+            }
+        });
+    }
+
+    fn replacement(&self, path: Path, delay: Duration) -> Txn {
         let mode = CreateMode::Ttl(delay.min(DELAY_MAX) + Self::RETENTION);
         let create = Op::Create { path: path.clone().into(), data: self.encode(), mode, acl: None };
         // Setting the data would keep the old TTL, and needs a permission that a leader may lack.
         let replace = Txn::all([Op::Delete { path: path.clone(), version: None }, create.clone()]);
-        let exists = Guard { path, check: Check::Exists(true) };
-        // A retry could hold up the writes of jobs. The log has the error in any case.
-        drop(client.txn(replace.guard(exists).or_else([create])));
+        replace.guard(Guard { path, check: Check::Exists(true) }).or_else([create])
     }
 
     fn encode(&self) -> Bytes {
@@ -70,12 +96,14 @@ impl LastFailure {
 }
 
 impl FailedJob {
-    /// Returns the job whose last failure is in a znode with this name.
-    pub fn parse(name: &str) -> Option<Self> {
-        match name.strip_prefix(NAME)? {
-            "" => Some(Self::Leader),
-            suffix => suffix.strip_prefix('-')?.parse().ok().map(Self::Partition),
+    /// Returns the recipe and the job whose last failure belongs in `znode`.
+    pub fn parse(znode: &Path) -> Option<(Path, Self)> {
+        if let Some(election) = znode.as_str().strip_suffix(LEADER_SUFFIX) {
+            let election = Path::new(election).ok().filter(|path| !path.is_root())?;
+            return Some((election, Self::Leader));
         }
+        let partition = znode.name().strip_prefix(PARTITION_PREFIX)?.parse().ok()?;
+        Some((znode.parent()?, Self::Partition(partition)))
     }
 
     /// Returns the partition, if the job is that of one.
@@ -86,11 +114,59 @@ impl FailedJob {
         }
     }
 
-    fn znode_name(self) -> String {
+    /// Returns the znode for the last failure of this job of `recipe`, if it can have one.
+    pub fn znode(self, recipe: &Path) -> Option<Path> {
         match self {
-            Self::Leader => NAME.to_owned(),
-            Self::Partition(partition) => format!("{NAME}-{partition}"),
+            // Curator takes every child of an election for a candidate, so this is a sibling.
+            Self::Leader => {
+                recipe.parent()?.join(&format!("{}{LEADER_SUFFIX}", recipe.name())).ok()
+            }
+            Self::Partition(partition) => {
+                recipe.join(&format!("{PARTITION_PREFIX}{partition}")).ok()
+            }
         }
+    }
+
+    /// Returns whether the znode inherits the same ACL as the job has. Otherwise a client without
+    /// access to the job could read its error, or invent one.
+    pub fn shares_acl(self, client: &Client, recipe: &Path) -> Completion<bool> {
+        let handle = client.clone();
+        let recipe = recipe.clone();
+        client.run_cancellable(async move {
+            let (Self::Leader, Some(parent)) = (self, recipe.parent()) else { return Ok(true) };
+            let own = acl_in_force(&handle, &recipe);
+            let inherited = acl_in_force(&handle, &parent);
+            Ok(own.await? == inherited.await?)
+        })
+    }
+
+    /// Returns whether all hard quotas have ample room. The job has just released its claim, and a
+    /// znode that took that place would keep the job from restarting.
+    async fn has_room(self, client: &Client, recipe: &Path) -> Result<bool, Error> {
+        let ancestors = iter::successors(Some(recipe.clone()), Path::parent);
+        let reads = Vec::from_iter(ancestors.map(|path| client.quota(&path, Consistency::Local)));
+        let mut rooms = Vec::new();
+        for read in reads {
+            match read.await {
+                Ok(Some((quota, usage))) => {
+                    let free_bytes = quota.bytes_hard.map(|max| max.saturating_sub(usage.bytes));
+                    rooms.extend(free_bytes.map(|bytes| bytes / ZNODE_BYTES));
+                    rooms.extend(quota.nodes_hard.map(|max| max.saturating_sub(usage.nodes)));
+                }
+                Err(error) if error.op().is_none() => return Err(error),
+                // An empty election may be gone, and an ACL may hide the ancestors of a tenant.
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let Some(room) = rooms.into_iter().min() else { return Ok(true) };
+        let mut needed = SPARE_ZNODES;
+        if self != Self::Leader {
+            // All partitions can fail at once, and then each needs a claim and a failure.
+            let owners = recipe.join(Part::Owners.name())?;
+            let (data, _) = client.get(&owners, Consistency::Local).await?;
+            needed += 2 * u64::from(partition_count(&data).unwrap_or(0));
+        }
+        Ok(room >= needed)
     }
 }
 
@@ -98,8 +174,12 @@ fn shortened(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
-/// It starts with a letter, so that Curator sorts it after all candidates.
-const NAME: &str = "quorate-failure";
+const LEADER_SUFFIX: &str = ".quorate-failure";
+const PARTITION_PREFIX: &str = "quorate-failure-";
+/// The room in a quota that is left to candidates and to the writes of jobs.
+const SPARE_ZNODES: u64 = 100;
+/// The data of a failure is smaller than this.
+const ZNODE_BYTES: u64 = 1 << 10;
 const MARKER: &str = "quorate:failure\n";
 const TEXT_CHARS_MAX: usize = 200;
 /// A policy may have any delay, but a TTL has a limit.
@@ -120,8 +200,10 @@ mod tests {
         );
         assert_eq!(failure.encode(), text);
         for job in [FailedJob::Leader, FailedJob::Partition(u32::MAX)] {
-            assert_eq!(FailedJob::parse(&job.znode_name()), Some(job));
-            assert_eq!(Contender::parse(&job.znode_name()), None);
+            let recipe = Path::new("/a/b-lock-0000000001").unwrap();
+            let znode = job.znode(&recipe).unwrap();
+            assert_eq!(FailedJob::parse(&znode), Some((recipe, job)));
+            assert_eq!(Contender::parse(znode.name()), None);
         }
     }
 }

@@ -37,6 +37,8 @@ pub struct SessionRecord {
     /// The [checksums](RecentFailure::checksum_of) of the recipes at which the service has waited.
     /// For these, `held` also has every other claim that has lasted for a second.
     pub contended: BTreeSet<u32>,
+    /// The times since the jobs of leaders have returned, which has ended their calls.
+    pub finished: BTreeMap<Zxid, Duration>,
     /// The ages of the scheduled runs in progress, by the claim of their leader.
     pub running: BTreeMap<Zxid, Duration>,
     /// The times for which async jobs have been blocking their threads.
@@ -93,6 +95,7 @@ impl SessionRecord {
             "contended" => {
                 self.contended.insert(value.parse().ok()?);
             }
+            "finished" => add_age(&mut self.finished)?,
             "running" => add_age(&mut self.running)?,
             "stalled" => add_age(&mut self.stalled)?,
             "failed" => self.failures.push(RecentFailure {
@@ -112,7 +115,12 @@ impl SessionRecord {
         let ttl = self.ttl.as_micros().div_ceil(1_000);
         let mut text =
             format!("{MARKER}name {name}\nhost {host}\npid {pid}\nversion {version}\nttl {ttl}\n");
-        let ages = [("held", &self.held), ("running", &self.running), ("stalled", &self.stalled)];
+        let ages = [
+            ("held", &self.held),
+            ("running", &self.running),
+            ("stalled", &self.stalled),
+            ("finished", &self.finished),
+        ];
         for (key, ages) in ages {
             for (claim, age) in ages {
                 let _ = writeln!(text, "{key} {} {}", claim.as_u64(), age.as_millis());
@@ -146,8 +154,8 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "quorate:session\nname web 1\nhost h\npid 7\nversion 0.5.0\nttl 1500\n\
-        held 4 1000\nrunning 5 2000\nstalled 6 5000\ncontended 7\nfailed 9 2 300 3\n\
-        failed 8 1 0\ntruncated\n";
+        held 4 1000\nrunning 5 2000\nstalled 6 5000\nfinished 3 10\ncontended 7\n\
+        failed 9 2 300 3\nfailed 8 1 0\ntruncated\n";
 
     #[test]
     fn the_format_is_stable() {

@@ -22,13 +22,15 @@ use super::{
     inner::Inner,
     operating::{RecentFailure, SessionRecord},
 };
-use crate::path::Path;
+use crate::{id::Zxid, path::Path};
 
 #[derive(Default)]
 pub(super) struct Reporter {
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
     /// The latest failures, oldest first, each with its time in place of its age.
     failures: Mutex<Vec<RecentFailure>>,
+    /// The times at which the jobs of leaders have recently finished, by their claims.
+    finished: Mutex<BTreeMap<Zxid, Duration>>,
     /// The checksums of the recipes at which calls have waited.
     contended: Mutex<BTreeSet<u32>>,
     publisher: Mutex<Publisher>,
@@ -65,6 +67,26 @@ impl Reporter {
         failures.push(RecentFailure { checksum, partition, count, age: now });
     }
 
+    /// Records that the job of a leader has finished, so that its election does not look vacant.
+    pub(super) fn finished(&self, term: &Term) {
+        let mut finished = self.finished.lock();
+        if finished.len() == ENTRIES_MAX {
+            finished.pop_first();
+        }
+        finished.insert(term.token(), term.client().now());
+    }
+
+    /// Returns whether a job has just failed or finished. The record must still say so, even if
+    /// that was the last call of the service.
+    pub(super) fn has_recent_end(&self, now: Duration) -> bool {
+        let is_recent = |time: &Duration| now.saturating_sub(*time) < PUBLICATION_TIME;
+        if self.failures.lock().iter().any(|failure| is_recent(&failure.age)) {
+            return true;
+        }
+        let has_record = self.publisher.lock().has_begun();
+        has_record && self.finished.lock().values().any(is_recent)
+    }
+
     /// Looks for jobs that are stalled or have lost their claims, and updates the record.
     pub(super) fn check(&self, service: &Arc<Inner>) {
         let now = service.client.now();
@@ -85,8 +107,16 @@ impl Reporter {
         failures.retain(|failure| now.saturating_sub(failure.age) < RECOVERY);
         record.failures.clone_from(&failures);
         drop(failures);
+        // A session with only a brief job writes nothing.
+        if self.publisher.lock().has_begun() {
+            let mut finished = self.finished.lock();
+            finished.retain(|_, time| now.saturating_sub(*time) < RECOVERY);
+            record.finished.clone_from(&finished);
+        }
         // A call that is refused at once must leave the tree as it was.
-        let has_jobs = !self.jobs.lock().is_empty() || !record.failures.is_empty();
+        let has_jobs = !self.jobs.lock().is_empty()
+            || !record.failures.is_empty()
+            || !record.finished.is_empty();
         if !has_jobs && !service.waits.has_waiter_since(now.saturating_sub(WAIT_MIN)) {
             return;
         }
@@ -112,6 +142,8 @@ impl Reporter {
     }
 }
 
+/// Covers a write in flight, the pause after it and the next check.
+const PUBLICATION_TIME: Duration = Duration::from_secs(5);
 /// The most entries of each kind in a record.
 const ENTRIES_MAX: usize = 64;
 /// The time for which a call without a claim must have lasted to be worth a record.

@@ -58,7 +58,7 @@ impl Publisher {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ..record.clone()
         };
-        let jobs = [&mut shown.held, &mut shown.running, &mut shown.stalled];
+        let jobs = [&mut shown.held, &mut shown.running, &mut shown.stalled, &mut shown.finished];
         let times = jobs.into_iter().flat_map(|times| times.values_mut());
         for time in times.chain(shown.failures.iter_mut().map(|failure| &mut failure.age)) {
             *time = now.saturating_sub(*time);
@@ -76,6 +76,11 @@ impl Publisher {
         // The write makes the result of an earlier lookup obsolete.
         self.lookup = None;
         self.next_lookup = now.saturating_add(REPAIR_INTERVAL);
+    }
+
+    /// Returns whether the service has ever tried to write a record.
+    pub(super) fn has_begun(&self) -> bool {
+        self.session.is_some()
     }
 
     /// Forgets the stored record if another client has deleted or replaced it. A watch would miss
@@ -139,6 +144,7 @@ fn is_refusal(error: &Error) -> bool {
 /// The entry of a claim that has ended misleads nobody, so its end costs no write.
 fn has_news(record: &SessionRecord, stored: &SessionRecord) -> bool {
     record.held.keys().any(|claim| !stored.held.contains_key(claim))
+        || record.finished.keys().any(|claim| !stored.finished.contains_key(claim))
         || record.contended != stored.contended
         || (record.is_truncated && !stored.is_truncated)
         || record.failures.iter().any(|failure| !stored.failures.contains(failure))

@@ -171,7 +171,7 @@ impl Lead {
         // An invalid name would otherwise be retried.
         self.run.service(client.clone())?;
         let mut last_reason = String::new();
-        let mut failures = 0;
+        let mut failures = Failures::default();
         while !signals.is_stopping() {
             let reason = match self.term(&client, &mut signals, &mut failures) {
                 _ if signals.is_stopping() => break,
@@ -188,6 +188,9 @@ impl Lead {
                 thread::sleep(POLL_INTERVAL);
             }
         }
+        if let Some(service) = failures.service {
+            wait_for_close(service.close());
+        }
         Ok(())
     }
 
@@ -195,13 +198,18 @@ impl Lead {
         &self,
         client: &Client,
         signals: &mut Signals,
-        failures: &mut u32,
+        failures: &mut Failures,
     ) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
         waiter.check_quorum(client, || false)?;
-        let service = self.run.service(client.clone())?;
+        let service = match failures.service.take() {
+            Some(service) => service,
+            None => self.run.service(client.clone())?,
+        };
         let exit = self.lead(&service, &mut waiter, failures);
-        wait_for_close(service.close());
+        if failures.service.is_none() {
+            wait_for_close(service.close());
+        }
         exit
     }
 
@@ -210,7 +218,7 @@ impl Lead {
         &self,
         service: &Service,
         waiter: &mut Waiter<'_>,
-        failures: &mut u32,
+        failures: &mut Failures,
     ) -> Result<Exit, Failure> {
         let granted = Cell::new(None);
         // It leads until it is dropped.
@@ -241,15 +249,25 @@ impl Lead {
         }
         let error = error_of(&exit);
         if error.is_none() || began.elapsed() >= LastFailure::RETENTION {
-            *failures = 0;
+            failures.count = 0;
         }
         if let Some(error) = error {
-            *failures = failures.saturating_add(1);
-            let failure = LastFailure::new(client, *failures, &error);
-            failure.publish(client, &self.path, FailedJob::Leader, RETRY_DELAY);
+            failures.count = failures.count.saturating_add(1);
+            let failure = LastFailure::new(client, failures.count, &error);
+            failure.publish(service, &self.path, FailedJob::Leader, RETRY_DELAY);
+            failures.service = Some(service.clone());
         }
         exit
     }
+}
+
+/// The consecutive failures of the command of `lead`.
+#[derive(Default)]
+struct Failures {
+    count: u32,
+    /// The service of the last term, if that has failed. It is kept for the next term, because the
+    /// record of its session may be the only trace of the failure.
+    service: Option<Service>,
 }
 
 /// Describes the failure of a command for `quorate jobs`. Its arguments may have secrets.

@@ -373,11 +373,11 @@ fn the_last_failure_stays_until_a_minute_after_the_restart() {
     fleet.until(|| terms.len() == 1);
     terms.last().fail("no disk");
     fleet.run_for(delay + LastFailure::RETENTION - SECOND);
-    let data = fleet.wait(service.get("/job/quorate-failure")).unwrap().unwrap();
+    let data = fleet.wait(service.get("/job.quorate-failure")).unwrap().unwrap();
     assert_eq!(LastFailure::parse(&data).unwrap().message, "no disk");
     assert!(terms.last().is_held());
     fleet.run_for(5 * SECOND);
-    assert_eq!(fleet.wait(service.get("/job/quorate-failure")), Ok(None));
+    assert_eq!(fleet.wait(service.get("/job.quorate-failure")), Ok(None));
 }
 
 fn logged() -> (Fleet, LogCapture) {
