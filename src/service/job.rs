@@ -17,6 +17,7 @@ use super::{
     failure::{Streak, Subject},
     fitness::{JobFitness, Monitored},
     inner::Inner,
+    operating::FailedJob,
     recipes::{Claim, Request},
     releases::Tracked,
     reporter::Role,
@@ -253,7 +254,10 @@ impl Call {
     ) -> Result<Option<(T, Releasing)>, Error> {
         let Some(failure) = guard.term.take_failure() else {
             return match (output, self.kind) {
-                (Some(output), _) => {
+                (Some(output), kind) => {
+                    if kind == Kind::Leadership {
+                        self.request.service.inner.reporter.finished(&guard.term);
+                    }
                     let released = guard.released();
                     Ok(Some((output, Tracked::new(&guard.service, guard.term.path(), released))))
                 }
@@ -269,6 +273,7 @@ impl Call {
             return Err(failure.into_error(&path));
         }
         let Some(supervisor) = service.supervisor("election", &path) else {
+            failure.publish(service, &path, FailedJob::Leader);
             return Err(failure.raise(service, &path));
         };
         self.delay =
@@ -291,6 +296,7 @@ impl Call {
 }
 
 async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
+    request.prepare_metrics();
     let Some(outer) = Term::running() else { return acquire_until_shutdown(request).await };
     let refused = outer.refuses_locks().map(|()| None);
     let acquire = async {
@@ -326,6 +332,7 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
     let service = request.service.inner.monitored();
     let campaign = async {
         if !delay.is_zero() {
+            let _waiter = request.count_as_waiter();
             service.client.sleep(delay).await;
         }
         acquire_while_fit(&request).await

@@ -8,7 +8,7 @@ use quorate::{
     tree::Child,
 };
 
-use super::Claim;
+use super::{Claim, failures::FailureZnode};
 
 pub(super) struct Index {
     /// The possible claims, by their parent.
@@ -18,6 +18,7 @@ pub(super) struct Index {
     /// The checksums of the paths whose jobs have failed, and the znodes that have one of them.
     failed_checksums: BTreeSet<u32>,
     pub(super) failed: Vec<Path>,
+    pub(super) failures: Vec<FailureZnode>,
     pub(super) drain_markers: Vec<Path>,
     pub(super) znodes: u64,
     /// The znodes whose subtrees an ACL hides.
@@ -46,6 +47,7 @@ impl Index {
             candidates: BTreeSet::new(),
             failed_checksums,
             failed: Vec::new(),
+            failures: Vec::new(),
             znodes: 0,
             drain_markers: Vec::new(),
             hidden: Hidden::default(),
@@ -85,7 +87,8 @@ impl Index {
         // The size of the data of each ancestor of the current znode.
         let mut sizes = vec![stat.map_or(0, |stat| stat.data_length)];
         self.check_failed(root);
-        if stat.is_some() {
+        if let Some(stat) = &stat {
+            self.failures.extend(FailureZnode::new(root, stat));
             self.check_marker(root);
         }
         for child in scan {
@@ -111,6 +114,7 @@ impl Index {
         if Part::parse(name).is_some() && MARKER_BYTES.contains(&parent_bytes) {
             self.candidates.insert(parent());
         }
+        self.failures.extend(FailureZnode::new(&path, stat));
         let is_ephemeral = stat.owner.is_some();
         let is_contender = Contender::parse(name).is_some();
         let is_kazoo_permit = is_ephemeral
