@@ -49,7 +49,7 @@ impl Driver {
     /// has no [transport](super::HostBuilder::transport).
     pub fn spawn(mut host: Host) -> io::Result<Self> {
         if host.is_manual() {
-            let message = "a host from `Host::manual` has no transport: use `Host::with_storage`";
+            let message = "the host has no transport: set one with `HostBuilder::transport`";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let client = host.client();
