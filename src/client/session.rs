@@ -243,6 +243,12 @@ impl Session {
         &self.handle.cell
     }
 
+    /// Returns whether another handle, a claim or a write refers to this attached session.
+    pub(crate) fn is_shared(&self) -> bool {
+        // The handle and the dispatcher have one reference to the cell each.
+        Arc::strong_count(&self.handle) > 1 || Arc::strong_count(&self.handle.cell) > 2
+    }
+
     fn caller(&self) -> Caller {
         Caller::Session(self.id())
     }

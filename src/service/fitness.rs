@@ -246,6 +246,11 @@ impl Fitness {
         }
     }
 
+    /// Returns whether a call runs a job or waits for one.
+    pub(super) fn has_users(&self) -> bool {
+        self.0.state.lock().users > 0
+    }
+
     /// Drops the state that no call needs any more. Returns whether that includes the monitor,
     /// which must then end.
     fn retire_unused(&self) -> bool {

@@ -74,6 +74,7 @@ impl Inner {
         });
         let weak = Arc::downgrade(&inner);
         inner.client.shared().services.insert(inner.id, weak);
+        inner.close_unused_sessions();
         inner
     }
 

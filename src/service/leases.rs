@@ -53,6 +53,8 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
                 continue;
             }
         };
+        // The lease lasts for its TTL after its last handle has been dropped.
+        service.session.keep_open();
         let origin = Origin::Session(Arc::clone(lease.session().cell()));
         return Ok(lease.writing_through(ServiceQueue { service, origin }));
     }

@@ -157,6 +157,10 @@ pub use while_held::WhileHeld;
 ///
 /// # The end of the session
 ///
+/// A session that owns nothing is closed 15 to 30 s after its last use, so that an
+/// [idle cluster](crate::manual::storage#an-idle-member) writes nothing. The next write or job
+/// opens another.
+///
 /// The session is closed once all clones, registrations, guards, candidates and job futures have
 /// been dropped and all writes have completed. [`close`](Self::close) closes it while clones still
 /// exist.

@@ -1,6 +1,7 @@
 //! The current session of a service, which is opened on demand and replaced when it is lost.
 
 mod fallback;
+mod idle;
 
 use std::{
     fmt,
@@ -20,7 +21,7 @@ use self::fallback::Fallback;
 use crate::{
     client::{Client, Completion, Error, LeaseState, Session, SessionKey},
     request::Detach,
-    task::Notify,
+    task::{Notify, Task},
 };
 
 /// The TTL that a service asks for.
@@ -36,6 +37,11 @@ pub(super) struct SessionSlot {
     ttl: Ttl,
     fallback: Mutex<Fallback>,
     has_warned: AtomicBool,
+    /// Whether a call has asked for the session since the last check for its use.
+    was_used: AtomicBool,
+    /// Whether the current session must not be closed for being unused.
+    stays_open: AtomicBool,
+    idle_check: OnceLock<Task>,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
     pub(super) changed: Notify,
@@ -71,6 +77,9 @@ impl SessionSlot {
             ttl,
             fallback: Mutex::default(),
             has_warned: AtomicBool::new(false),
+            was_used: AtomicBool::new(false),
+            stays_open: AtomicBool::new(false),
+            idle_check: OnceLock::new(),
             state: Mutex::new(SlotState::Empty),
             changed: Notify::default(),
             observer: OnceLock::new(),
@@ -117,6 +126,7 @@ impl SessionSlot {
         outdated: &mut Vec<SlotState>,
     ) -> Option<Result<Session, Error>> {
         let mut state = self.state.lock();
+        self.was_used.store(true, Ordering::Relaxed);
         loop {
             let next = match &mut *state {
                 SlotState::Open(session, _) if session.over().is_none() => {
@@ -149,6 +159,7 @@ impl SessionSlot {
                 }
                 _ => {
                     let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.next_ttl();
+                    self.stays_open.store(false, Ordering::Relaxed);
                     SlotState::Opening(client.open_session(ttl))
                 }
             };

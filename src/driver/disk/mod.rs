@@ -370,7 +370,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// [`SCRUBS_PER_READ`] does: bit rot is slow, and constant reading would dominate an idle member's
 /// cost.
 const EAGER_SCRUBS: u64 = 10;
-const SCRUBS_PER_READ: u64 = 10;
+const SCRUBS_PER_READ: u64 = 120;
 /// The most frames and requests between two writes of an otherwise idle member: one request and the
 /// acknowledgements of six peers.
 const LONE_INPUTS_MAX: usize = 7;
@@ -467,14 +467,14 @@ mod tests {
         let large = Write { entries: vec![large], ..Write::default() };
         worker.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut ends);
         assert_eq!(describe(ends).len(), 2, "the first segment is full");
-        let reads = (1..40).filter(|_| {
+        let reads = (1..300).filter(|_| {
             let mut ends = VecDeque::new();
             worker.run([Job::Scrub], &mut ends);
             let Some(JobResult::Chore(chore)) = ends.pop_front() else { return false };
             worker.run([Job::ChoreDone(chore.run())], &mut ends);
             true
         });
-        assert!(reads.eq((1..=10).chain([20, 30])));
+        assert!(reads.eq((1..10).chain([120, 240])));
     }
 
     #[test]

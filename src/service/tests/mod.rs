@@ -2,6 +2,7 @@
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod early;
+mod idle;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod leaks;
 #[cfg(all(feature = "sim", feature = "tcp"))]

@@ -315,6 +315,9 @@ impl Pipeline {
         debug_assert!(!write.is_in_flight, "write {position} is sent twice");
         self.is_draining = write.plan.is_multi_step();
         let txn = write.begin_attempt();
+        if matches!(write.origin, Origin::Service | Origin::Term(_)) {
+            service.session.keep_open_for(&txn);
+        }
         let bytes = txn.bytes();
         self.in_flight_bytes += bytes;
         self.in_flight.push_back(Attempt { position, bytes, result: None });

@@ -1,0 +1,117 @@
+//! Closes the session of a service that does not use it (docs/design/service.md, "Unused
+//! sessions").
+//!
+//! While any session is open, every member syncs its log twice a second to advance the clock.
+
+use std::{
+    mem,
+    sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
+};
+
+use super::{SessionSlot, SlotState, Ttl};
+use crate::{
+    client::{Client, Error},
+    id::SessionId,
+    op::{Op, Txn},
+    request::Consistency,
+    service::{inner::Inner, operating::SessionRecord, writes::Origin},
+};
+
+impl Inner {
+    /// Starts the task that closes unused sessions. It ends with the service.
+    pub(in crate::service) fn close_unused_sessions(self: &Arc<Self>) {
+        // A new session begins with the cluster's minimum TTL, so its first lock would move late.
+        if matches!(self.session.ttl, Ttl::Short(_)) {
+            return;
+        }
+        let checks = check_periodically(Arc::downgrade(self), self.client.clone());
+        self.session.idle_check.get_or_init(|| self.client.spawn_cancellable(checks));
+    }
+
+    fn has_work(&self) -> bool {
+        self.writes.len() > 0 || self.fitness.has_users() || self.drain.begun.get().is_some()
+    }
+}
+
+impl SessionSlot {
+    /// Keeps the current session open, because it may own something that has no handle.
+    pub(in crate::service) fn keep_open(&self) {
+        self.stays_open.store(true, Ordering::Relaxed);
+    }
+
+    /// Does so if `txn` may give the session a znode or a lease. No read could show that it owns
+    /// nothing, because an ACL can hide a znode from its owner.
+    pub(in crate::service) fn keep_open_for(&self, txn: &Txn) {
+        let binds = |op: &Op| match op {
+            Op::Create { mode, .. } => mode.is_ephemeral(),
+            op => matches!(op, Op::PutLeased { lease: Some(_), .. } | Op::Grant { .. }),
+        };
+        if txn.ops().any(binds) {
+            self.keep_open();
+        }
+    }
+
+    /// Returns the session if nothing refers to it, and no call has taken it since the last check.
+    fn unused(&self, state: &SlotState) -> Option<SessionId> {
+        let SlotState::Open(session, _) = state else { return None };
+        let is_needed = self.was_used.load(Ordering::Relaxed)
+            || self.stays_open.load(Ordering::Relaxed)
+            || session.is_shared();
+        if is_needed || session.over().is_some() { None } else { Some(session.id()) }
+    }
+
+    /// Returns the session if it was unused for the whole interval, and begins the next interval.
+    fn end_interval(&self) -> Option<SessionId> {
+        let state = self.state.lock();
+        let unused = self.unused(&state);
+        self.was_used.store(false, Ordering::Relaxed);
+        unused
+    }
+
+    fn close_if_unused(&self, id: SessionId) {
+        // Calls take the session under this lock, so none gets it between the check and the close.
+        let mut state = self.state.lock();
+        if self.unused(&state) == Some(id) {
+            let last_handle = mem::replace(&mut *state, SlotState::Empty);
+            // Dropping a session calls wakers, which must not happen under the lock.
+            drop(state);
+            drop(last_handle);
+        }
+    }
+}
+
+async fn check_periodically(weak: Weak<Inner>, client: Client) {
+    // In either case a sleep would end at once.
+    while !client.is_stopped() && client.now() < Duration::MAX {
+        client.sleep(CHECK_INTERVAL).await;
+        // After an error the session stays open, and the next check tries again.
+        let _ = check(&weak, &client).await;
+    }
+}
+
+async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
+    let without_work = || weak.upgrade().filter(|service| !service.has_work());
+    let Some(id) = without_work().and_then(|service| service.session.end_interval()) else {
+        return Ok(());
+    };
+    // A recipe may have left a znode that is meant to last as long as the session.
+    let owned = client.owned(id.lease(), None, Consistency::Linearizable).await?;
+    if owned.resume.is_some() || owned.paths.iter().any(|path| *path != SessionRecord::path(id)) {
+        return Ok(());
+    }
+    let Some(service) = without_work() else { return Ok(()) };
+    let Some((session, _)) = service.session.current() else { return Ok(()) };
+    // A write that has timed out may still be applied, and must not follow the writes of the next
+    // session. It precedes this one.
+    service.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
+    drop(session);
+    if !service.has_work() {
+        service.session.close_if_unused(id);
+    }
+    Ok(())
+}
+
+/// A session is closed after one to two of these. Closing it and opening the next take three
+/// commits, and keeping it for this time takes thirty.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
