@@ -1559,6 +1559,9 @@ pub struct PlaceRecord {
     pub founder: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]
     pub alternates: ::prost::alloc::string::String,
+    /// Whether the sender has no connection to it. Only the leader sets this; added in 0.6.
+    #[prost(bool, tag = "9")]
+    pub unreachable: bool,
 }
 /// A client request. A frame contains several, each with a length prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -104,6 +104,8 @@ pub(super) struct PeerEntry {
     pub(super) is_member: bool,
     /// Whether it is responsive and has caught up. Only a leader sets this.
     pub(super) is_synced: bool,
+    /// Whether the sender has no connection to it. Only a leader sets this.
+    pub(super) is_unreachable: bool,
 }
 
 impl Introduction {
@@ -252,6 +254,7 @@ impl PeerEntry {
             leaves: self.location.leaves,
             member: self.is_member,
             synced: self.is_synced,
+            unreachable: self.is_unreachable,
         }
     }
 
@@ -264,7 +267,13 @@ impl PeerEntry {
             leaves: record.leaves,
         };
         let id = NodeId::new(record.id)?;
-        Some(Self { id, location, is_member: record.member, is_synced: record.synced })
+        Some(Self {
+            id,
+            location,
+            is_member: record.member,
+            is_synced: record.synced,
+            is_unreachable: record.unreachable,
+        })
     }
 }
 
@@ -287,7 +296,13 @@ mod tests {
         };
         let id = NodeId::new(7).expect("not 0");
         let lineage = |byte| Lineage::from_bytes([byte; 16]);
-        let peer = PeerEntry { id, location: location("c:1"), is_member: true, is_synced: true };
+        let peer = PeerEntry {
+            id,
+            location: location("c:1"),
+            is_member: true,
+            is_synced: true,
+            is_unreachable: true,
+        };
         let introduction = Introduction {
             nonce: 9,
             stage: Stage::Joining,

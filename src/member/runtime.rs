@@ -124,6 +124,7 @@ impl Runtime {
                             "peer" => %id, "address" => address, "why" => %error);
                     }
                 }
+                TransportAction::Park(id, address) => self.transport.park(id, address),
                 TransportAction::Disconnect(id) => self.transport.disconnect(id),
                 TransportAction::CallAnchor(call) => {
                     self.anchor.as_ref().expect("the settings have an anchor").call(call);

@@ -47,6 +47,8 @@ struct Control {
     sync_time: Duration,
     /// The time spent on operations in this turn.
     busy: Duration,
+    #[cfg(all(test, feature = "tcp"))]
+    syncs: u64,
 }
 
 impl Control {
@@ -245,11 +247,20 @@ impl Disk {
         }
     }
 
+    #[cfg(all(test, feature = "tcp"))]
+    pub(super) fn syncs(&self) -> u64 {
+        self.control.lock().syncs
+    }
+
     /// Counts a sync, and returns whether it fails.
     fn sync(&self) -> bool {
         self.operation();
         let time = self.sync_time();
         let mut control = self.control.lock();
+        #[cfg(all(test, feature = "tcp"))]
+        {
+            control.syncs += 1;
+        }
         control.busy += time;
         if time > self.commit_latency {
             control.strike(FaultKind::SlowDisk);

@@ -44,6 +44,9 @@ pub(super) struct Names {
     /// Whether incoming connections appear to come from a sidecar proxy.
     has_sidecars: bool,
     next_ip: u32,
+    /// The number of probes so far, by their sender and their receiver.
+    #[cfg(test)]
+    pub(super) probes: BTreeMap<(usize, usize), usize>,
 }
 
 /// The target of a name that is not that of one machine.
@@ -87,6 +90,8 @@ impl Names {
             views: BTreeMap::new(),
             has_sidecars: rng.below(4) == 0,
             next_ip: Ipv4Addr::new(10, 0, 0, 0).to_bits(),
+            #[cfg(test)]
+            probes: BTreeMap::new(),
             rng,
         }
     }
@@ -129,6 +134,9 @@ impl Cluster {
             let connection = self.dial(from, message.to)?;
             return Some((connection.machine, Route::Dialed(connection.established_at)));
         }
+        if self.machines[from].instance()?.parked.contains_key(&message.to) {
+            return None;
+        }
         // A member that is not dialed gets small frames back on its own connection, with the answer
         // to its next liveness probe.
         let own = self.machines[from].accepted_id()?;
@@ -161,6 +169,10 @@ impl Cluster {
                 self.post_probe(sent + TIMEOUT, from, from, timeout);
                 continue;
             };
+            #[cfg(test)]
+            {
+                *self.names.probes.entry((from, to)).or_default() += 1;
+            }
             // A refusal needs no handshake.
             let is_up = self.machines[to].process().is_some();
             let handshake = self.handshake_time(from, to) * u32::from(is_up);

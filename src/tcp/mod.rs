@@ -299,7 +299,7 @@ impl Transport for SharedTransport {
     }
 
     fn peers(&self) -> BTreeMap<NodeId, Peer> {
-        self.0.lock().status().reached()
+        self.0.lock().reachability()
     }
 
     #[cfg(feature = "metrics")]
@@ -348,6 +348,12 @@ impl TcpHandle {
     pub(crate) fn relocate(&self, peer: NodeId, address: impl ToString) -> Result<(), TcpError> {
         let address = checked_address(address)?;
         self.network.lock().relocate(peer, address)
+    }
+
+    /// Closes the connection to a peer that is known to run at `address`, and drops the frames for
+    /// it until it is dialed or disconnected. The member's status and its clients keep the address.
+    pub(crate) fn park(&self, peer: NodeId, address: String) {
+        self.network.lock().park(peer, address);
     }
 
     /// Sets the address under which the peers know this member, so that an empty founder can check

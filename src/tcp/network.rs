@@ -35,7 +35,7 @@ use crate::{
     driver::{Inbox, SystemClock},
     id::{ClusterId, NodeId},
     net::{LoopHandle, NextTurn, Registration, Service},
-    node::Message,
+    node::{self, Message},
     task::Clock,
 };
 
@@ -68,6 +68,8 @@ pub(super) struct Network {
     local: LocalContext,
     local_addr: SocketAddr,
     peers: BTreeMap<NodeId, Peer>,
+    /// The addresses of the peers that are sent nothing. None of them is in `peers`.
+    parked: BTreeMap<NodeId, String>,
     /// The address under which the peers know this member, if it has been given.
     pub(super) own_address: Option<String>,
     probes: Probes,
@@ -120,6 +122,7 @@ impl Network {
             local,
             local_addr,
             peers: BTreeMap::new(),
+            parked: BTreeMap::new(),
             own_address: None,
             probes: Probes::default(),
             inbound: Some(Inbound::new(handshakes)),
@@ -150,6 +153,7 @@ impl Network {
             let is_free = |number: &usize| self.peers.values().all(|peer| peer.number() != *number);
             let number = (1..=max).find(is_free).ok_or(TcpError::TooManyPeers { max })?;
             self.peers.insert(id, Peer::new(id, address, number));
+            self.parked.remove(&id);
         }
         self.local.registration.service_waker().wake();
         Ok(())
@@ -170,6 +174,7 @@ impl Network {
         self.local.id = id;
         self.local.logged_id.store(id.as_u64(), Ordering::Relaxed);
         self.peers.clear();
+        self.parked.clear();
     }
 
     /// Sets the handler for incoming discovery requests and for the results of outgoing ones.
@@ -202,11 +207,31 @@ impl Network {
 
     pub(super) fn disconnect(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
+        self.parked.remove(&peer);
+    }
+
+    pub(super) fn park(&mut self, peer: NodeId, address: String) {
+        self.peers.remove(&peer);
+        self.parked.insert(peer, address);
+        if let Some(inbound) = &mut self.inbound {
+            inbound.drop_answers(peer);
+        }
+    }
+
+    /// Returns the dialed and the parked peers, for the member's status.
+    pub(super) fn reachability(&self) -> BTreeMap<NodeId, node::Peer> {
+        let mut peers = self.status().reached();
+        for (&id, address) in &self.parked {
+            peers.insert(id, node::Peer::new(address.clone(), true));
+        }
+        peers
     }
 
     pub(super) fn send(&mut self, message: Message) {
         match (self.peers.get_mut(&message.to), &mut self.inbound) {
             (Some(peer), _) => peer.offer(message.bytes, &self.local.options),
+            // A caller with that id may be a copy, which must not get a `Hello` to answer.
+            (None, _) if self.parked.contains_key(&message.to) => {}
             (None, Some(inbound)) => inbound.answer(message.to, message.bytes),
             (None, None) => {}
         }
@@ -262,8 +287,10 @@ impl Network {
                 peer.contacted(contact.has_moved, &self.local, now);
             }
         }
-        let addresses =
-            || self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone())).collect();
+        let addresses = || {
+            let dialed = self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone()));
+            dialed.chain(self.parked.clone()).collect()
+        };
         let (more, look_at) = self.clients.turn(&self.local, addresses, now);
         let peers = self.peers.values_mut().map(|peer| peer.turn(&self.local, now));
         let next = peers.fold(turn.next.min(look_at), Duration::min);

@@ -39,6 +39,15 @@ impl Copies {
         self.has_had_leader = true;
     }
 
+    pub(super) fn has_had_leader(&self) -> bool {
+        self.has_had_leader
+    }
+
+    /// Returns the member ids that suspects use.
+    pub(super) fn contested_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.suspects.values().map(|suspect| suspect.id)
+    }
+
     pub(super) fn note_original(&mut self, address: String, now: Duration) {
         self.original = Some((address, now));
     }

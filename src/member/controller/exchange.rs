@@ -141,6 +141,9 @@ impl Controller {
             location: location.clone(),
             is_member: members.is_some_and(|all| all.contains_key(&id)),
             is_synced: status.is_some_and(|current| current.synced.contains(&id)),
+            is_unreachable: self.leads()
+                && Some(id) != self.id()
+                && !self.links.connected.contains(&id),
         };
         // Former members are left out, or peers would keep reminding each other of them.
         let entries =
@@ -232,8 +235,13 @@ impl Controller {
                 .filter(|peer| peer.may_share(lineage) && !peer.location.address.is_empty());
             let first_hand: BTreeSet<_> =
                 in_contact.filter_map(|peer| peer.id).chain(self.id()).collect();
+            let sender = self.status().zip(introduction.id);
+            let is_listed = sender.is_some_and(|(status, id)| status.members.contains_key(&id));
             for peer in &introduction.peers {
-                if is_member && !first_hand.contains(&peer.id) {
+                // A parked peer does not speak for itself, so a member that only a cluster of
+                // copies has added could replace its address with that of its copy.
+                let is_trusted = is_listed || !self.parked.contains_key(&peer.id);
+                if is_member && is_trusted && !first_hand.contains(&peer.id) {
                     self.directory.merge(peer.id, peer.location.clone());
                 }
             }

@@ -35,6 +35,9 @@ pub(crate) enum TransportAction {
     Probe(String, Vec<u8>),
     /// Use this address for new connections to the member.
     Dial(NodeId, String),
+    /// Close the connection to the member at this address, and drop all frames for it.
+    Park(NodeId, String),
+    /// Forget a member that is dialed or parked.
     Disconnect(NodeId),
     /// Make this call to the anchor, and report the result with [`Controller::anchor_replied`].
     CallAnchor(Call),
@@ -63,10 +66,7 @@ impl Controller {
             return false;
         }
         actions.extend(self.update_dials(now).into_iter().map(Action::Transport));
-        if self.announced != self.directory.version() {
-            self.announced = self.directory.version();
-            self.peers.refresh();
-        }
+        self.announce_changes();
         let intervals = self.probe_intervals();
         let due = self.peers.start_probes(&intervals, now);
         self.next_probe_at = self.peers.next_due(&intervals);
@@ -94,10 +94,20 @@ impl Controller {
         let wanted = status.map(|status| self.possible_members(status, now));
         self.directory.expire(|id| wanted.as_ref().is_none_or(|ids| ids.contains(&id)), now);
 
+        let needed = self.needed_peers(now);
+        let mut were_parked = std::mem::take(&mut self.parked);
         for (id, location) in self.directory.iter().filter(|(id, _)| *id != own) {
+            if needed.as_ref().is_some_and(|needed| !needed.contains(&id)) {
+                if were_parked.remove(&id).as_ref() != Some(&location.address) {
+                    actions.push(TransportAction::Park(id, location.address.clone()));
+                }
+                self.dialed.remove(&id);
+                self.parked.insert(id, location.address.clone());
+                continue;
+            }
             // A former member is followed to a new address, so that it learns of its removal.
             let is_wanted = wanted.as_ref().is_none_or(|ids| ids.contains(&id));
-            if !is_wanted && !self.dialed.contains_key(&id) {
+            if !is_wanted && !self.dialed.contains_key(&id) && !were_parked.contains_key(&id) {
                 continue;
             }
             let verified = location.addresses().find(|address| self.peers.leads_to(address, id));
@@ -107,6 +117,8 @@ impl Controller {
                 actions.push(TransportAction::Dial(id, address.clone()));
             }
         }
+        were_parked.retain(|id, _| !self.dialed.contains_key(id));
+        actions.extend(were_parked.into_keys().map(TransportAction::Disconnect));
         self.dialed.retain(|id, _| {
             let is_known = self.directory.get(*id).is_some();
             actions.extend((!is_known).then_some(TransportAction::Disconnect(*id)));
@@ -131,6 +143,7 @@ impl Controller {
             return check.addresses.iter().map(|address| (address.clone(), SEARCH)).collect();
         }
         let others = self.directory.iter().filter(|(id, _)| Some(*id) != self.id());
+        let others = others.filter(|(id, _)| !self.parked.contains_key(id));
         let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
         let addresses = addresses.chain(self.recorded_addresses());
         let addresses: BTreeSet<&String> =
@@ -175,7 +188,9 @@ impl Controller {
         let vacant = if is_founder { FOUNDER_SEARCH } else { RETRY };
         let interval = |peer: &Introduction| {
             let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
-            let member = peer.id.filter(|id| is_member && self.links.connected.contains(id));
+            let is_up =
+                |id: &NodeId| self.links.connected.contains(id) || self.parked.contains_key(id);
+            let member = peer.id.filter(|id| is_member && is_up(id));
             let Some(member) = member.filter(|_| status.leader.is_some()) else { return vacant };
             let is_voter = status.members.get(&member).is_some_and(|entry| entry.voter);
             let may_change = !status.synced.contains(&member) || (is_founder && !is_voter);

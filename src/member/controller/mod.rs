@@ -7,6 +7,7 @@ mod conflicts;
 mod copies;
 mod exchange;
 mod leader;
+mod learner;
 mod links;
 mod quorum;
 #[cfg(test)]
@@ -98,12 +99,16 @@ pub(crate) struct Controller {
     directory: Directory,
     /// The version of the directory that all peers have been told of.
     announced: u64,
+    /// The entries of that version that were not parked.
+    announced_entries: Vec<(NodeId, Location)>,
     address: OwnAddress,
     links: Links,
     /// The connected members of the previous turn.
     previously_connected: BTreeSet<NodeId>,
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
+    /// The address of each peer that this learner neither dials nor probes.
+    parked: BTreeMap<NodeId, String>,
     check: BootstrapCheck,
     /// If the instance has an anchor, this decides in place of `check` and `callers`.
     anchor: Option<Protocol>,
@@ -174,10 +179,12 @@ impl Controller {
             peers: Peers::default(),
             directory,
             announced: 0,
+            announced_entries: Vec::new(),
             address: OwnAddress::default(),
             links: Links::default(),
             previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
+            parked: BTreeMap::new(),
             callers: Callers::default(),
             copies: Copies::default(),
             remembers_cluster: false,
@@ -309,6 +316,7 @@ impl Controller {
         });
         // The transport drops its connections when the member id changes.
         self.dialed.clear();
+        self.parked.clear();
         self.transition(match start {
             NodeStart::Bootstrap => Event::BootstrapStarted,
             NodeStart::Join(lineage) => Event::JoinStarted(lineage),
@@ -494,6 +502,7 @@ impl Controller {
         }
         if let Some((previous, _)) = node.status.replace((status, now)) {
             self.track_stand_ins(&previous);
+            self.announce_new_members(&previous);
         }
         true
     }

@@ -150,6 +150,7 @@ fn members_that_only_peers_know_of_are_dialed() {
         location: Location::at(address),
         is_member,
         is_synced: false,
+        is_unreachable: false,
     };
     let peers = vec![entry(8, "new:1", true), entry(9, "applicant:1", false)];
     hear(&mut controller, "b:1", &Introduction { peers, ..member(2, OWN) }, at(0));

@@ -212,7 +212,13 @@ impl Node {
     /// reaches that member, so a copy cannot answer while its original is connected.
     fn check_new_boot(&mut self, frame: &Frame) -> Result<(), StepError> {
         let from = frame.from;
-        if !self.identity.requires_hello(from, frame.incarnation) {
+        // The learners of a `Member` may never have met, so a copy could be the first to call. The
+        // first boot of a store is no copy.
+        let is_unmet = self.config.owner_chooses_voters
+            && frame.incarnation.boot.counter > 1
+            && !self.identity.pins.contains_key(&from)
+            && self.membership.store(from) == Some(frame.incarnation.store);
+        if !is_unmet && !self.identity.requires_hello(from, frame.incarnation) {
             return Ok(());
         }
         if self.is_about_to_dial(from) {
@@ -313,8 +319,21 @@ impl Node {
         };
         let missed = if founding { Vec::new() } else { self.missed() };
         for member in greeted.into_iter().chain(missed).collect::<BTreeSet<_>>() {
-            self.greet(member, true);
+            if !self.may_have_parked(member) {
+                self.greet(member, true);
+            }
         }
+    }
+
+    /// Returns whether this member and `peer` are learners that need no connection to each other
+    /// (docs/design/instances.md, "Connections").
+    fn may_have_parked(&self, peer: NodeId) -> bool {
+        let is_learner = |id| self.membership.members.get(&id).is_some_and(|member| !member.voter);
+        self.config.owner_chooses_voters
+            && is_learner(self.config.id)
+            && is_learner(peer)
+            && self.following.leader.is_some_and(|leader| leader != peer)
+            && self.upgrade().is_none()
     }
 
     /// Stops the node. If the cause is a rollback, marks the store as permanently unusable.

@@ -1,5 +1,7 @@
 //! Scenarios for whole instances, which discover, bootstrap and repair their cluster themselves.
 
+#[cfg(test)]
+mod at_rest;
 mod checks;
 mod deployments;
 mod neighbors;

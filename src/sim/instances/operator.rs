@@ -271,7 +271,11 @@ impl Run {
         self.wait("a lock is granted", |_| lock.try_take())?.map_err(|error| error.to_string())
     }
 
-    fn request_rescue(&self, at: usize, lost: &BTreeSet<String>) -> Result<RescueOutcome, String> {
+    pub(super) fn request_rescue(
+        &self,
+        at: usize,
+        lost: &BTreeSet<String>,
+    ) -> Result<RescueOutcome, String> {
         let machine = &self.world.cluster.machines[at];
         let controller = machine.controller().ok_or("the survivor is down")?;
         let (requester, outcome) = crossbeam_channel::bounded(1);

@@ -55,6 +55,8 @@ pub(in crate::sim) struct InstanceLoop {
     accepted_id: Arc<Mutex<Option<NodeId>>>,
     /// The address that the transport dials for each member.
     pub(in crate::sim) dials: BTreeMap<NodeId, String>,
+    /// The addresses of the members that the transport sends nothing.
+    pub(in crate::sim) parked: BTreeMap<NodeId, String>,
     pub(in crate::sim) connections: BTreeMap<NodeId, Connection>,
     pub(in crate::sim) links: Links,
     /// The names and socket addresses of the probes in flight.
@@ -211,6 +213,7 @@ impl Machine {
             ended: None,
             accepted_id,
             dials: BTreeMap::new(),
+            parked: BTreeMap::new(),
             connections: BTreeMap::new(),
             links: Links::default(),
             probes: BTreeSet::new(),
@@ -247,6 +250,7 @@ impl Machine {
         own.busy_until = now + self.disk.busy();
         if let Some(host) = output.host {
             own.dials.clear();
+            own.parked.clear();
             own.connections.clear();
             process.host = Some(HostLoop::driven(host, true));
             process.turn_at = now;
@@ -255,9 +259,18 @@ impl Machine {
         for action in output.transport {
             match action {
                 TransportAction::Probe(address, request) => probes.push((address, request)),
-                TransportAction::Dial(id, address) => drop(own.dials.insert(id, address)),
+                TransportAction::Dial(id, address) => {
+                    own.parked.remove(&id);
+                    own.dials.insert(id, address);
+                }
+                TransportAction::Park(id, address) => {
+                    own.dials.remove(&id);
+                    own.connections.remove(&id);
+                    own.parked.insert(id, address);
+                }
                 TransportAction::CallAnchor(call) => own.anchor_calls.push(call),
                 TransportAction::Disconnect(id) => {
+                    own.parked.remove(&id);
                     own.dials.remove(&id);
                     own.connections.remove(&id);
                 }
@@ -312,9 +325,15 @@ impl Process {
     pub(in crate::sim) fn set_connected(&mut self, connected: BTreeSet<NodeId>) {
         let Some(instance) = &mut self.instance else { return };
         let peer = |(id, address): (&NodeId, &String)| {
-            (*id, Peer::new(address.clone(), connected.contains(id)))
+            (
+                *id,
+                Peer::new(
+                    address.clone(),
+                    connected.contains(id) || instance.parked.contains_key(id),
+                ),
+            )
         };
-        self.line.set_peers(instance.dials.iter().map(peer).collect());
+        self.line.set_peers(instance.dials.iter().chain(&instance.parked).map(peer).collect());
         instance.links.connected = connected.into_iter().collect();
     }
 }

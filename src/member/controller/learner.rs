@@ -1,0 +1,88 @@
+//! The peers that a learner does without, and the news that the leader sends it in their place
+//! (docs/design/instances.md, "Connections").
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::Controller;
+use crate::{
+    driver::probes::stopping::voters,
+    id::NodeId,
+    member::{introduction::Stage, lifecycle::Lifecycle},
+    node::{Role, Status, Waiting},
+};
+
+impl Controller {
+    /// Returns the peers that this instance must dial and probe, or `None` if it needs all.
+    pub(super) fn needed_peers(&self, now: Duration) -> Option<BTreeSet<NodeId>> {
+        let status = self.status().filter(|status| self.is_settled_learner(status, now))?;
+        let mut needed: BTreeSet<NodeId> = voters(status).chain(status.leader).collect();
+        // Only a probe of the known address tells a copy from a member that has moved.
+        needed.extend(self.copies.contested_ids());
+        for contact in self.peers.contacts() {
+            let peer = &contact.introduction;
+            if peer.stage != Stage::Member || !peer.may_share(self.lineage()) {
+                continue;
+            }
+            // It may need this member's state, or the news that it was removed.
+            if !peer.is_serving {
+                needed.extend(peer.id);
+            }
+            // The status shows a parked peer as reachable, so one that may be down is dialed.
+            if peer.id == status.leader {
+                let unreachable = peer.peers.iter().filter(|entry| entry.is_unreachable);
+                needed.extend(unreachable.map(|entry| entry.id));
+            }
+        }
+        Some(needed)
+    }
+
+    /// Makes all probes due if the peers may lack something that this instance has learned.
+    pub(super) fn announce_changes(&mut self) {
+        if self.leads() && !self.previously_connected.is_subset(&self.links.connected) {
+            self.peers.refresh();
+        }
+        if self.announced == self.directory.version() {
+            return;
+        }
+        self.announced = self.directory.version();
+        let entries = self.directory.iter().filter(|(id, _)| !self.parked.contains_key(id));
+        let entries: Vec<_> = entries.map(|(id, location)| (id, location.clone())).collect();
+        // The voters hear from a parked peer themselves.
+        let has_news = entries.iter().any(|entry| !self.announced_entries.contains(entry));
+        if has_news || self.parked.is_empty() {
+            self.peers.refresh();
+        }
+        self.announced_entries = entries;
+    }
+
+    /// On the leader, makes all probes due if a member has joined since the `previous` status. Two
+    /// learners that join together must know each other's addresses before the voters are lost.
+    pub(super) fn announce_new_members(&mut self, previous: &Status) {
+        let Some(status) = self.status() else { return };
+        if self.leads() && status.members.keys().any(|id| !previous.members.contains_key(id)) {
+            self.peers.refresh();
+        }
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.status().is_some_and(|status| status.role == Role::Leader)
+    }
+
+    fn is_settled_learner(&self, status: &Status, now: Duration) -> bool {
+        let leaderless_since = self.node.as_ref().and_then(|node| node.leaderless_since);
+        // The log may be outdated, and any peer may lead by now.
+        let seeks_leader = !self.copies.has_had_leader()
+            || leaderless_since.is_some_and(|since| now >= since + ELECTION_MAX);
+        matches!(self.lifecycle, Lifecycle::Active)
+            && status.members.get(&status.id).is_some_and(|member| !member.voter)
+            && !seeks_leader
+            // A quarantined member asks each peer in turn for its state.
+            && !matches!(status.waiting, Some(Waiting::GoodState))
+            // Any member can finish an upgrade, for which it must know the release of all others.
+            && status.upgrade.is_none()
+    }
+}
+
+/// The time without a leader after which a learner turns to all peers. Most elections take less,
+/// and the probes still end before the first check of a rescue.
+const ELECTION_MAX: Duration = Duration::from_secs(2);

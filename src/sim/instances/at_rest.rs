@@ -1,0 +1,118 @@
+//! Tests that count the syncs, connections and probes of instances at rest, and that learners lose
+//! nothing by having no connections to each other.
+
+use std::{ops::Range, time::Duration};
+
+use super::{Conditions, run::Run};
+use crate::service::Service;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Longer than a probe interval, and than an instance remembers a contact.
+const SETTLING: Duration = Duration::from_secs(17);
+
+/// Starts `running` of `machines` instances together, and lets them come to rest.
+fn at_rest(founders: usize, running: usize, machines: usize) -> Result<Run, String> {
+    let mut run = Run::new(founders, machines, Conditions::IDEAL, 1);
+    for at in running..machines {
+        run.shut_down(at);
+    }
+    run.wait_until_ready(0..running)?;
+    run.world.cluster.run_script_for(SETTLING)?;
+    Ok(run)
+}
+
+fn connections(run: &Run) -> usize {
+    let instances = run.world.cluster.machines.iter().filter_map(|machine| machine.instance());
+    instances.map(|instance| instance.dials.len()).sum()
+}
+
+fn probes_among(run: &Run, machines: Range<usize>) -> usize {
+    let probes = run.world.cluster.names.probes.iter();
+    let among = probes.filter(|((from, to), _)| machines.contains(from) && machines.contains(to));
+    among.map(|(_, count)| count).sum()
+}
+
+#[test]
+fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
+    let mut run = Run::new(3, 3, Conditions::IDEAL, 0);
+    // The progress checks of the scenarios would write.
+    run.world.cluster.run_script_for(10 * SECOND)?;
+    let service = Service::new(run.world.client(0)?);
+    let mut ready = service.ready();
+    let mut syncs_during = |time| {
+        let cluster = &mut run.world.cluster;
+        let before: u64 = cluster.machines.iter().map(|machine| machine.disk.syncs()).sum();
+        cluster.run_script_for(time).unwrap();
+        cluster.machines.iter().map(|machine| machine.disk.syncs()).sum::<u64>() - before
+    };
+    assert!(syncs_during(10 * SECOND) >= 3 * 19, "an open session needs the clock");
+    assert_eq!(ready.try_take(), Some(Ok(())));
+    syncs_during(22 * SECOND);
+    assert_eq!(syncs_during(30 * SECOND), 0);
+    Ok(())
+}
+
+#[test]
+fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Result<(), String> {
+    let mut run = at_rest(3, 7, 8)?;
+    assert_eq!(connections(&run), 6 + 6 * 4);
+    let before = probes_among(&run, 3..7);
+    run.start(7..8);
+    run.wait_until_ready(0..8)?;
+    run.world.run_for(11 * SECOND)?;
+    assert_eq!(connections(&run), 6 + 6 * 5);
+
+    let reachable = |run: &Run| {
+        run.world.status(3).unwrap().peers.values().filter(|peer| peer.connected).count()
+    };
+    assert_eq!(reachable(&run), 7);
+    run.shut_down(7);
+    run.world.run_for(3 * SECOND)?;
+    assert_eq!(reachable(&run), 6, "a learner reports another one that is down");
+
+    run.shut_down(run.world.leader().unwrap());
+    run.world.run_for(3 * SECOND)?;
+    run.write(3, "/under-the-next-leader")?;
+    assert_eq!(probes_among(&run, 3..7), before);
+    Ok(())
+}
+
+#[test]
+fn a_rescue_finds_the_learner_with_the_longer_log() -> Result<(), String> {
+    let mut run = at_rest(1, 3, 3)?;
+    assert_eq!(connections(&run), 4);
+    run.world.starve(1);
+    run.write(2, "/acknowledged")?;
+    run.shut_down(0);
+    let outcome = run.request_rescue(1, &run.world.names(0..1))?;
+    let outcome = run.wait("the rescue ends", |_| outcome.try_recv().ok())?;
+    assert!(matches!(outcome, Err(crate::member::RescueError::Behind { .. })), "{outcome:?}");
+    Ok(())
+}
+
+#[test]
+fn a_learner_does_not_take_a_copy_for_a_learner_that_it_has_parked() -> Result<(), String> {
+    let mut run = at_rest(1, 3, 4)?;
+    assert_eq!(connections(&run), 4);
+    let original = run.world.status(1).unwrap().id;
+    let image = run.world.cluster.machines[1].disk.image();
+    run.world.cluster.machines[3].replace_disk(image);
+    run.world.cluster.machines[3].is_duplicate = true;
+    // The copy reaches only the other learner.
+    run.world.cut(3, 0);
+    run.world.cut(3, 1);
+    run.start(3..4);
+    run.world.run_for(12 * SECOND)?;
+    let reason = run.world.waiting(3).unwrap_or_default();
+    assert!(reason.contains("is a copy"), "{reason}");
+    run.shut_down(3);
+
+    // A learner that had pinned the copy would report it in its next greeting, and the leader
+    // would then reject the original as rolled back.
+    run.shut_down(2);
+    run.start(2..3);
+    run.world.run_for(6 * SECOND)?;
+    run.write(1, "/through-the-original")?;
+    assert_eq!(run.world.status(1).unwrap().id, original);
+    Ok(())
+}
