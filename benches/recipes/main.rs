@@ -14,6 +14,7 @@
 
 mod capacity;
 mod curator;
+mod ensemble;
 mod load;
 mod recipe;
 mod report;

@@ -6,6 +6,7 @@
 use std::{
     io::{self, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
+    path::Path,
     process::{Child, Command, Stdio},
     thread,
     time::Duration,
@@ -13,7 +14,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// A cluster of one etcd member, which is killed when this is dropped.
+/// An etcd member, which is killed when this is dropped.
 pub(crate) struct Etcd {
     process: Child,
     address: String,
@@ -23,24 +24,42 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Starts the `etcd` in `PATH`, and waits until it serves reads.
     pub(crate) fn start() -> io::Result<Self> {
-        let data = tempfile::tempdir()?;
-        let [address, peer] = free_addresses()?;
-        let process = Command::new("etcd")
-            .arg(format!("--data-dir={}/etcd", data.path().display()))
-            .arg(format!("--listen-client-urls=http://{address}"))
-            .arg(format!("--advertise-client-urls=http://{address}"))
-            .arg(format!("--listen-peer-urls=http://{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
-            .arg(format!("--initial-cluster=default=http://{peer}"))
-            .arg("--max-txn-ops=1000")
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(|error| io::Error::other(format!("cannot start etcd: {error}")))?;
-        let etcd = Self { process, address, _data: data };
+        Ok(Self::cluster(1, &std::env::temp_dir())?.remove(0))
+    }
+
+    /// The same for a cluster of `size` members, with their data below `dir`.
+    pub(crate) fn cluster(size: usize, dir: &Path) -> io::Result<Vec<Self>> {
+        let addresses = free_addresses::<{ 2 * MEMBERS_MAX }>()?;
+        let (clients, peers) = addresses[..2 * size].split_at(size);
+        let urls: Vec<_> = (0..size).map(|name| format!("{name}=http://{}", peers[name])).collect();
+        let mut members = Vec::new();
+        for (name, (address, peer)) in clients.iter().zip(peers).enumerate() {
+            let data = tempfile::tempdir_in(dir)?;
+            let process = Command::new("etcd")
+                .arg(format!("--name={name}"))
+                .arg(format!("--data-dir={}/etcd", data.path().display()))
+                .arg(format!("--listen-client-urls=http://{address}"))
+                .arg(format!("--advertise-client-urls=http://{address}"))
+                .arg(format!("--listen-peer-urls=http://{peer}"))
+                .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
+                .arg(format!("--initial-cluster={}", urls.join(",")))
+                .arg("--max-txn-ops=1000")
+                .stderr(Stdio::null())
+                .spawn()
+                .map_err(|error| io::Error::other(format!("cannot start etcd: {error}")))?;
+            members.push(Self { process, address: address.clone(), _data: data });
+        }
+        for member in &members {
+            member.wait_until_ready()?;
+        }
+        Ok(members)
+    }
+
+    fn wait_until_ready(&self) -> io::Result<()> {
         let probe = Message::new().bytes(1, "probe");
         for _ in 0..300 {
-            if etcd.connect().and_then(|mut client| client.call("KV/Range", &probe)).is_ok() {
-                return Ok(etcd);
+            if self.connect().and_then(|mut client| client.call("KV/Range", &probe)).is_ok() {
+                return Ok(());
             }
             thread::sleep(Duration::from_millis(100));
         }
@@ -98,7 +117,8 @@ impl Connection {
     /// response.
     pub(crate) fn call(&mut self, method: &str, request: &Message) -> io::Result<Fields> {
         self.stream = (self.stream + 1) | 1;
-        let path = format!("/etcdserverpb.{method}");
+        let package = if method.starts_with("Lock/") { "v3lockpb" } else { "etcdserverpb" };
+        let path = format!("/{package}.{method}");
         let mut headers = Vec::new();
         for (name, value) in [
             (":method", "POST"),
@@ -243,6 +263,8 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     bytes.advance(length);
     Some(value)
 }
+
+const MEMBERS_MAX: usize = 3;
 
 // Frame types and flags of HTTP/2 (RFC 9113, section 6).
 const DATA: u8 = 0;
