@@ -23,6 +23,8 @@ pub(crate) fn measure(dir: &Path, window: Duration) -> Outcome {
         }
         thread::sleep(Duration::from_millis(500));
     }
+    // The members compare their states once more, up to 10 s after the last change.
+    thread::sleep(Duration::from_secs(10));
     print_row("nothing is held", &members, window)?;
     let _held = members[0].lock("/held").acquire().wait()?;
     print_row("a lock is held", &members, window)?;

@@ -23,6 +23,7 @@ use std::{
     env,
     error::Error,
     path::{Path, PathBuf},
+    process::ExitCode,
     time::Duration,
 };
 
@@ -38,13 +39,23 @@ struct Arguments {
     dir: PathBuf,
 }
 
-fn main() -> Outcome {
+fn main() -> ExitCode {
+    match benchmark() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn benchmark() -> Outcome {
     let arguments = Arguments::parse()?;
     #[cfg(target_os = "linux")]
     println!("{}\n", fixtures::bench::disk::machine(&arguments.dir)?);
     // It comes first, so that its memory includes nothing of the other scenarios.
     if arguments.includes("idle") {
-        idle::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 3 * arguments.window)?;
+        idle::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 2 * arguments.window)?;
     }
     Figures::print_head();
     for (name, measure) in SYSTEMS {

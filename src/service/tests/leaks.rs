@@ -59,6 +59,8 @@ impl Harness {
             world.run(Duration::from_millis(100));
         }
         drop(job);
+        // Otherwise the counts would fall during a long series of reads.
+        service.inner.session.keep_open();
         Self { world, service, wakes: Arc::default(), cancelled_steps: 12, rounds: round_count() }
     }
 
@@ -82,7 +84,8 @@ impl Harness {
     /// Checks that only the timer that all observers of the session share was added since `start`.
     fn check_back_at(&mut self, start: Counts) {
         let end = self.counts();
-        assert!(end.timers <= 1, "{end:?}");
+        // The other one checks whether the session is used.
+        assert!(end.timers <= 2, "{end:?}");
         assert_eq!(Counts { timers: start.timers, ..end }, start);
     }
 

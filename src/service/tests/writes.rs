@@ -24,7 +24,7 @@ fn a_write_reaches_the_node_in_the_next_turn_and_needs_no_task() {
     let host = trio.hosts[leader].as_mut().unwrap();
     host.turn(Now { mono, wall_ms: 7 });
     assert_eq!(host.node().status().pending, 1);
-    assert_eq!(service.client().shared().tasks.len(), 0);
+    assert_eq!(service.client().shared().tasks.len(), 1, "only the check for an unused session");
     trio.wait(put).unwrap();
     assert_eq!(service.client().shared().writes.len(), 0);
 }

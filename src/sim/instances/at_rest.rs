@@ -47,7 +47,8 @@ fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
     };
     assert!(syncs_during(10 * SECOND) >= 3 * 19, "an open session needs the clock");
     assert_eq!(ready.try_take(), Some(Ok(())));
-    syncs_during(22 * SECOND);
+    // The members compare their states once more, up to 10 s after the session has been closed.
+    syncs_during(33 * SECOND);
     assert_eq!(syncs_during(30 * SECOND), 0);
     Ok(())
 }
