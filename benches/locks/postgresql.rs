@@ -68,6 +68,7 @@ impl Server {
         let logs = tempfile::tempdir_in(dir)?;
         run(Command::new(self.programs.join("pgbench"))
             .args(["-h", "127.0.0.1", "-p", &self.port, "-U", "postgres"])
+            .env("PGDATABASE", "postgres")
             .args(["--no-vacuum", "--protocol=prepared", "--log"])
             .args([format!("--client={clients}"), format!("--time={}", window.as_secs())])
             .arg(format!("--log-prefix={}/log", logs.path().display()))
