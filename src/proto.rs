@@ -108,6 +108,9 @@ pub struct TxnRecord {
     /// Set for requests from ZooKeeper clients, whose counters are 32 bits wide.
     #[prost(bool, tag = "7")]
     pub zookeeper: bool,
+    /// Since release 0.6: each create also creates its missing parents, as containers.
+    #[prost(bool, tag = "10")]
+    pub creates_parents: bool,
     #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6, 8, 9")]
     pub op: ::core::option::Option<txn_record::Op>,
 }

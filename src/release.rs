@@ -32,7 +32,8 @@ impl Release {
     /// its versions.
     pub(crate) const V0_5: Self = Self { major: 0, minor: 5 };
 
-    /// Gives TTL znodes and containers the safety margin of sessions and leases.
+    /// Gives TTL znodes and containers the safety margin of sessions and leases. A lock creates its
+    /// parents together with its znode.
     pub(crate) const V0_6: Self = Self { major: 0, minor: 6 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.

@@ -55,7 +55,9 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         + data.map_or(0, |data| present_len(data))
         + last().map(|(_, number)| number_len(number)).sum::<usize>();
     let zookeeper = u64::from(txn.is_for_zookeeper());
-    let txn = 1 + encoded_len_varint(op as u64) + op + 2 * usize::from(txn.is_for_zookeeper());
+    let creates_parents = u64::from(txn.creates_parents());
+    let flags = usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents());
+    let txn = 1 + encoded_len_varint(op as u64) + op + 2 * flags;
     let numbers = [session.as_u64(), *epoch, *seq, *acked];
     let present = numbers.into_iter().filter(|&value| value != 0);
     let session = present.map(number_len).sum::<usize>() + 1 + encoded_len_varint(txn as u64) + txn;
@@ -77,6 +79,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         put_field(number << 3, value, out);
     }
     put_number(7, zookeeper, out);
+    put_number(10, creates_parents, out);
     Some(())
 }
 
@@ -137,8 +140,9 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     fields.end()?;
     let body = Body::One(step(record, &mut txn)?);
     let zookeeper = txn.flag(7)?;
+    let creates_parents = txn.flag(10)?;
     txn.end()?;
-    let txn = Txn::with_body(body);
+    let txn = Txn::with_body(body).with_parents(creates_parents);
     let txn = if zookeeper { txn.for_zookeeper() } else { txn };
     Some(Command::SessionTxn { session, epoch, seq, acked, txn })
 }
@@ -312,7 +316,7 @@ mod tests {
                 matches!(&op, Op::Set { data, .. } | Op::Create { data, .. } if data.is_empty());
             let null = null.then(|| Body::One(Step { op: op.clone(), null: true }));
             let plain = [Txn::new(op)].into_iter().chain(null.map(Txn::with_body));
-            plain.flat_map(|txn| [txn.clone(), txn.for_zookeeper()])
+            plain.flat_map(|txn| [txn.clone(), txn.clone().with_parents(true), txn.for_zookeeper()])
         });
         txns.flat_map(|txn| numbers.map(|numbers| record_of(txn.clone(), numbers))).collect()
     }

@@ -43,7 +43,8 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
         }),
     };
     let zookeeper = txn.is_for_zookeeper();
-    proto::TxnRecord { guards: guards.freeze(), op: Some(op), zookeeper }
+    let creates_parents = txn.creates_parents();
+    proto::TxnRecord { guards: guards.freeze(), op: Some(op), zookeeper, creates_parents }
 }
 
 pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, CommandError> {
@@ -74,7 +75,7 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
             Body::Many { then, otherwise: otherwise.transpose()? }
         }
     };
-    let mut txn = Txn::with_body(body);
+    let mut txn = Txn::with_body(body).with_parents(record.creates_parents);
     if record.zookeeper {
         txn = txn.for_zookeeper();
     }

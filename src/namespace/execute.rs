@@ -37,11 +37,14 @@ impl Namespace {
         let (then, otherwise) = match txn.body() {
             Body::One(step) => {
                 failed.map_or(Ok(()), Err)?;
-                let run = |namespace: &mut Self| {
-                    Run::new(namespace, (actor, txn.is_for_zookeeper())).one(step)
+                let run = |namespace: &mut Self| Run::new(namespace, actor, txn).one(step);
+                let may_fail_midway = match &step.op {
+                    Op::PutLeased { .. } | Op::PutWithTtl { .. } => true,
+                    Op::Create { path, .. } => {
+                        txn.creates_parents() && self.state.tree.get(path.parent_str()).is_none()
+                    }
+                    _ => false,
                 };
-                let may_fail_midway =
-                    matches!(step.op, Op::PutLeased { .. } | Op::PutWithTtl { .. });
                 return if may_fail_midway { self.atomically(run) } else { run(self) };
             }
             Body::Many { then, otherwise } => (then, otherwise),
@@ -55,9 +58,7 @@ impl Namespace {
         let all_powerful = || Actor { session: actor.session, who: Identities::superuser() };
         let all_powerful = Mutant::RightsOnlyAlone.active().then(all_powerful);
         let actor = all_powerful.as_ref().unwrap_or(actor);
-        self.atomically(|namespace| {
-            Run::new(namespace, (actor, txn.is_for_zookeeper())).all(steps, held)
-        })
+        self.atomically(|namespace| Run::new(namespace, actor, txn).all(steps, held))
     }
 
     /// Calls `run`, and undoes its changes if it fails.
@@ -99,6 +100,7 @@ struct Run<'a> {
     actor: &'a Actor,
     /// Whether counters are 32 bits wide, as for ZooKeeper clients.
     zookeeper: bool,
+    creates_parents: bool,
     at: Stamp,
     /// Znodes that the remaining operations may remove as subtrees or ranges, count for a new quota
     /// or a list, or create as missing parents.
@@ -114,16 +116,18 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(namespace: &'a mut Namespace, (actor, zookeeper): (&'a Actor, bool)) -> Self {
+    fn new(namespace: &'a mut Namespace, actor: &'a Actor, txn: &Txn) -> Self {
         let at = namespace.stamp();
         let Namespace { state, changes, acls_replaced, .. } = namespace;
         let nodes_left = state.parameters.subtree_nodes_max;
+        let creates_parents = txn.creates_parents() && state.release >= Release::V0_6;
         Self {
             state,
             changes,
             acls_replaced,
             actor,
-            zookeeper,
+            zookeeper: txn.is_for_zookeeper(),
+            creates_parents,
             at,
             nodes_left,
             parent_path_bytes: 0,
@@ -162,13 +166,17 @@ impl<'a> Run<'a> {
         Ok(Outcome::Txn { held, results })
     }
 
-    /// Executes one operation. If it fails, it has changed nothing, unless it moves a znode.
+    /// Executes one operation. If it fails, it has changed nothing, unless it moves a znode or
+    /// creates containers as parents.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
         let version = self.version(&step.op);
         let state = &mut *self.state;
         let who = &self.actor.who;
         match &step.op {
             Op::Create { path, data, mode, acl } => {
+                if self.creates_parents {
+                    self.create_containers_above(path)?;
+                }
                 let data = step.given(data).map(|data| &data[..]);
                 self.create(path, data, *mode, acl.as_ref(), Creation::Addition)
             }
@@ -334,6 +342,25 @@ impl<'a> Run<'a> {
             self.state.sessions.own(owner, created.1.path.shared());
         }
         Ok(self.changed(created))
+    }
+
+    /// Creates the missing parents of a new znode. After an error, the caller must undo the
+    /// changes.
+    fn create_containers_above(&mut self, prefix: &PathPrefix) -> Result<(), OpError> {
+        let budget =
+            ParentBudget { nodes_left: self.nodes_left, path_bytes_used: self.parent_path_bytes };
+        for parent in self.state.tree.plan_containers(prefix, budget) {
+            self.nodes_left -= 1;
+            self.parent_path_bytes += parent.as_str().len();
+            self.create(
+                &parent.into(),
+                Some(&[]),
+                CreateMode::Container,
+                None,
+                Creation::Addition,
+            )?;
+        }
+        Ok(())
     }
 
     /// Sets the data of a znode, and its TTL if `mode` has one, or creates it in `mode`.

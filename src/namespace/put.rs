@@ -1,4 +1,4 @@
-//! Validation of a put that creates its znode.
+//! The search for missing parents, and the validation of a put that creates its znode.
 //!
 //! Such a put may create many znodes, but a single operation that fails must change nothing. All
 //! checks therefore run before the first znode is created.
@@ -6,8 +6,8 @@
 use crate::{
     config::Parameters,
     namespace::tree::{Tree, checked},
-    op::{Identities, LimitName, OpError, Rights, Txn, Usage},
-    path::Path,
+    op::{Identities, LimitName, OpError, Rights, Txn, Usage, reserved},
+    path::{Path, PathPrefix},
 };
 
 /// The part of a transaction's bounds that is available for creating missing parents.
@@ -44,6 +44,20 @@ impl Tree {
         }
         self.check_quotas(base.as_str(), added, who)?;
         Ok(missing)
+    }
+
+    /// Returns the missing parents of a new znode, topmost first, or none if they may not be
+    /// created in one transaction. The create then fails, and its client creates them one by one.
+    pub(super) fn plan_containers(&self, prefix: &PathPrefix, budget: ParentBudget) -> Vec<Path> {
+        if self.get(prefix.parent_str()).is_some() {
+            return Vec::new();
+        }
+        let Ok(path) = Path::new(prefix.as_str()) else { return Vec::new() };
+        // Submission checks only the path of the create against the reserved ones.
+        if path.upward().any(|ancestor| ancestor == reserved::ROOT) {
+            return Vec::new();
+        }
+        self.missing_parents(&path, budget).unwrap_or_default()
     }
 
     /// Returns the ancestors of `path` that do not exist, topmost first.

@@ -187,6 +187,8 @@ pub struct Txn {
     /// Whether a member submits it for itself, and so may change reserved znodes. It is never
     /// encoded, so a remote client cannot set it.
     internal: bool,
+    /// See [`with_parents`](Self::with_parents).
+    creates_parents: bool,
 }
 
 /// The operations of a transaction.
@@ -308,12 +310,26 @@ impl Txn {
 
     /// Creates a transaction without guards.
     pub(crate) fn with_body(body: Body) -> Self {
-        Self { guards: Vec::new(), body, zookeeper: false, internal: false }
+        Self { guards: Vec::new(), body, zookeeper: false, internal: false, creates_parents: false }
     }
 
     /// Marks the transaction as sent by a ZooKeeper client.
     pub(crate) fn for_zookeeper(self) -> Self {
         Self { zookeeper: true, ..self }
+    }
+
+    /// Sets whether each create also creates its missing parents, as containers.
+    ///
+    /// The cluster may ignore this, so the caller must still handle a missing parent
+    /// (docs/design/tree.md, "The parents of a lock").
+    pub(crate) fn with_parents(self, creates_parents: bool) -> Self {
+        Self { creates_parents, ..self }
+    }
+
+    /// Removes the options that a cluster with the rules of `release` must not find in its log.
+    pub(crate) fn under_rules_of(mut self, release: Release) -> Self {
+        self.creates_parents &= release >= Release::V0_6;
+        self
     }
 
     /// Marks the transaction as a member's own, which may change reserved znodes.
@@ -371,6 +387,10 @@ impl Txn {
 
     pub(crate) fn is_for_zookeeper(&self) -> bool {
         self.zookeeper
+    }
+
+    pub(crate) fn creates_parents(&self) -> bool {
+        self.creates_parents
     }
 
     pub(crate) fn body(&self) -> &Body {

@@ -68,8 +68,8 @@ pub(crate) struct OwnZnode {
 pub(crate) enum Phase {
     Idle,
     Creating,
-    /// Creates the ancestor this many levels above the lock's znode. Starting from the bottom needs
-    /// no permission on ancestors that exist.
+    /// Creates the ancestor this many levels above the lock's znode, if the cluster has not done
+    /// that. Starting from the bottom needs no permission on ancestors that exist.
     Parents(usize),
     /// Searches for the znode after a create with an unknown outcome.
     Finding {
@@ -279,12 +279,13 @@ impl Contender {
             Phase::Creating => {
                 let text = format!("{}/{}", self.path.as_str().trim_end_matches('/'), self.prefix);
                 let path = Path::sequential_prefix(&text).ok()?;
-                Action::Submit(Txn::new(Op::Create {
+                let create = Txn::new(Op::Create {
                     path,
                     data: self.data.clone(),
                     mode: CreateMode::EphemeralSequential,
                     acl: None,
-                }))
+                });
+                Action::Submit(create.with_parents(true))
             }
             Phase::Parents(levels) => Action::Submit(Txn::new(Op::Create {
                 path: Path::new(self.path.upward().nth(*levels)?).ok()?.into(),

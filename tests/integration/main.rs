@@ -6,6 +6,7 @@
 // It needs a shell.
 #[cfg(unix)]
 mod benchmarks;
+mod cost;
 mod embedding;
 mod hidden_paths;
 mod known_bugs;

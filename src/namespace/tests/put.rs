@@ -1,4 +1,5 @@
-//! Tests of `Op::Put` and `Op::DeleteIfPresent`. Their permissions are tested in `access`.
+//! Tests of `Op::Put`, `Op::DeleteIfPresent` and creates with parents. The permissions of the first
+//! two are tested in `access`.
 
 use std::time::Duration;
 
@@ -202,6 +203,44 @@ fn with_due_container(acl: Acl) -> Fixture {
     fixture.advance(GRACE_US);
     assert_eq!(fixture.due().len(), 1);
     fixture
+}
+
+#[test]
+fn a_create_gets_containers_as_parents_only_under_the_rules_of_0_6() {
+    let mut fixture = Fixture::new();
+    fixture.ns.state.release = Release::V0_5;
+    assert_eq!(fixture.refused(with_parents("/a/b/c")), OpError::NoNode { path: path("/a/b") });
+    fixture.ns.state.release = Release::V0_6;
+    fixture.plain(with_parents("/a/b/c")).result.unwrap();
+    let lifetimes = ["/a", "/a/b", "/a/b/c"].map(|at| fixture.stat(at).lifetime);
+    assert_eq!(lifetimes, [Lifetime::Container, Lifetime::Container, Lifetime::Unlimited]);
+    check_indexes(&restored(&fixture.ns, 50));
+}
+
+#[test]
+fn the_parents_of_a_create_obey_quotas_acls_and_reserved_paths() {
+    let mut fixture = Fixture::new();
+    fixture.ns.state.release = Release::V0_6;
+    let quota = Some(Quota { nodes_hard: Some(3), ..Quota::default() });
+    let restrict = |at, rights| Op::SetAcl { path: path(at), acl: world(rights), version: None };
+    let setup = [
+        put("/q", ""),
+        Op::SetQuota { path: path("/q"), quota },
+        restrict("/q", Rights::CREATE),
+        put("/r", ""),
+        restrict("/r", Rights::READ),
+    ];
+    fixture.plain(Txn::all(setup)).result.unwrap();
+    assert!(matches!(fixture.refused(with_parents("/q/a/b/c")), OpError::Quota { .. }));
+    assert!(matches!(fixture.refused(with_parents("/r/a/b")), OpError::NoAuth { .. }));
+    assert!(matches!(fixture.refused(with_parents("/quorate/a/b")), OpError::NoNode { .. }));
+    assert!(matches!(fixture.refused(with_parents(&"/a".repeat(2_100))), OpError::NoNode { .. }));
+    fixture.plain(with_parents("/q/a/b")).result.unwrap();
+    assert_eq!(fixture.ns.view().acl(&path("/q/a")).unwrap().0, world(Rights::CREATE));
+}
+
+fn with_parents(at: &str) -> Txn {
+    Txn::new(create(at, "", CreateMode::Persistent)).with_parents(true)
 }
 
 impl Fixture {

@@ -58,7 +58,7 @@ impl Node {
                 if !(Mutant::LimitsFirst.active() && self.disk.usage.is_full)
                     && self.answer_again(ticket, &seq) => {}
             Request::SessionTxn { seq, txn } => {
-                let txn = txn.sparing_reserved();
+                let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
                 self.check_txn(&txn, Some(seq.session))?;
                 self.check_release(txn.min_release())?;
                 let work = self.work_of(&txn);
@@ -80,7 +80,7 @@ impl Node {
                 self.pending.closes_at(seq.session, seq.seq);
             }
             Request::Txn { identities, txn } => {
-                let txn = txn.sparing_reserved();
+                let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
                 self.check_txn(&txn, None)?;
                 self.check_release(txn.min_release())?;
                 let origin = self.origin_id(ticket);

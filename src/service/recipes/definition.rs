@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     client::{Completion, Error},
-    op::{CreateMode, List, Op, OpError, Stat, Txn},
+    op::{Check, CreateMode, Guard, List, Op, OpError, Stat, Txn},
     path::Path,
     recipes::layout::sequence,
     request::Consistency,
@@ -53,6 +53,19 @@ impl Definition {
     pub(super) fn data(&self) -> Bytes {
         let size = self.size.map_or(String::new(), |size| size.to_string());
         format!("{}{size}", self.marker).into()
+    }
+
+    /// Returns the transaction that creates all znodes, and fails if any of them exists.
+    pub(super) fn creation(&self) -> Result<Txn, Error> {
+        let mark = if self.is_container {
+            create(&self.path, self.data(), CreateMode::Container)
+        } else {
+            Op::Put { path: self.path.clone(), data: self.data() }
+        };
+        let mut ops = vec![mark];
+        ops.extend(self.create_parts(&Vec::from_iter(&self.parts))?);
+        let is_absent = Guard { path: self.path.clone(), check: Check::Exists(false) };
+        Ok(Txn::all(ops).guard(is_absent).with_parents(self.is_container))
     }
 
     /// Takes one step. Returns `None` if the znodes must be read again.

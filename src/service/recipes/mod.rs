@@ -44,7 +44,11 @@ pub use self::{
         schedule_entries, upcoming_times,
     },
 };
-pub(super) use self::{definition::Size, partitions::Groups, semaphore::Monitor};
+pub(super) use self::{
+    definition::Size,
+    partitions::Groups,
+    semaphore::{Monitor, RecentSemaphores},
+};
 use super::{
     Service,
     inner::{Inner, Latch},

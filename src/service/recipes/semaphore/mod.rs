@@ -5,12 +5,13 @@
 
 mod monitor;
 mod queue;
+mod recent;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-pub(in crate::service) use self::monitor::Monitor;
+pub(in crate::service) use self::{monitor::Monitor, recent::RecentSemaphores};
 use self::{
     monitor::{Standing, Waiter},
     queue::{Key, Part, place_prefix},
@@ -159,7 +160,11 @@ impl Semaphore {
     async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
         attempt.await_releases(self.path()).await;
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
-        let claim = self.arrive(attempt).await?;
+        let claim = match self.create_if_absent(attempt).await? {
+            Some(permits) => permits,
+            None => self.arrive(attempt).await?,
+        };
+        attempt.inner().recent_semaphores.insert(self.path(), attempt.service.now());
         if claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str()) {
             return Ok(claim);
         }
@@ -201,6 +206,29 @@ impl Semaphore {
         let requested: u64 = places.map(|place| place.demand()).sum();
         let taken = taken.await?.map_or(0, |stat| stat.children);
         Ok(taken + requested + u64::from(self.count) > self.sufficient_limit(&stored)?.into())
+    }
+
+    /// Creates the semaphore together with the permits. Returns `None` if it may exist.
+    async fn create_if_absent(&self, attempt: &Attempt) -> Result<Option<Claim>, Error> {
+        let service = attempt.inner();
+        if service.recent_semaphores.contains(self.path(), service.client.now()) {
+            return Ok(None);
+        }
+        // A stale or failed read only costs writes, because both transactions have guards.
+        if !matches!(service.client.exists(self.path(), Consistency::Local).await, Ok(None)) {
+            return Ok(None);
+        }
+        let mut txn = self.znodes.definition.creation()?;
+        for permit in self.create_permits(attempt)? {
+            txn = txn.then(permit);
+        }
+        match self.claim(attempt, txn).await {
+            Ok(permits) => Ok(Some(permits)),
+            Err(error) if error.is_transient() => Err(error),
+            // Another caller was faster, or the cluster has older rules. The arrival handles both,
+            // and meets any other error again.
+            Err(_) => Ok(None),
+        }
     }
 
     /// Creates the permits if they are free and the mutex is empty, and otherwise a place in the

@@ -1,0 +1,30 @@
+//! The semaphores that a service has used lately (docs/design/recipes.md, "New names").
+
+use std::{collections::VecDeque, time::Duration};
+
+use parking_lot::Mutex;
+
+use crate::path::Path;
+
+/// The paths whose znodes probably exist, each with the time of its last use, oldest first.
+#[derive(Default)]
+pub(in crate::service) struct RecentSemaphores(Mutex<VecDeque<(Path, Duration)>>);
+
+impl RecentSemaphores {
+    pub(super) fn insert(&self, path: &Path, now: Duration) {
+        let mut recent = self.0.lock();
+        recent.retain(|(used, _)| used != path);
+        if recent.len() == PATHS_MAX {
+            recent.pop_front();
+        }
+        recent.push_back((path.clone(), now));
+    }
+
+    pub(super) fn contains(&self, path: &Path, now: Duration) -> bool {
+        self.0.lock().iter().any(|(used, at)| used == path && now.saturating_sub(*at) < AGE_MAX)
+    }
+}
+
+const PATHS_MAX: usize = 64;
+/// Half of the default time for which the cluster keeps an empty container.
+const AGE_MAX: Duration = Duration::from_secs(30);

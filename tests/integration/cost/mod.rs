@@ -1,0 +1,5 @@
+//! The writes, reads and bytes that recipes cost, counted on a virtual clock.
+#![expect(clippy::unwrap_used, reason = "the fixture panics as a test does")]
+
+mod locks;
+mod world;
