@@ -1648,6 +1648,10 @@ pub struct ReadAsk {
     pub consistency: u32,
     #[prost(uint64, tag = "3")]
     pub zxid: u64,
+    /// Since version 5, for a list: the name of a contender that needs only its position. The page may
+    /// omit other names, and its `count` is then the number of omitted contenders that are ahead.
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    pub contender: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(oneof = "read_ask::Op", tags = "4, 5, 6, 7, 8, 9, 10")]
     pub op: ::core::option::Option<read_ask::Op>,
 }

@@ -51,23 +51,38 @@ pub struct List {
     pub(crate) scan_limit: u32,
 }
 
-/// The start and the end of a list. Invariant: it is `None` unless one of them is set.
+/// The rarely used names that narrow a list. Invariant: it is `None` unless one of them is set.
 ///
 /// Boxed, because a list is the largest operation and so sets the size of all of them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct NameRange(Option<Box<[Option<Box<str>>; 2]>>);
+pub(crate) struct NameRange(Option<Box<RangeNames>>);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct RangeNames {
+    start: Option<Box<str>>,
+    end: Option<Box<str>>,
+    /// See [`List::for_contender`].
+    contender: Option<Box<str>>,
+}
 
 impl NameRange {
     pub(crate) fn new(start: Option<Box<str>>, end: Option<Box<str>>) -> Self {
-        Self((start.is_some() || end.is_some()).then(|| Box::new([start, end])))
+        if start.is_none() && end.is_none() {
+            return Self(None);
+        }
+        Self(Some(Box::new(RangeNames { start, end, contender: None })))
     }
 
     pub(crate) fn start(&self) -> Option<&str> {
-        self.0.as_ref()?[0].as_deref()
+        self.0.as_ref()?.start.as_deref()
     }
 
     pub(crate) fn end(&self) -> Option<&str> {
-        self.0.as_ref()?[1].as_deref()
+        self.0.as_ref()?.end.as_deref()
+    }
+
+    pub(crate) fn contender(&self) -> Option<&str> {
+        self.0.as_ref()?.contender.as_deref()
     }
 }
 
@@ -185,6 +200,14 @@ impl List {
         self
     }
 
+    /// Allows the member to omit the names that the contender `name` does not need to find its
+    /// position. Only a read carries this, and a member before release 0.6 ignores it.
+    #[cfg(feature = "driver")]
+    pub(crate) fn for_contender(mut self, name: &str) -> Self {
+        self.range.0.get_or_insert_default().contender = Some(name.into());
+        self
+    }
+
     /// Returns the bounds on the names of the children.
     pub(crate) fn bounds(&self) -> NameBounds<'_> {
         let after = self.after.as_deref();
@@ -205,7 +228,7 @@ impl List {
 
     /// Returns the oldest release that knows all options of this list.
     pub(crate) fn min_release(&self) -> Release {
-        let has_range = self.range != NameRange::default();
+        let has_range = self.range.start().is_some() || self.range.end().is_some();
         if has_range || self.is_recursive || self.with_count {
             return Release::V0_4;
         }

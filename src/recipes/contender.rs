@@ -178,6 +178,14 @@ impl Contender {
         }
     }
 
+    /// Counts the contenders ahead that the member has omitted from the page that follows.
+    #[cfg(feature = "driver")]
+    pub(crate) fn handle_omitted(&mut self, count: u64) {
+        if let Phase::Listing(listing) = &mut self.phase {
+            listing.add_omitted(count);
+        }
+    }
+
     /// Returns the contender's znode while its position is being determined.
     #[cfg(feature = "driver")]
     pub(crate) fn seeking(&self) -> Option<&OwnZnode> {

@@ -3,6 +3,7 @@
 use crate::{
     id::Zxid,
     mutant::Mutant,
+    op::Page,
     recipes::layout::{is_curator_writer, is_reader, sequence},
 };
 
@@ -54,6 +55,16 @@ impl Listing {
         self.as_of = Some(self.as_of.map_or(zxid, |as_of| as_of.min(zxid)));
         self.after = names.last().cloned();
         self.pages += 1;
+        self.add_names(own, names.iter());
+    }
+
+    /// Counts contenders that are ahead, and that [`trim_page`] has removed from a page.
+    #[cfg(feature = "driver")]
+    pub(super) fn add_omitted(&mut self, count: u64) {
+        self.ahead += count.min(crate::op::List::LIMIT_MAX.into()) as usize;
+    }
+
+    fn add_names<'a>(&mut self, own: &str, names: impl Iterator<Item = &'a String>) {
         let shares =
             is_reader(own) || (Mutant::WriterJoinsReaders.active() && is_curator_writer(own));
         let Some(own_number) = sequence(own) else { return };
@@ -97,5 +108,59 @@ impl Listing {
         let as_of = self.as_of.filter(|_| self.own_seen)?;
         let predecessor = self.predecessor.as_ref().map(|(_, name)| name.clone());
         Some(Position { ahead: self.ahead, predecessor, as_of })
+    }
+}
+
+/// Reduces a page to the names that decide the position of the contender `own`, and sets its count
+/// to the number of removed contenders that are ahead (docs/design/service.md, "Long queues").
+pub(crate) fn trim_page(page: &mut Page, own: &str) {
+    let summarize = |page: &Page| {
+        let mut listing = Listing::new(Zxid::ZERO, None);
+        listing.add_names(own, page.children.iter().map(|child| &child.name));
+        listing
+    };
+    let whole = summarize(page);
+    let predecessor = whole.predecessor.as_ref().map(|(_, name)| name.as_str());
+    // A contender asks for the next page after the last name that it has got.
+    let needed = [Some(own), predecessor, page.resume.as_deref()];
+    page.children.retain(|child| needed.contains(&Some(&child.name)));
+    page.count = Some((whole.ahead - summarize(page).ahead) as u64);
+}
+
+#[cfg(test)]
+#[cfg(feature = "driver")]
+mod tests {
+    use super::*;
+    use crate::op::{Child, Stat};
+
+    #[test]
+    fn trimmed_pages_give_each_contender_the_same_position_as_whole_ones() {
+        let marks = ["-lock-", "-__READ__", "-__WRIT__", "__rlock__", "__lock__", "-other-"];
+        // Some numbers occur twice, as during a downgrade.
+        let name = |index: usize| format!("{index:02}{}{:010}", marks[index % 6], index * 7 % 23);
+        let names: Vec<String> = (0..30).map(name).collect();
+        // The last contender has no znode.
+        for own in (0..=30).map(name) {
+            for page_size in [1, 7, 30] {
+                let mut whole = Listing::new(Zxid::ZERO, None);
+                let mut trimmed = whole.clone();
+                for chunk in names.chunks(page_size) {
+                    whole.add_page(&own, Zxid::ZERO, chunk);
+                    let mut page = page_of(chunk);
+                    trim_page(&mut page, &own);
+                    let kept = Vec::from_iter(page.children.into_iter().map(|child| child.name));
+                    assert!(kept.len() <= 3);
+                    trimmed.add_omitted(page.count.unwrap());
+                    trimmed.add_page(&own, Zxid::ZERO, &kept);
+                    assert_eq!(trimmed, whole, "{own} with pages of {page_size}");
+                }
+            }
+        }
+    }
+
+    fn page_of(names: &[String]) -> Page {
+        let child = |name: &String| Child { name: name.clone(), stat: None, data: None };
+        let children = names.iter().map(child).collect();
+        Page { children, resume: names.last().cloned(), stat: Stat::default(), count: None }
     }
 }

@@ -20,7 +20,7 @@ mod election;
 #[cfg(feature = "driver")]
 pub(crate) mod follower;
 pub(crate) mod layout;
-mod listing;
+pub(crate) mod listing;
 mod lock;
 mod observer;
 #[cfg(feature = "driver")]

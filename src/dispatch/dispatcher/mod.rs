@@ -246,6 +246,8 @@ impl Dispatcher {
                     self.events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
                 }
                 Some(&Watching::Follower(group)) => self.follows.set_loaded(group),
+                // Without credit, a waiter would not hear that its predecessor has left.
+                Some(Watching::Recipe(_)) => endpoint.credit(watch, 1),
                 Some(&Watching::Connection(client, number)) => {
                     self.routes.route(client, Routed::Progress(number, zxid));
                 }

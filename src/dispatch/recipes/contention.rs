@@ -29,6 +29,8 @@ pub(super) struct Contention {
     pub(super) shares_queue: bool,
     /// Whether the next position must come from a listing instead of the shared queue.
     pub(super) lists_next: bool,
+    /// The number of sweeps that have passed over the contender because it was far back.
+    pub(super) skipped_sweeps: usize,
 }
 
 impl Contention {

@@ -11,6 +11,7 @@ mod sweep;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
+    num::NonZeroU32,
     sync::Arc,
     time::Duration,
 };
@@ -117,6 +118,7 @@ impl Recipes {
             released: Promise::default(),
             shares_queue,
             lists_next: false,
+            skipped_sweeps: 0,
         };
         self.run(id, Machine::Contender(Box::new(contention)));
     }
@@ -177,6 +179,11 @@ impl Recipes {
             return;
         }
         self.in_flight.remove(&id);
+        if let Output::Read { result: Ok(ReadOutcome::Listed(page)), .. } = &output {
+            if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
+                contention.contender.handle_omitted(page.count.unwrap_or(0));
+            }
+        }
         if let Some(input) = input(recipe_request, output) {
             self.feed(id, input);
         }
@@ -390,7 +397,10 @@ impl Machine {
             // A watch that outlived its znode would read the rest of the history, so a burst of
             // short claims would take quadratic time.
             Self::Contender(_) | Self::Orphan(..) => {
-                Watch { kinds: vec![EventKind::Deleted], once: true, ..watch }
+                let is_remote =
+                    matches!(self, Self::Contender(own) if own.session.client().is_remote());
+                let progress_ticks = if is_remote { WAITER_PROGRESS_TICKS } else { None };
+                Watch { kinds: vec![EventKind::Deleted], once: true, progress_ticks, ..watch }
             }
             Self::Observer(..) => watch,
             Self::Queue(..) => Watch { credit: u32::MAX, ..watch },
@@ -458,8 +468,13 @@ impl Recipe {
                 }
             }
             Action::List { path, after, at_least } => {
-                let op = ReadOp::List(List { after, ..List::of(path) });
-                self.read(op, at_least, RecipeRequest::List, endpoint, routes)
+                let mut list = List { after, ..List::of(path) };
+                let contention = self.contention();
+                if let Some(own) = contention.and_then(|contention| contention.contender.seeking())
+                {
+                    list = list.for_contender(own.path.name());
+                }
+                self.read(ReadOp::List(list), at_least, RecipeRequest::List, endpoint, routes)
             }
             Action::Get { path, at_least } => {
                 self.read(ReadOp::Get(path), at_least, RecipeRequest::Get, endpoint, routes)
@@ -584,3 +599,6 @@ fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
 const IN_FLIGHT_MAX: usize = 1024;
 /// The credit of a recipe's watch.
 const CREDIT: u32 = 16;
+/// The ticks between two progress notifications of a remote waiter. It needs fewer than a link asks
+/// for, because it only has to list the queue again if its watch cannot be resumed.
+const WAITER_PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(600);

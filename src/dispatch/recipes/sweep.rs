@@ -40,6 +40,12 @@ impl Recipes {
                     let Some(predecessor) = contention.contender.predecessor() else { continue };
                     let watch = recipe.watches.iter().find(|watch| watch.filter == *predecessor);
                     let Some(watch) = watch.map(|watch| watch.id) else { continue };
+                    // In a long queue that moves, the checks would cost more than the handovers.
+                    let skips = contention.contender.ahead().unwrap_or(0) / PLACES_PER_SKIP;
+                    if contention.skipped_sweeps < skips.min(SKIPS_MAX) {
+                        contention.skipped_sweeps += 1;
+                        continue;
+                    }
                     let read = Read {
                         caller: Caller::Plain(contention.session.client().identities().clone()),
                         op: ReadOp::Exists(predecessor.path().clone()),
@@ -84,3 +90,6 @@ impl Recipes {
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const REQUESTS_PER_TICK: usize = 64;
+/// The number of contenders ahead for which a waiter's first check comes one sweep later.
+const PLACES_PER_SKIP: usize = 32;
+const SKIPS_MAX: usize = 11;

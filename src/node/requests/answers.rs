@@ -8,6 +8,7 @@ use crate::{
     namespace::{PageReader, page_work},
     node::Node,
     op::{LeaseStat, List, OpError},
+    recipes::listing::trim_page,
     request::{Caller, Output, ReadOp, ReadOutcome, RequestError},
 };
 
@@ -60,7 +61,12 @@ impl Node {
             };
             let bytes = result.as_ref().map_or(0, |outcome| read_bytes(&waiting.read.op, outcome));
             self.drain.budget.charge(Stage::Reads, page_time(bytes));
-            let result = result.map_err(RequestError::Op);
+            let mut result = result.map_err(RequestError::Op);
+            // This follows the charge, because the whole page has been read.
+            let contender = waiting.read.op.list().and_then(|list| list.range.contender());
+            if let (Some(contender), Ok(ReadOutcome::Listed(page))) = (contender, &mut result) {
+                trim_page(page, contender);
+            }
             self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
             session.into_iter().for_each(|session| self.unblock(session));
         }

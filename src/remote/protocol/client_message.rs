@@ -295,7 +295,14 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         // Clients never send `View`: see `Link`.
         ReadOp::View | ReadOp::Barrier => Record::Barrier(true),
     };
-    proto::ReadAsk { session: session_number(&read.caller), consistency, zxid, op: Some(op) }
+    let contender = read.op.list().and_then(|list| list.range.contender()).map(text);
+    proto::ReadAsk {
+        session: session_number(&read.caller),
+        consistency,
+        zxid,
+        contender,
+        op: Some(op),
+    }
 }
 
 fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
@@ -307,7 +314,11 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
         }) => match step_from_record(kind).ok()?.op {
             Op::Get { path } => ReadOp::Get(path),
             Op::Exists { path } => ReadOp::Exists(path),
-            Op::List(list) => ReadOp::List(list),
+            Op::List(list) => ReadOp::List(match &record.contender {
+                Some(name) if name.len() > Path::BYTES_MAX => return None,
+                Some(name) => list.for_contender(std::str::from_utf8(name).ok()?),
+                None => list,
+            }),
             Op::GetAcl { path } => ReadOp::GetAcl(path),
             _ => return None,
         },

@@ -1,8 +1,9 @@
 //! Locks with new names, and with long queues.
 
 use quorate::{Service, recipes::Layout, service::Lock};
+use testkit::length;
 
-use super::world::World;
+use super::world::{Count, World};
 
 #[test]
 fn every_kind_of_lock_takes_two_writes_with_a_new_name_of_any_depth_and_with_a_used_one() {
@@ -36,6 +37,51 @@ fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
     for lock in &locks {
         assert_eq!(writes_of(&mut world, lock), 2, "{lock:?}");
     }
+}
+
+#[test]
+fn a_turn_at_a_lock_takes_at_most_twice_the_bytes_with_ten_times_the_waiters() {
+    let [few, many] = length::pick([5, 50], [30, 300]).map(bytes_per_turn);
+    assert!(many <= 2 * few, "{few} bytes have become {many}");
+}
+
+#[test]
+fn a_worker_that_has_waited_for_ten_minutes_still_hears_of_the_release() {
+    let mut world = World::new();
+    let [holder, waiter] = world.warm_services();
+    let held = world.wait(holder.lock("/lock").acquire()).unwrap();
+    let turns = Count::default();
+    let counted = turns.clone();
+    world.spawn(waiter.with_lock("/lock", |_| async move { counted.add(1) }));
+    world.step_ms = 50;
+    world.run(600);
+    // The periodic check would find the release too, but later.
+    world.step_ms = 1;
+    world.wait(held.release()).unwrap();
+    for _ in 0..20 {
+        world.step();
+    }
+    assert_eq!(turns.get(), 1);
+}
+
+fn bytes_per_turn(workers: usize) -> u64 {
+    let mut world = World::new();
+    let turns = Count::default();
+    let services: Vec<_> = (0..workers).map(|_| world.worker()).collect();
+    for service in &services {
+        world.spawn(service.ready());
+    }
+    world.run(2);
+    let idle = world.run(10);
+    for service in services {
+        let turns = turns.clone();
+        world.spawn(async move {
+            while service.with_lock("/lock", |_| async { turns.add(1) }).await.is_ok() {}
+        });
+    }
+    world.run(3);
+    let before = turns.get();
+    (world.run(10) - idle) / (turns.get() - before)
 }
 
 fn all_kinds(service: &Service, path: impl Fn(&'static str) -> String) -> [Lock; 5] {
