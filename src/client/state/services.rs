@@ -39,6 +39,15 @@ pub(crate) struct Services {
     pub(in crate::client) closing: Mutex<()>,
     /// The number of shutdowns in progress. That of the host itself never ends.
     shutdowns: AtomicUsize,
+    pub(crate) schedules: Mutex<ScheduleCounts>,
+}
+
+/// The schedules of all services of a host.
+#[derive(Debug, Default)]
+pub(crate) struct ScheduleCounts {
+    pub(crate) calls: usize,
+    /// The calls that lead their schedules, and are not about to hand them over.
+    pub(crate) leaders: usize,
 }
 
 impl Services {

@@ -2,4 +2,5 @@
 #![expect(clippy::unwrap_used, reason = "the fixture panics as a test does")]
 
 mod locks;
+mod schedules;
 mod world;

@@ -111,6 +111,15 @@ impl Candidates {
         Some(Successor { time, next_due: note.next_due })
     }
 
+    /// Returns the number of candidates, including the leader.
+    pub(super) fn count(&self) -> usize {
+        self.znodes.latest().keys().filter(|path| sequence(path.name()).is_some()).count()
+    }
+
+    pub(super) fn has_release_before_0_6(&self) -> bool {
+        self.znodes.latest().iter().any(|(path, data)| ignores_reruns(path.name(), data))
+    }
+
     /// Returns whether a candidate runs release 0.3, whose token is the czxid of its znode.
     pub(super) fn has_old_release(&self) -> bool {
         queue(&self.znodes.latest()).iter().any(|(_, note)| note.is_none())

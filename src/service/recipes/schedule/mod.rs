@@ -19,6 +19,7 @@ mod leader;
 mod losses;
 mod outcomes;
 mod record;
+mod share;
 
 use std::{
     future::ready,
@@ -42,6 +43,7 @@ use self::{
     candidates::Candidates,
     clock::Clock,
     leader::{Controls, Leader},
+    share::Share,
 };
 use super::{check_range, definition::Definition};
 use crate::{
@@ -76,7 +78,8 @@ impl Service {
     /// The job gets its due time, which identifies the run to other systems, and a [`Term`] that
     /// ends with the run. It is cloned for each run, and is dropped as in [`lead`](Self::lead) if
     /// the leadership is lost. A run counts as done when the job returns. Instances take turns: one
-    /// that has led for 5 s hands over after a run.
+    /// hands over after 32 runs, after 5 s in runs, or if it leads more than its share of all
+    /// schedules.
     ///
     /// A job that panics or [fails](Term::fail) ends the call. Another instance then repeats the
     /// run, and may fail too. A [failure policy](Self::with_failure_policy) prevents that, and can
@@ -191,6 +194,7 @@ struct Scheduler {
     /// `None` if a job that fails ends the call.
     supervisor: Option<Supervisor>,
     recovery: Recovery,
+    share: Share,
     /// The time before which a leader does not try again to create the znode of the outcomes.
     next_creation: Mutex<Duration>,
 }
@@ -211,6 +215,7 @@ impl Scheduler {
         Ok(Self {
             supervisor,
             recovery: Recovery::new(service, Role::Scheduler, &paths.election),
+            share: Share::new(service.client()),
             next_creation: Mutex::default(),
             latest_attempt: attempts.join("latest")?,
             attempts,

@@ -158,7 +158,7 @@ fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
         schedule(&mut fleet, &service, &runs)
     });
     // The first handover.
-    fleet.expect(5 * SECOND..=7 * SECOND, || calls.iter().any(Task::is_finished));
+    fleet.expect(31 * SECOND..=33 * SECOND, || calls.iter().any(Task::is_finished));
     let ended = calls.iter().find(|call| call.is_finished()).unwrap().take();
     assert!(matches!(ended, Err(Error::NotReleased(_))), "{ended:?}");
     assert_eq!(count_lines(&log, &["path=/app/job", "permission denied"]), 1, "{}", log.text());

@@ -205,14 +205,14 @@ fn schedules_are_shared_among_the_instances() {
     let runs = Log::new();
     let mut calls = Vec::new();
     for index in 0..3 {
-        for path in (0..4).map(|number| format!("/job-{number}")) {
+        for path in (0..3).map(|number| format!("/job-{number}")) {
             calls.push(schedule(&mut fleet, index, (&path, Schedule::every(SECOND)), &runs));
         }
         fleet.run_for(PROMPT);
     }
     let took = fleet.until(|| runs.entries().iter().any(|(index, _)| *index != 0));
     assert!((5 * SECOND..7 * SECOND).contains(&took), "{took:?}");
-    fleet.run_for(30 * SECOND);
+    fleet.run_for(60 * SECOND);
     let runs = runs.entries();
     assert!(runs.iter().all(|(_, lateness)| *lateness < PROMPT));
     let shares = [0, 1, 2].map(|own| runs.iter().filter(|(index, _)| *index == own).count());
@@ -243,7 +243,8 @@ fn a_schedule_is_not_handed_to_an_instance_that_is_dead_or_has_other_times() {
         let mut fleet = Fleet::new();
         let runs = Log::new();
         let _first = schedule(&mut fleet, 0, ("/job", Schedule::every(SECOND)), &runs);
-        fleet.run_for(SECOND);
+        // The turn ends three runs after the other instance has failed.
+        fleet.until(|| runs.len() == 28);
         let interval = if is_dead { SECOND } else { 1_001 * MS };
         let _second = schedule(&mut fleet, 1, ("/job", Schedule::every(interval)), &runs);
         fleet.run_for(SECOND);
@@ -252,7 +253,7 @@ fn a_schedule_is_not_handed_to_an_instance_that_is_dead_or_has_other_times() {
         }
         fleet.run_for(15 * SECOND);
         let runs = runs.entries();
-        assert!(runs.len() > 15, "{runs:?}");
+        assert!(runs.len() > 42, "{runs:?}");
         assert!(runs.iter().all(|(index, lateness)| *index == 0 && *lateness < PROMPT), "{runs:?}");
     }
 }
@@ -394,8 +395,9 @@ fn the_search_for_a_successor_skips_no_time() {
         let _first = schedule(&mut fleet, 0, options.clone(), &runs);
         fleet.until(|| runs.len() == 1);
         let _second = schedule(&mut fleet, 1, options, &runs);
-        fleet.until(|| runs.len() == 2);
+        // The turn ends after 32 runs.
+        fleet.until(|| runs.len() == 29);
         fleet.isolate(1);
-        fleet.expect(about(30 * interval), || runs.len() == 32);
+        fleet.expect(about(30 * interval), || runs.len() == 59);
     }
 }

@@ -33,6 +33,7 @@ use super::{
     is_outdated,
     outcomes::{OpenRun, Outcomes},
     record::Record,
+    share::Turn,
     system_time,
 };
 use crate::{
@@ -71,6 +72,7 @@ pub(super) struct Leader<'a> {
     asked: Vec<Path>,
     /// The time at which this leader began, or last looked for a successor.
     tenure_from: Duration,
+    turn: Turn<'a>,
     /// The mzxids of an operator's commands that this leader has seen, and may not delete.
     kept_commands: BTreeMap<Path, Zxid>,
     pause_check: Option<PauseCheck>,
@@ -149,6 +151,7 @@ impl<'a> Leader<'a> {
             is_restored: may_have_been_restored(stat.mzxid, guard.term().token())
                 && !Mutant::RepeatsAfterRestore.active(),
             tenure_from: scheduler.service.now(),
+            turn: scheduler.share.begin_turn(),
             renewed: guard.term().token(),
             token: None,
             kept_commands: BTreeMap::new(),

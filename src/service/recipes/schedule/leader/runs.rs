@@ -170,7 +170,9 @@ impl Leader<'_> {
         let _timeout = attempt.and_then(|attempt| {
             attempt.enforce_timeout(&service.inner, self.guard, run.term().clone(), &report)
         });
+        let began = service.now();
         let output = run.run(|| job(system_time(due), term.clone())).await;
+        self.turn.add_run(service.now().saturating_sub(began));
         Ok(match (run.term().take_failure(), output) {
             (Some(failure), _) => {
                 refund.cancel();

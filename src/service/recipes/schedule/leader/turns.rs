@@ -25,9 +25,21 @@ impl Leader<'_> {
         if idle < 2 * handover && !may_be_late {
             return Ok(false);
         }
+        let candidates = self.candidates.count();
+        // Beside instances with short turns, this one would get nearly all runs.
+        if !self.turn.begin_handover(candidates) && !self.candidates.has_release_before_0_6() {
+            return Ok(false);
+        }
         self.tenure_from = service.now();
         let patience = (idle / 2).min(ANSWER_MAX).max(handover);
-        self.has_successor(patience, schedule.max_delay.saturating_add(idle / 4)).await
+        let ahead_max = schedule.max_delay.saturating_add(idle / 4);
+        let has_successor = self.has_successor(patience, ahead_max).await?;
+        if has_successor {
+            self.turn.complete_handover(candidates);
+        } else {
+            self.turn.cancel_handover();
+        }
+        Ok(has_successor)
     }
 
     /// Returns whether the next candidate answers within `patience`, and has the same times. One
@@ -64,8 +76,8 @@ impl Leader<'_> {
     }
 }
 
-/// The time after which a leader hands over between two runs. It bounds the writes that a frequent
-/// schedule spends on that.
+/// The least time after which a leader hands over between two runs. It bounds the writes that a
+/// frequent schedule spends on that.
 const TENURE: Duration = Duration::from_secs(5);
 /// The same if the handover would delay the next run.
 const BUSY_TENURE: Duration = Duration::from_secs(60);

@@ -1,0 +1,110 @@
+//! The rule for when a handover is worth its writes (docs/design/schedules.md, "Terms and turns").
+
+use std::{mem, time::Duration};
+
+use parking_lot::Mutex;
+
+use crate::client::{Client, state::services::ScheduleCounts};
+
+/// One call's part in the schedules of its host.
+pub(super) struct Share {
+    client: Client,
+    last_early_handover: Mutex<Option<EarlyHandover>>,
+}
+
+/// A handover before the end of a turn, because the host led too many schedules.
+#[derive(Clone, Copy)]
+struct EarlyHandover {
+    candidates: usize,
+    /// The runs that this call has made since.
+    runs: u64,
+}
+
+/// The runs of one leadership.
+pub(super) struct Turn<'a> {
+    share: &'a Share,
+    runs: u64,
+    run_time: Duration,
+    /// Whether this is one of [`ScheduleCounts::leaders`].
+    is_counted: bool,
+}
+
+impl Share {
+    pub(super) fn new(client: &Client) -> Self {
+        let share = Self { client: client.clone(), last_early_handover: Mutex::new(None) };
+        share.counts().lock().calls += 1;
+        share
+    }
+
+    pub(super) fn begin_turn(&self) -> Turn<'_> {
+        self.counts().lock().leaders += 1;
+        Turn { share: self, runs: 0, run_time: Duration::ZERO, is_counted: true }
+    }
+
+    fn counts(&self) -> &Mutex<ScheduleCounts> {
+        &self.client.shared().services.schedules
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.counts().lock().calls -= 1;
+    }
+}
+
+impl Turn<'_> {
+    pub(super) fn add_run(&mut self, duration: Duration) {
+        self.runs += 1;
+        self.run_time += duration;
+        if let Some(handover) = &mut *self.share.last_early_handover.lock() {
+            handover.runs += 1;
+        }
+    }
+
+    /// Returns whether the leader should look for a successor. If so, it no longer counts for its
+    /// host, or else all schedules that are due together would leave together.
+    pub(super) fn begin_handover(&mut self, candidates: usize) -> bool {
+        // Instances that run different schedules may all be above their shares for ever.
+        let last = *self.share.last_early_handover.lock();
+        let may_end_early =
+            last.is_none_or(|last| last.runs >= TURN_RUNS || last.candidates != candidates);
+        let mut counts = self.share.counts().lock();
+        let has_excess = counts.leaders > counts.calls.div_ceil(candidates.max(1));
+        let ends = self.is_over() || (has_excess && may_end_early);
+        if ends && mem::take(&mut self.is_counted) {
+            counts.leaders -= 1;
+        }
+        ends
+    }
+
+    /// Records that a successor has answered.
+    pub(super) fn complete_handover(&self, candidates: usize) {
+        if !self.is_over() {
+            *self.share.last_early_handover.lock() = Some(EarlyHandover { candidates, runs: 0 });
+        }
+    }
+
+    /// Records that the leader stays.
+    pub(super) fn cancel_handover(&mut self) {
+        if !mem::replace(&mut self.is_counted, true) {
+            self.share.counts().lock().leaders += 1;
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.runs >= TURN_RUNS || self.run_time >= TURN_RUN_TIME
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        if self.is_counted {
+            self.share.counts().lock().leaders -= 1;
+        }
+    }
+}
+
+/// The runs of a whole turn. Its handover and an early one add less than one write to each.
+const TURN_RUNS: u64 = 32;
+/// The time in runs after which a turn is over, because the job then costs more than a handover.
+const TURN_RUN_TIME: Duration = Duration::from_secs(5);
