@@ -3,4 +3,5 @@
 
 mod locks;
 mod schedules;
+mod table;
 mod world;

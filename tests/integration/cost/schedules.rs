@@ -42,7 +42,7 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
     }
 }
 
-fn writes_of_runs(instances: usize, count: u64) -> u64 {
+pub(super) fn writes_of_runs(instances: usize, count: u64) -> u64 {
     let mut world = World::new();
     world.step_ms = 100;
     let runs = Count::default();
