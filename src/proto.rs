@@ -1741,6 +1741,9 @@ pub struct WatchAsk {
     /// Since release 0.5: the watch guards a claim, so its messages overtake data.
     #[prost(bool, tag = "13")]
     pub is_claim: bool,
+    /// Since version 5: the client keeps the data that it has got last, and can apply edits to it.
+    #[prost(bool, tag = "14")]
+    pub takes_edits: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAsk {
@@ -1943,6 +1946,20 @@ pub struct EventsRecord {
     /// The next record has more events of this transaction. Only if the client has set `in_parts`.
     #[prost(bool, tag = "3")]
     pub more: bool,
+    /// The zxid of the previous data, if the data of the only event is a series of length-delimited
+    /// EditRecord against that. Only if the client has set `takes_edits`.
+    #[prost(uint64, optional, tag = "4")]
+    pub base_zxid: ::core::option::Option<u64>,
+}
+/// Copies the next `keep` bytes of the old data, passes over `skip` more, and appends `insert`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EditRecord {
+    #[prost(uint64, tag = "1")]
+    pub keep: u64,
+    #[prost(uint64, tag = "2")]
+    pub skip: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub insert: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventRecord {

@@ -13,7 +13,10 @@ use crate::{
     id::{SessionId, Zxid},
     mutant::Mutant,
     op::{EventList, Outcome},
-    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, Traffic},
+    remote::{
+        ClientMessage, ClientPayload, ServerMessage, ServerPayload, Traffic,
+        edits::{Base, EditEncoder},
+    },
     request::{ReadOutcome, Request},
 };
 
@@ -46,6 +49,7 @@ pub(crate) struct Backlog {
     large: BTreeMap<Zxid, usize>,
     /// Whether the client takes the events of a transaction in several messages.
     takes_parts: bool,
+    edits: EditEncoder,
     /// The size of all frames so far, and the size up to which the client takes data. Clients
     /// before release 0.5 have no window, and get all messages in order.
     sent: u64,
@@ -86,13 +90,19 @@ impl Backlog {
                 Request::SessionTxn { seq, .. } | Request::CloseSession { seq },
             ) => Some(seq.session),
             ClientPayload::Read(read) => read.caller.session(),
-            ClientPayload::Watch { watch, in_parts, is_claim, .. } => {
+            ClientPayload::Watch { watch, in_parts, is_claim, takes_edits, .. } => {
+                if *takes_edits {
+                    self.edits.begin(message.number);
+                }
                 self.takes_parts |= in_parts;
                 self.claims.extend(is_claim.then_some(message.number));
                 watch.caller.session()
             }
             ClientPayload::Unwatch => return self.forget(message.number),
-            ClientPayload::WindowEnd(end) => return self.window_end = Some(*end),
+            ClientPayload::WindowEnd(end) => {
+                self.edits.window_moved();
+                return self.window_end = Some(*end);
+            }
             _ => None,
         };
         self.sessions.extend(session.map(|session| (message.number, session)));
@@ -189,6 +199,7 @@ impl Backlog {
     fn forget(&mut self, number: u64) {
         self.sessions.remove(&number);
         self.claims.remove(&number);
+        self.edits.forget(number);
     }
 
     fn push_value(&mut self, message: ServerMessage, session: Option<SessionId>) {
@@ -243,8 +254,17 @@ impl Backlog {
         }
         let (ServerMessage { number, what }, bytes) = self.ordered.pop_front()?;
         self.ordered_sent += 1;
-        if let ServerPayload::Events { zxid, .. } = what {
-            self.discharge(zxid, bytes);
+        if let ServerPayload::Events { zxid, events } = &what {
+            self.discharge(*zxid, bytes);
+            if let Some(what) = self.edits.encode(number, events) {
+                return Some(ServerMessage { number, what });
+            }
+        }
+        if let ServerPayload::Content { zxid, nodes, .. } = &what {
+            // A large value is followed by an empty last chunk.
+            if !nodes.is_empty() {
+                self.edits.replace(number, Base::of_content(*zxid, nodes));
+            }
         }
         Some(match what {
             ServerPayload::Events { zxid, events } if self.takes_parts && events.len() > 1 => {

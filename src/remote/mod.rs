@@ -6,6 +6,7 @@
 //! - `dialer` is the policy that finds a member for the link.
 //! - `channel` makes connections from the messages of an unreliable transport.
 //! - `backlog` is a member's queue of responses to one client.
+//! - `edits` replaces the data of a followed value with its changed lines.
 //!
 //! `driver::RemoteHost` connects handles to a link, and `tcp::client` has its sockets. The member
 //! side is in `driver::server`. docs/design/remote.md has the rules that comments refer to by
@@ -14,6 +15,7 @@
 mod backlog;
 mod channel;
 mod dialer;
+mod edits;
 mod link;
 mod password;
 pub(crate) mod protocol;

@@ -15,7 +15,13 @@ fn backlog() -> Backlog {
     receive(
         &mut backlog,
         1,
-        ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: false },
+        ClientPayload::Watch {
+            watch,
+            content: false,
+            in_parts: true,
+            is_claim: false,
+            takes_edits: false,
+        },
     );
     receive(&mut backlog, 0, ClientPayload::WindowEnd(u64::MAX));
     backlog
@@ -136,7 +142,13 @@ fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
     receive(
         &mut backlog,
         2,
-        ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: true },
+        ClientPayload::Watch {
+            watch,
+            content: false,
+            in_parts: true,
+            is_claim: true,
+            takes_edits: false,
+        },
     );
     backlog.push(deletion(1, 1, 1));
     backlog.push(ServerMessage { number: 2, ..deletion(2, 1, 1) });

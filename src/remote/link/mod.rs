@@ -474,6 +474,7 @@ impl Link {
             ServerPayload::FirstEvents { events, .. } => {
                 self.first_events(number, events.into_vec())
             }
+            ServerPayload::EditedEvent { base, event } => self.edited_event(number, base, *event),
             ServerPayload::Progress(zxid) => self.progressed(number, zxid),
             ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
             ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
@@ -488,6 +489,7 @@ impl Link {
             // Events must still precede the responses that reflect them.
             ServerPayload::Events { .. }
             | ServerPayload::FirstEvents { .. }
+            | ServerPayload::EditedEvent { .. }
             | ServerPayload::Progress(_) => {
                 self.watches.get(&number).is_some_and(LinkWatch::is_requested)
             }

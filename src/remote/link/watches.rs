@@ -6,8 +6,8 @@ use super::{Link, LinkEvent, check_caller};
 use crate::{
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
-    op::Event,
-    remote::{ClientMessage, ClientPayload, ZnodeEntry},
+    op::{Event, Filter},
+    remote::{ClientMessage, ClientPayload, ZnodeEntry, edits::Base},
     request::{
         Caller, Claim, ClaimStatus, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId,
     },
@@ -30,6 +30,8 @@ pub(super) struct LinkWatch {
     nodes: Vec<ZnodeEntry>,
     /// The events of a transaction whose last part has not arrived.
     first_events: Vec<Event>,
+    /// The data that was delivered last, if the watch takes edits.
+    base: Option<Base>,
     /// Whether the watch was requested from the current member.
     pub(super) is_requested: bool,
     /// Whether that request still waits in the link. Credit and requests for progress wait too,
@@ -73,6 +75,11 @@ enum Load {
 impl LinkWatch {
     fn needs_content(&self) -> bool {
         self.content == Some(Load::Pending)
+    }
+
+    /// The follower of a value keeps its data anyway, so a base costs it no memory.
+    fn takes_edits(&self) -> bool {
+        self.content.is_some() && matches!(self.watch.filter, Filter::Node(_))
     }
 
     /// Returns the credit that the member should have. Responses overtake the events for which it
@@ -138,6 +145,7 @@ impl Link {
             content_floor: Zxid::ZERO,
             nodes: Vec::new(),
             first_events: Vec::new(),
+            base: None,
             is_requested: false,
             is_unsent: false,
             known: false,
@@ -205,8 +213,13 @@ impl Link {
             watch.caller = Caller::world();
         }
         let is_claim = its.claim.is_some();
-        let what =
-            ClientPayload::Watch { watch, content: its.needs_content(), in_parts: true, is_claim };
+        let what = ClientPayload::Watch {
+            watch,
+            content: its.needs_content(),
+            in_parts: true,
+            is_claim,
+            takes_edits: its.takes_edits(),
+        };
         self.out.push_back(ClientMessage { number, what });
     }
 
@@ -302,6 +315,9 @@ impl Link {
     pub(super) fn content(&mut self, number: u64, zxid: Zxid, nodes: Vec<ZnodeEntry>, last: bool) {
         let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
+        if its.takes_edits() && !nodes.is_empty() {
+            its.base = Base::of_content(zxid, &nodes);
+        }
         its.nodes.extend(nodes);
         self.arming.entry(number).and_modify(|since| *since = self.now);
         if !last {
@@ -321,12 +337,27 @@ impl Link {
         self.excuse_probe();
     }
 
+    pub(super) fn edited_event(&mut self, number: u64, base_zxid: Zxid, event: Event) {
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        match its.base.as_ref().and_then(|base| base.restore(base_zxid, event)) {
+            Some(event) => self.events(number, event.zxid, vec![event]),
+            None => {
+                // Later messages must not move the cursor past this event.
+                its.disconnected();
+                self.leave("it sent invalid edits to a followed value");
+            }
+        }
+    }
+
     pub(super) fn events(&mut self, number: u64, zxid: Zxid, mut events: Vec<Event>) {
         let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
         if !its.first_events.is_empty() {
             its.first_events.append(&mut events);
             events = std::mem::take(&mut its.first_events);
+        }
+        if its.takes_edits() {
+            its.base = Base::of(&events);
         }
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         its.watch.credit = its.watch.credit.saturating_sub(count);

@@ -43,6 +43,8 @@ pub(crate) enum ClientPayload {
         /// Whether the watch guards a claim, so that its messages overtake data. This stands in
         /// for [`Claim`](Self::Claim) if the client or the member has version 4.
         is_claim: bool,
+        /// Whether the client takes new data as edits to that of the previous event.
+        takes_edits: bool,
     },
     /// Checks a claim, and tracks it until [`Unwatch`](Self::Unwatch).
     Claim(Claim),
@@ -99,12 +101,15 @@ impl ClientPayload {
         match self {
             Self::Request(request) => request_to_record(request),
             Self::Read(read) => Record::Read(read_to_record(read)),
-            Self::Watch { watch, content, in_parts, is_claim } => Record::Watch(proto::WatchAsk {
-                content: *content,
-                in_parts: *in_parts,
-                is_claim: *is_claim,
-                ..watch_to_record(watch)
-            }),
+            Self::Watch { watch, content, in_parts, is_claim, takes_edits } => {
+                Record::Watch(proto::WatchAsk {
+                    content: *content,
+                    in_parts: *in_parts,
+                    is_claim: *is_claim,
+                    takes_edits: *takes_edits,
+                    ..watch_to_record(watch)
+                })
+            }
             Self::Claim(claim) => Record::Claim(proto::ClaimAsk {
                 session: claim.session.as_u64(),
                 path: text(claim.path.as_str()),
@@ -138,8 +143,9 @@ impl ClientPayload {
         Some(match record {
             Record::Read(record) => Self::Read(read_from_record(record)?),
             Record::Watch(record) => {
-                let proto::WatchAsk { content, in_parts, is_claim, .. } = record;
-                Self::Watch { watch: watch_from_record(record)?, content, in_parts, is_claim }
+                let proto::WatchAsk { content, in_parts, is_claim, takes_edits, .. } = record;
+                let watch = watch_from_record(record)?;
+                Self::Watch { watch, content, in_parts, is_claim, takes_edits }
             }
             Record::Claim(record) => Self::Claim(Claim {
                 session: SessionId::new(record.session)?,

@@ -75,6 +75,12 @@ pub(crate) enum ServerPayload {
         zxid: Zxid,
         events: EventList,
     },
+    /// The only event of a transaction, with edits in place of its data.
+    EditedEvent {
+        /// The zxid of the watch's previous event or content, to whose data the edits apply.
+        base: Zxid,
+        event: Box<Event>,
+    },
     Progress(Zxid),
     /// A chunk of an administrative response.
     Chunk {
@@ -186,8 +192,15 @@ impl ServerPayload {
                     more: matches!(self, Self::FirstEvents { .. }),
                     zxid: zxid.as_u64(),
                     events: delimited(events.iter().map(event_to_record)),
+                    base_zxid: None,
                 })
             }
+            Self::EditedEvent { base, event } => Record::Events(proto::EventsRecord {
+                more: false,
+                zxid: event.zxid.as_u64(),
+                events: delimited([event_to_record(event)].into_iter()),
+                base_zxid: Some(base.as_u64()),
+            }),
             Self::Progress(zxid) => Record::Progress(zxid.as_u64()),
             Self::Chunk { data, last } => {
                 Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
@@ -308,11 +321,14 @@ impl ServerPayload {
         Some(match record {
             Record::Events(batch) => {
                 let zxid = Zxid::new(batch.zxid);
-                let events = all(batch.events, |event| event_from_record(event, zxid))?.into();
-                if batch.more {
-                    Self::FirstEvents { zxid, events }
+                let events = all(batch.events, |event| event_from_record(event, zxid))?;
+                if let Some(base) = batch.base_zxid {
+                    let [event] = <[Event; 1]>::try_from(events).ok()?;
+                    Self::EditedEvent { base: Zxid::new(base), event: Box::new(event) }
+                } else if batch.more {
+                    Self::FirstEvents { zxid, events: events.into() }
                 } else {
-                    Self::Events { zxid, events }
+                    Self::Events { zxid, events: events.into() }
                 }
             }
             Record::Progress(zxid) => Self::Progress(Zxid::new(zxid)),

@@ -112,18 +112,21 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
             content: true,
             in_parts: false,
             is_claim: false,
+            takes_edits: false,
         },
         ClientPayload::Watch {
             watch: watch(Filter::Children(path("/"))),
             content: false,
             in_parts: false,
             is_claim: false,
+            takes_edits: false,
         },
         ClientPayload::Watch {
             watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX),
             content: true,
             in_parts: false,
             is_claim: false,
+            takes_edits: false,
         },
         ClientPayload::Credit(u32::MAX),
         ClientPayload::Progress,
@@ -344,7 +347,13 @@ fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
     let watch = Watch::of(Filter::Node(path("/a")), 1);
     let asks = vec![
         ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
-        ClientPayload::Watch { watch, content: false, in_parts: true, is_claim: true },
+        ClientPayload::Watch {
+            watch,
+            content: false,
+            in_parts: true,
+            is_claim: true,
+            takes_edits: false,
+        },
         ClientPayload::EndScan(Zxid::new(7)),
         ClientPayload::WindowEnd(9),
         ClientPayload::Shorten { session: session(), epoch: 1, ttl: Duration::from_millis(1) },

@@ -82,6 +82,7 @@ impl ServerPayload {
             | Self::Detached { .. }
             | Self::Events { .. }
             | Self::FirstEvents { .. }
+            | Self::EditedEvent { .. }
             | Self::Progress(_)
             | Self::WatchEnded(_)
             | Self::Content { .. }

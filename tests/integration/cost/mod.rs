@@ -1,6 +1,7 @@
 //! The writes, reads and bytes that recipes cost, counted on a virtual clock.
 #![expect(clippy::unwrap_used, reason = "the fixture panics as a test does")]
 
+mod groups;
 mod locks;
 mod schedules;
 mod table;

@@ -62,3 +62,14 @@ fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
     }
     assert!(link.leaves().is_some());
 }
+
+#[test]
+fn a_client_leaves_a_member_that_sends_edits_to_data_that_it_does_not_have() {
+    let (mut link, number) = watching();
+    let event = Box::new(events("/a").remove(0));
+    tell(&mut link, number, ServerPayload::EditedEvent { base: Zxid::ZERO, event });
+    assert!(!link.is_up());
+    while let Some(event) = link.next_event() {
+        assert!(!matches!(event, LinkEvent::Output(Output::Events { .. })));
+    }
+}

@@ -1,0 +1,37 @@
+//! Large groups of workers that share partitions.
+
+use quorate::service::Partitioning;
+use testkit::length;
+
+use super::world::{Count, World};
+
+#[test]
+fn the_bytes_of_a_join_are_linear_in_the_workers() {
+    let [few, many] = length::pick([8, 80], [30, 300]).map(bytes_of_a_join);
+    assert!(many <= 10 * few, "{few} bytes have become {many}");
+}
+
+fn bytes_of_a_join(workers: u32) -> u64 {
+    let mut world = World::new();
+    world.step_ms = 50;
+    let join = |world: &mut World, number: u32| {
+        let starts = Count::default();
+        let counted = starts.clone();
+        let options = Partitioning::new(2 * (workers + 1)).identity(format!("worker-{number}"));
+        let call = world.worker().partitions("/group", options, move |_, term| async move {
+            counted.add(1);
+            term.stopping().await;
+        });
+        world.spawn(call);
+        starts
+    };
+    for number in 0..workers {
+        join(&mut world, number);
+    }
+    world.run(10);
+    let idle = world.run(10);
+    let starts = join(&mut world, workers);
+    let bytes = world.run(10) - idle;
+    assert_eq!(starts.get(), 2);
+    bytes
+}
