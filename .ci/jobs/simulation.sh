@@ -17,7 +17,7 @@ long_tests() {
     cargo test "${everything[@]}" --profile checked --no-fail-fast --lib --test allocation -- \
         "${long_scenarios[@]/#/--skip=}"
     filtered_tests "${everything[@]}" --profile checked --test integration -- \
-        power_cut:: storage:: remote::
+        cost:: power_cut:: storage:: remote::
 }
 
 swarm() {

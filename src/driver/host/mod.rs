@@ -192,8 +192,8 @@ impl Host {
             self.publish(now.mono);
             self.scrub(now.mono);
             let more = self.run_timers_and_tasks() || more;
-            let has_requests = self.server.transmit(&mut *self.transport, now.mono);
-            let more = more || (has_requests && !self.is_paused());
+            let has_client_work = self.server.transmit(&mut *self.transport, now.mono);
+            let more = more || (has_client_work && !self.is_paused());
             self.supervise(now.mono);
             let more = self.rejoin() || more;
             self.end_with_node();

@@ -19,7 +19,9 @@ use super::route::{ClientName, Route};
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
+    cost::{self, Spent, Unit},
     driver::Transport,
+    flow::TURN_WORK_MAX,
     mutant::Mutant,
     op::Identities,
     remote::{Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, Packet},
@@ -46,6 +48,8 @@ pub(super) struct Channels {
     tokens: BTreeMap<(ClientName, u64), u64>,
     /// The connections that have new input or output, or unacknowledged segments.
     active: BTreeSet<u64>,
+    /// The token at which the last turn has run out of budget. The next one starts there.
+    first_unserved: u64,
     events: Events,
     outgoing: Vec<(Route, Bytes)>,
     deadline: Duration,
@@ -77,6 +81,7 @@ impl Channels {
             connections: BTreeMap::new(),
             tokens: BTreeMap::new(),
             active: BTreeSet::new(),
+            first_unserved: 0,
             events: Vec::new(),
             outgoing: Vec::new(),
             deadline: Duration::MAX,
@@ -136,9 +141,16 @@ impl Channels {
         (!self.events.is_empty()).then(|| (&self.queue, mem::take(&mut self.events)))
     }
 
-    /// Sends the responses and retransmissions that are due. Returns whether requests that had to
-    /// wait for those responses can now be read.
+    /// Sends the responses and retransmissions that are due, within the budget of a turn. Returns
+    /// whether more are due, or requests that had to wait for them can now be read.
     pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
+        let has_more = self.queue_packets(now, TURN_WORK_MAX);
+        self.flush(transport);
+        has_more
+    }
+
+    /// Serves the connections in turn, until that has taken `work_max`.
+    fn queue_packets(&mut self, now: Duration, work_max: Duration) -> bool {
         self.deadline = Duration::MAX;
         if self.connections.is_empty() && self.outgoing.is_empty() {
             return false;
@@ -151,31 +163,50 @@ impl Channels {
                 self.active.insert(token);
             }
         }
+        let began = Spent::now();
         let mut can_read = false;
-        self.active.retain(|token| {
-            let connection = self.connections.get_mut(token).expect("it is active while open");
-            let Connection { client, channel: Some(channel), backlog, .. } = connection else {
-                return false;
-            };
-            let packets = channel.transmit(now, || {
-                let mut frame = Vec::new();
-                backlog.fill(&mut frame, FRAME_BYTES);
-                (!frame.is_empty()).then(|| frame.into())
-            });
-            self.outgoing.extend(packets.into_iter().map(|packet| (client.clone(), packet)));
-            let deadline = channel.deadline();
-            self.deadline = self.deadline.min(deadline.unwrap_or(Duration::MAX));
-            can_read |= channel.is_readable() && backlog.takes_more();
-            deadline.is_some() || channel.is_readable()
-        });
-        self.flush(transport);
+        let first = mem::take(&mut self.first_unserved);
+        let tokens = self.active.range(first..).chain(self.active.range(..first));
+        for token in Vec::from_iter(tokens.copied()) {
+            if began.elapsed() >= work_max {
+                self.first_unserved = token;
+                self.deadline = now;
+                return true;
+            }
+            can_read |= self.transmit_to(token, now);
+        }
         can_read
+    }
+
+    /// Queues the packets of one connection. Returns whether it has requests that can now be read.
+    fn transmit_to(&mut self, token: u64, now: Duration) -> bool {
+        let connection = self.connections.get_mut(&token).expect("it is active while open");
+        let Connection { client, channel: Some(channel), backlog, .. } = connection else {
+            self.active.remove(&token);
+            return false;
+        };
+        let packets = channel.transmit(now, || {
+            let mut frame = Vec::new();
+            backlog.fill(&mut frame, FRAME_BYTES);
+            (!frame.is_empty()).then(|| frame.into())
+        });
+        for packet in packets {
+            // Retransmissions and the rest of a large frame are copied without being encoded.
+            cost::count(Unit::Byte, packet.len());
+            self.outgoing.push((client.clone(), packet));
+        }
+        let deadline = channel.deadline();
+        self.deadline = self.deadline.min(deadline.unwrap_or(Duration::MAX));
+        if deadline.is_none() && !channel.is_readable() {
+            self.active.remove(&token);
+        }
+        channel.is_readable() && backlog.takes_more()
     }
 
     /// Sends the last responses once, and closes all connections, because the node has stopped.
     pub(super) fn end(&mut self, transport: &mut dyn Transport) {
         // No retransmission is due at time zero.
-        self.transmit(transport, Duration::ZERO);
+        self.queue_packets(Duration::ZERO, Duration::MAX);
         while let Some((&token, _)) = self.connections.first_key_value() {
             self.close(token);
         }

@@ -56,7 +56,7 @@ impl Server {
         }
     }
 
-    /// Sends the messages to those clients. Returns whether another turn has requests to read.
+    /// Sends the messages to those clients. Returns whether another turn has work for them.
     pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
         self.channels.transmit(transport, now)
     }

@@ -5,4 +5,5 @@ mod groups;
 mod locks;
 mod schedules;
 mod table;
+mod turns;
 mod world;
