@@ -282,6 +282,7 @@ impl Recipes {
             if !recipe.unarmed.is_empty() {
                 self.suspended.insert(id);
             }
+            self.sweep.update(id, &recipe.machine);
             match recipe.settle() {
                 RecipeStatus::Over => self.remove(id, endpoint, routes),
                 RecipeStatus::Orphaned => {
@@ -320,6 +321,7 @@ impl Recipes {
         self.in_flight.clear();
         self.backlog.clear();
         self.by_session.clear();
+        self.sweep.recipes.clear();
         self.queues = Queues::default();
         for (_, recipe) in mem::take(&mut self.running) {
             let error = gone.error(true);
@@ -354,6 +356,7 @@ impl Recipes {
     ) -> Option<Machine> {
         let recipe = self.running.remove(&id)?;
         self.in_flight.remove(&id);
+        self.sweep.recipes.remove(&id);
         recipe.unwatch(endpoint, routes);
         if let Some(session) = recipe.machine.session() {
             self.by_session.remove(&(session, id));

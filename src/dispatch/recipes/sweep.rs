@@ -3,10 +3,11 @@
 //! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
 //! whether it still exists. A contender whose delete was denied or refused tries it again.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{Machine, Recipes};
 use crate::{
+    cost::{self, Unit},
     dispatch::{
         ids::RecipeRequest,
         routes::{Routes, Waiter},
@@ -20,17 +21,38 @@ pub(super) struct Sweep {
     next_start: Duration,
     /// The recipe id at which the current sweep continues.
     cursor: Option<u64>,
+    /// The contenders that wait for a predecessor, and the orphans. Holders need no check.
+    pub(super) recipes: BTreeSet<u64>,
+}
+
+impl Sweep {
+    /// Adds or removes a recipe that has handled its inputs.
+    pub(super) fn update(&mut self, id: u64, machine: &Machine) {
+        let needs_checks = match machine {
+            Machine::Contender(contention) => contention.contender.predecessor().is_some(),
+            Machine::Orphan(..) => true,
+            Machine::Observer(..) | Machine::Queue(..) => false,
+        };
+        if needs_checks {
+            self.recipes.insert(id);
+        } else {
+            self.recipes.remove(&id);
+        }
+    }
 }
 
 impl Recipes {
     /// Starts or continues a sweep, with a bounded number of requests.
     pub(super) fn sweep(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         if self.sweep.cursor.is_none() && routes.now >= self.sweep.next_start {
-            self.sweep = Sweep { next_start: routes.now.saturating_add(INTERVAL), cursor: Some(0) };
+            self.sweep.next_start = routes.now.saturating_add(INTERVAL);
+            self.sweep.cursor = Some(0);
         }
         let Some(first) = self.sweep.cursor.take() else { return };
         let mut requests = 0;
-        for (&id, recipe) in self.running.range_mut(first..) {
+        for &id in self.sweep.recipes.range(first..) {
+            cost::count(Unit::Visit, 1);
+            let recipe = self.running.get_mut(&id).expect("an ended recipe leaves the sweep");
             if requests == REQUESTS_PER_TICK {
                 self.sweep.cursor = Some(id);
                 return;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 
 use slog::{debug, info, warn};
 
-use super::ENTRIES_MAX;
+use super::{ENTRIES_MAX, changes::JobSubscription};
 use crate::{
     client::Session,
     id::Zxid,
@@ -24,7 +24,7 @@ pub(in crate::service) enum Role {
     /// A lock or permits, with the label of the recipe.
     Lock(&'static str),
     Leadership,
-    /// The leadership of a schedule, which moves every few seconds.
+    /// The leadership of a schedule, which can move every few seconds.
     Scheduler,
     /// A scheduled run, under the claim of its leader.
     Run,
@@ -35,6 +35,7 @@ pub(in crate::service) enum Role {
 pub(super) struct RunningJob {
     pub(super) term: Term,
     pub(super) role: Role,
+    pub(super) subscription: Option<JobSubscription>,
     began: Duration,
     /// Whether its znode is noticeably older than the job.
     has_waited: bool,
@@ -72,6 +73,7 @@ impl RunningJob {
             term,
             role,
             has_waited: waited >= BRIEF && !matches!(role, Role::Membership | Role::Partition),
+            subscription: None,
             poll: None,
             stall: None,
             is_loss_reported: false,
@@ -124,6 +126,16 @@ impl RunningJob {
                 Some(Change::Resumed(now.saturating_sub(since)))
             }
         }
+    }
+
+    /// Returns whether the passing of time alone can change what is reported of this job.
+    pub(super) fn is_timed(&self) -> bool {
+        self.role == Role::Run || self.poll.is_some()
+    }
+
+    /// Returns whether the record names this job even while it is at rest.
+    pub(super) fn is_always_described(&self) -> bool {
+        self.has_waited
     }
 
     pub(super) fn is_of(&self, session: &Session) -> bool {

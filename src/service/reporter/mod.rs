@@ -3,26 +3,38 @@
 //!
 //! No safety rule depends on it.
 
+mod changes;
 mod job;
 mod publisher;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
 pub(super) use self::job::Role;
-use self::{job::RunningJob, publisher::Publisher};
+use self::{changes::ChangedJobs, job::RunningJob, publisher::Publisher};
 use super::{
     Term,
     failure::RECOVERY,
     inner::Inner,
     operating::{RecentFailure, SessionRecord},
 };
-use crate::path::Path;
+use crate::{
+    cost::{self, Unit},
+    id::SessionId,
+    path::Path,
+};
 
 #[derive(Default)]
 pub(super) struct Reporter {
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
+    changed: ChangedJobs,
+    /// The keys of the jobs that the record of each session names even while they are at rest.
+    described: Mutex<BTreeSet<(SessionId, u64)>>,
     /// The latest failures, oldest first, each with its time in place of its age.
     failures: Mutex<Vec<RecentFailure>>,
     publisher: Mutex<Publisher>,
@@ -33,14 +45,20 @@ impl Reporter {
     pub(super) fn begin(&self, term: &Term, role: Role, waited: Duration) -> u64 {
         let key = term.client().next_id();
         let job = RunningJob::begin(term.clone(), role, waited);
+        if job.is_always_described() {
+            self.described.lock().insert((term.session().id, key));
+        }
         self.jobs.lock().insert(key, job);
+        self.changed.insert(key);
         key
     }
 
     /// Records that a job has ended. Its claim must not have been released yet.
     pub(super) fn end(&self, key: u64, service: &Inner) {
-        let job = self.jobs.lock().remove(&key);
-        job.expect("a job ends once").end(service);
+        let job = self.jobs.lock().remove(&key).expect("a job ends once");
+        self.described.lock().remove(&(job.term.session().id, key));
+        job.end(service);
+        self.changed.remove(key);
     }
 
     /// Returns the terms of all running jobs.
@@ -66,8 +84,22 @@ impl Reporter {
         // It has times in place of ages, so that it changes only with the facts.
         let mut record = SessionRecord::default();
         let mut notices = Vec::new();
-        for job in self.jobs.lock().values_mut() {
+        let mut keys = self.changed.take();
+        if let Some((session, _)) = &session {
+            let described = self.described.lock();
+            let own = described.range((session.id(), 0)..=(session.id(), u64::MAX));
+            // One more than fits marks the record as truncated.
+            keys.extend(own.take(ENTRIES_MAX + 1).map(|(_, key)| *key));
+        }
+        cost::count(Unit::Visit, keys.len());
+        for key in keys {
+            let mut jobs = self.jobs.lock();
+            let Some(job) = jobs.get_mut(&key) else { continue };
+            job.subscription = Some(self.changed.subscribe(key, &job.term));
             notices.extend(job.check(service, now).into_iter().flatten());
+            if job.is_timed() {
+                self.changed.insert(key);
+            }
             if session.as_ref().is_some_and(|(session, _)| job.is_of(session)) {
                 job.describe(&mut record, now);
             }

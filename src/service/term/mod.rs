@@ -17,6 +17,7 @@ use std::{
 
 use futures_lite::future::or;
 use futures_util::FutureExt;
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 pub(super) use self::{inner_lock::InnerLock, observed::Loss};
@@ -85,6 +86,8 @@ struct TermState {
     loss: OnceLock<Option<Loss>>,
     /// Counts the beginning and the end of each poll of an async job.
     polls: AtomicU64,
+    /// Tells the reporter that a poll has begun, or that `loss` is set.
+    on_change: AtomicWaker,
 }
 
 impl Term {
@@ -113,6 +116,7 @@ impl Term {
             was_told: AtomicBool::new(false),
             loss: OnceLock::new(),
             polls: AtomicU64::new(0),
+            on_change: AtomicWaker::new(),
         }))
     }
 
@@ -232,7 +236,7 @@ impl Term {
         self.0.fence.clone()
     }
 
-    pub(super) fn ownership(&self) -> &Ownership {
+    pub(super) fn ownership(&self) -> &Arc<Ownership> {
         &self.0.ownership
     }
 

@@ -1,6 +1,6 @@
 //! What the reporter needs to know of a term: the loss of its claim, and the polls of its job.
 
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, task::Waker};
 
 use slog::Logger;
 
@@ -62,9 +62,15 @@ impl Term {
     /// Like [`catch`](Self::catch), for a poll of an async job, which must not take long.
     pub(in crate::service) fn catch_poll<T>(&self, poll: impl FnOnce() -> T) -> Option<T> {
         self.0.polls.fetch_add(1, Ordering::Relaxed);
+        self.0.on_change.wake();
         let output = self.catch(poll);
         self.0.polls.fetch_add(1, Ordering::Relaxed);
         output
+    }
+
+    /// Wakes `waker` once, when the next poll of the job begins or the loss of its claim is seen.
+    pub(in crate::service) fn wake_on_change(&self, waker: &Waker) {
+        self.0.on_change.register(waker);
     }
 
     /// Returns a number that identifies the current poll of the job, if it is being polled.
@@ -89,6 +95,8 @@ impl TermState {
             (_, LeaseState::Held { .. }) if lease == LeaseState::Lost => Loss::Deleted,
             _ => Loss::Unconfirmed,
         };
-        let _ = self.loss.set(Some(loss));
+        if self.loss.set(Some(loss)).is_ok() {
+            self.on_change.wake();
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The rules that docs/jobs.md states for every kind of job, on simulated members.
 
 mod access;
+mod at_rest;
 mod claims;
 mod every_request;
 mod failures;

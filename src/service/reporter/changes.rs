@@ -1,0 +1,55 @@
+//! The jobs that the next check has to visit, so that a job at rest costs nothing.
+
+use std::{
+    collections::BTreeSet,
+    mem,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+};
+
+use parking_lot::Mutex;
+
+use crate::{client::States, service::Term};
+
+/// The keys of the jobs that may have changed. Clones refer to the same set.
+#[derive(Clone, Default)]
+pub(super) struct ChangedJobs(Arc<Mutex<BTreeSet<u64>>>);
+
+/// Marks a job as changed when it is next polled, or the state of its claim changes.
+pub(super) struct JobSubscription {
+    _states: States,
+}
+
+struct JobWaker {
+    changed: ChangedJobs,
+    key: u64,
+}
+
+impl ChangedJobs {
+    pub(super) fn insert(&self, key: u64) {
+        self.0.lock().insert(key);
+    }
+
+    pub(super) fn remove(&self, key: u64) {
+        self.0.lock().remove(&key);
+    }
+
+    pub(super) fn take(&self) -> BTreeSet<u64> {
+        mem::take(&mut self.0.lock())
+    }
+
+    /// Call this before examining the job, or a change in between would be missed.
+    pub(super) fn subscribe(&self, key: u64, term: &Term) -> JobSubscription {
+        let waker = Waker::from(Arc::new(JobWaker { changed: self.clone(), key }));
+        term.wake_on_change(&waker);
+        let mut states = term.ownership().states();
+        while let Poll::Ready(Some(_)) = states.poll_next(&mut Context::from_waker(&waker)) {}
+        JobSubscription { _states: states }
+    }
+}
+
+impl Wake for JobWaker {
+    fn wake(self: Arc<Self>) {
+        self.changed.insert(self.key);
+    }
+}
