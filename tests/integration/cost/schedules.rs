@@ -32,7 +32,8 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
             world.run(gap_seconds);
             runs
         });
-        world.run(8 * PERIOD_SECONDS);
+        // Counting takes time too, so it starts midway between two due times.
+        world.run(8 * PERIOD_SECONDS + 4);
         let before = runs.each_ref().map(Count::get);
         let cost = world.cost(|world| world.run(PERIOD_SECONDS));
         let shares =
