@@ -108,6 +108,9 @@ pub struct TxnRecord {
     /// Set for requests from ZooKeeper clients, whose counters are 32 bits wide.
     #[prost(bool, tag = "7")]
     pub zookeeper: bool,
+    /// Since release 0.6: each create also creates its missing parents, as containers.
+    #[prost(bool, tag = "10")]
+    pub creates_parents: bool,
     #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6, 8, 9")]
     pub op: ::core::option::Option<txn_record::Op>,
 }
@@ -1680,6 +1683,10 @@ pub struct ReadAsk {
     pub consistency: u32,
     #[prost(uint64, tag = "3")]
     pub zxid: u64,
+    /// Since version 5, for a list: the name of a contender that needs only its position. The page may
+    /// omit other names, and its `count` is then the number of omitted contenders that are ahead.
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    pub contender: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(oneof = "read_ask::Op", tags = "4, 5, 6, 7, 8, 9, 10")]
     pub op: ::core::option::Option<read_ask::Op>,
 }
@@ -1769,6 +1776,9 @@ pub struct WatchAsk {
     /// Since release 0.5: the watch guards a claim, so its messages overtake data.
     #[prost(bool, tag = "13")]
     pub is_claim: bool,
+    /// Since version 5: the client keeps the data that it has got last, and can apply edits to it.
+    #[prost(bool, tag = "14")]
+    pub takes_edits: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAsk {
@@ -1971,6 +1981,20 @@ pub struct EventsRecord {
     /// The next record has more events of this transaction. Only if the client has set `in_parts`.
     #[prost(bool, tag = "3")]
     pub more: bool,
+    /// The zxid of the previous data, if the data of the only event is a series of length-delimited
+    /// EditRecord against that. Only if the client has set `takes_edits`.
+    #[prost(uint64, optional, tag = "4")]
+    pub base_zxid: ::core::option::Option<u64>,
+}
+/// Copies the next `keep` bytes of the old data, passes over `skip` more, and appends `insert`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EditRecord {
+    #[prost(uint64, tag = "1")]
+    pub keep: u64,
+    #[prost(uint64, tag = "2")]
+    pub skip: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub insert: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventRecord {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 
 use slog::{debug, info, warn};
 
-use super::ENTRIES_MAX;
+use super::{ENTRIES_MAX, changes::JobSubscription};
 use crate::{
     client::Session,
     id::Zxid,
@@ -24,7 +24,7 @@ pub(in crate::service) enum Role {
     /// A lock or permits, with the label of the recipe.
     Lock(&'static str),
     Leadership,
-    /// The leadership of a schedule, which moves every few seconds.
+    /// The leadership of a schedule, which can move every few seconds.
     Scheduler,
     /// A scheduled run, under the claim of its leader.
     Run,
@@ -35,6 +35,9 @@ pub(in crate::service) enum Role {
 pub(super) struct RunningJob {
     pub(super) term: Term,
     pub(super) role: Role,
+    /// The checksum of its recipe, if that has a queue of waiters.
+    pub(super) queue: Option<u32>,
+    pub(super) subscription: Option<JobSubscription>,
     began: Duration,
     /// Whether its znode is noticeably older than the job.
     has_waited: bool,
@@ -69,9 +72,16 @@ impl RunningJob {
         }
         Self {
             began: term.client().now(),
+            queue: match role {
+                Role::Lock(_) | Role::Leadership | Role::Scheduler => {
+                    Some(RecentFailure::checksum_of(&role.root(term.path())))
+                }
+                Role::Run | Role::Membership | Role::Partition => None,
+            },
             term,
             role,
             has_waited: waited >= BRIEF && !matches!(role, Role::Membership | Role::Partition),
+            subscription: None,
             poll: None,
             stall: None,
             is_loss_reported: false,
@@ -126,6 +136,16 @@ impl RunningJob {
         }
     }
 
+    /// Returns whether the passing of time alone can change what is reported of this job.
+    pub(super) fn is_timed(&self) -> bool {
+        self.role == Role::Run || self.poll.is_some()
+    }
+
+    /// Returns whether the record names this job even while it is at rest.
+    pub(super) fn is_always_described(&self) -> bool {
+        self.has_waited
+    }
+
     pub(super) fn is_of(&self, session: &Session) -> bool {
         self.term.session().id == session.id()
     }
@@ -152,11 +172,8 @@ impl RunningJob {
     /// Returns whether a reader of `record` would wrongly take the claim for one that was just
     /// granted, unless it is listed.
     fn is_contended(&self, record: &SessionRecord, now: Duration) -> bool {
-        let is_queued = matches!(self.role, Role::Lock(_) | Role::Leadership | Role::Scheduler);
-        if !is_queued || record.contended.is_empty() || now.saturating_sub(self.began) < BRIEF {
-            return false;
-        }
-        record.contended.contains(&RecentFailure::checksum_of(&self.role.root(self.term.path())))
+        now.saturating_sub(self.began) >= BRIEF
+            && self.queue.is_some_and(|checksum| record.contended.contains(&checksum))
     }
 }
 

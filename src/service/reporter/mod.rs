@@ -3,6 +3,7 @@
 //!
 //! No safety rule depends on it.
 
+mod changes;
 mod job;
 mod publisher;
 
@@ -15,18 +16,28 @@ use std::{
 use parking_lot::Mutex;
 
 pub(super) use self::job::Role;
-use self::{job::RunningJob, publisher::Publisher};
+use self::{changes::ChangedJobs, job::RunningJob, publisher::Publisher};
 use super::{
     Term,
     failure::RECOVERY,
     inner::Inner,
     operating::{RecentFailure, SessionRecord},
 };
-use crate::{id::Zxid, path::Path};
+use crate::{
+    cost::{self, Unit},
+    id::{SessionId, Zxid},
+    path::Path,
+};
 
 #[derive(Default)]
 pub(super) struct Reporter {
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
+    changed: ChangedJobs,
+    /// The keys of the jobs that the record of each session names even while they are at rest.
+    described: Mutex<BTreeSet<(SessionId, u64)>>,
+    /// The keys of the jobs that have come through a queue, by the checksum of their recipe. The
+    /// record names those of the contended recipes.
+    queued: Mutex<BTreeSet<(SessionId, u32, u64)>>,
     /// The latest failures, oldest first, each with its time in place of its age.
     failures: Mutex<Vec<RecentFailure>>,
     /// The times at which the jobs of leaders have recently finished, by their claims.
@@ -41,14 +52,26 @@ impl Reporter {
     pub(super) fn begin(&self, term: &Term, role: Role, waited: Duration) -> u64 {
         let key = term.client().next_id();
         let job = RunningJob::begin(term.clone(), role, waited);
+        if job.is_always_described() {
+            self.described.lock().insert((term.session().id, key));
+        }
+        if let Some(checksum) = job.queue {
+            self.queued.lock().insert((term.session().id, checksum, key));
+        }
         self.jobs.lock().insert(key, job);
+        self.changed.insert(key);
         key
     }
 
     /// Records that a job has ended. Its claim must not have been released yet.
     pub(super) fn end(&self, key: u64, service: &Inner) {
-        let job = self.jobs.lock().remove(&key);
-        job.expect("a job ends once").end(service);
+        let job = self.jobs.lock().remove(&key).expect("a job ends once");
+        self.described.lock().remove(&(job.term.session().id, key));
+        if let Some(checksum) = job.queue {
+            self.queued.lock().remove(&(job.term.session().id, checksum, key));
+        }
+        job.end(service);
+        self.changed.remove(key);
     }
 
     /// Returns the terms of all running jobs.
@@ -95,8 +118,27 @@ impl Reporter {
         let mut record = SessionRecord::default();
         self.describe_waits(service, &mut record, now);
         let mut notices = Vec::new();
-        for job in self.jobs.lock().values_mut() {
+        let mut keys = self.changed.take();
+        if let Some((session, _)) = &session {
+            let described = self.described.lock();
+            let own = described.range((session.id(), 0)..=(session.id(), u64::MAX));
+            // One more than fits marks the record as truncated.
+            keys.extend(own.take(ENTRIES_MAX + 1).map(|(_, key)| *key));
+            let queued = self.queued.lock();
+            let contended = record.contended.iter().flat_map(|&checksum| {
+                queued.range((session.id(), checksum, 0)..=(session.id(), checksum, u64::MAX))
+            });
+            keys.extend(contended.take(ENTRIES_MAX + 1).map(|(_, _, key)| *key));
+        }
+        cost::count(Unit::Visit, keys.len());
+        for key in keys {
+            let mut jobs = self.jobs.lock();
+            let Some(job) = jobs.get_mut(&key) else { continue };
+            job.subscription = Some(self.changed.subscribe(key, &job.term));
             notices.extend(job.check(service, now).into_iter().flatten());
+            if job.is_timed() {
+                self.changed.insert(key);
+            }
             if session.as_ref().is_some_and(|(session, _)| job.is_of(session)) {
                 job.describe(&mut record, now);
             }
