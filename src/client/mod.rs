@@ -209,8 +209,23 @@ impl Client {
     /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min), 2 s to 1 h by
     /// default. [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
+        self.open_or_reopen_session(ttl, false)
+    }
+
+    /// Opens a session. A full disk does not prevent one that replaces an unused session.
+    pub(crate) fn open_or_reopen_session(
+        &self,
+        ttl: Duration,
+        is_reopening: bool,
+    ) -> Completion<Session> {
         let identities = self.who.clone();
-        self.request(identity, |promise| Call::Open { secret: None, ttl, identities, promise })
+        self.request(identity, |promise| Call::Open {
+            secret: None,
+            is_reopening,
+            ttl,
+            identities,
+            promise,
+        })
     }
 
     /// Opens a session with the given secret, which must be 16 unpredictable random bytes.
@@ -224,6 +239,7 @@ impl Client {
         let identities = self.who.clone();
         self.request(identity, |promise| Call::Open {
             secret: Some(secret),
+            is_reopening: false,
             ttl,
             identities,
             promise,

@@ -41,6 +41,8 @@ pub(super) struct SessionSlot {
     was_used: AtomicBool,
     /// Whether the current session must not be closed for being unused.
     stays_open: AtomicBool,
+    /// Whether the last session was closed for being unused, and no other has been opened since.
+    was_closed_unused: AtomicBool,
     idle_check: OnceLock<Task>,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
@@ -79,6 +81,7 @@ impl SessionSlot {
             has_warned: AtomicBool::new(false),
             was_used: AtomicBool::new(false),
             stays_open: AtomicBool::new(false),
+            was_closed_unused: AtomicBool::new(false),
             idle_check: OnceLock::new(),
             state: Mutex::new(SlotState::Empty),
             changed: Notify::default(),
@@ -144,6 +147,7 @@ impl SessionSlot {
                             if let Some(observer) = self.observer.get() {
                                 observer(session.key());
                             }
+                            self.was_closed_unused.store(false, Ordering::Relaxed);
                             let granted = session.ttl();
                             if let Ttl::Short(ttl) = self.next_ttl() {
                                 session.shorten(ttl);
@@ -160,7 +164,8 @@ impl SessionSlot {
                 _ => {
                     let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.next_ttl();
                     self.stays_open.store(false, Ordering::Relaxed);
-                    SlotState::Opening(client.open_session(ttl))
+                    let is_reopening = self.was_closed_unused.load(Ordering::Relaxed);
+                    SlotState::Opening(client.open_or_reopen_session(ttl, is_reopening))
                 }
             };
             outdated.push(std::mem::replace(&mut *state, next));

@@ -37,7 +37,7 @@ use crate::{
     recipes::{Observer, contender::Contender},
     request::{
         Attachment, Caller, ClaimStatus, Consistency, Detach, Endpoint, Output, Read, ReadOp,
-        ReadOutcome, Request, Ticket,
+        ReadOutcome, Request, SubmitError, Ticket,
     },
     task::wake,
 };
@@ -109,7 +109,7 @@ impl Dispatcher {
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
             Call::EndScan(zxid) => endpoint.end_scan(zxid),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
-            Call::Open { secret, ttl, identities, promise } => {
+            Call::Open { secret, is_reopening, ttl, identities, promise } => {
                 let is_own = secret.is_some();
                 let secret =
                     secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
@@ -120,7 +120,12 @@ impl Dispatcher {
                 let who = identities.clone();
                 let request = Request::OpenSession { secret, ttl, identities };
                 let waiter = |promise| Waiter::Session(promise, secret, who);
-                let ticket = self.submit(request, promise, waiter, endpoint);
+                let submitted = if is_reopening {
+                    endpoint.reopen_session(request)
+                } else {
+                    endpoint.submit(request)
+                };
+                let ticket = self.expect_response(submitted, promise, waiter);
                 if let Some(ticket) = ticket.filter(|_| !is_own) {
                     endpoint.may_draw_again(ticket);
                 }
@@ -339,11 +344,21 @@ impl Dispatcher {
     fn submit<T>(
         &mut self,
         request: Request,
-        mut promise: Promise<T>,
+        promise: Promise<T>,
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) -> Option<Ticket> {
-        match endpoint.submit(request) {
+        self.expect_response(endpoint.submit(request), promise, waiter)
+    }
+
+    /// Registers the waiter of a submitted request, or reports its refusal.
+    fn expect_response<T>(
+        &mut self,
+        submitted: Result<Ticket, SubmitError>,
+        mut promise: Promise<T>,
+        waiter: impl FnOnce(Promise<T>) -> Waiter,
+    ) -> Option<Ticket> {
+        match submitted {
             Ok(ticket) => {
                 promise.submitted();
                 self.routes.expect(ticket, None, waiter(promise));

@@ -21,6 +21,12 @@ impl Endpoint for Node {
         self.counted(taken)
     }
 
+    fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.count_local(|load| load.count_request(&request));
+        let taken = self.admit(request);
+        self.counted(taken)
+    }
+
     fn check_backlog(&self, _: SessionId) -> Result<(), SubmitError> {
         // A node refuses at once, so nothing waits for its rate limit.
         Ok(())

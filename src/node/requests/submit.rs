@@ -33,6 +33,16 @@ impl Node {
     ///
     /// Returns a [`SubmitError`] if the request was rejected. It then has no effect and never will.
     pub fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        if self.disk.usage.is_full && matches!(request, Request::OpenSession { .. }) {
+            self.check_running()?;
+            self.check_no_conflict()?;
+            return Err(SubmitError::DiskFull);
+        }
+        self.admit(request)
+    }
+
+    /// Like [`submit`](Self::submit), but opens a session even if the disk is full.
+    pub(super) fn admit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         if request.is_client_work() {
             self.check_no_conflict()?;
@@ -87,9 +97,6 @@ impl Node {
                 let work = self.work_of(&txn);
                 let command = Command::PlainTxn { origin, identities, txn };
                 self.submit_plain(ticket, Flow::Sessionless(self.source), work, &command)?;
-            }
-            Request::OpenSession { .. } if self.disk.usage.is_full => {
-                return Err(SubmitError::DiskFull);
             }
             Request::OpenSession { secret, ttl, identities } => {
                 let origin = self.origin_id(ticket);

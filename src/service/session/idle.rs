@@ -73,6 +73,7 @@ impl SessionSlot {
         // Calls take the session under this lock, so none gets it between the check and the close.
         let mut state = self.state.lock();
         if self.unused(&state) == Some(id) {
+            self.was_closed_unused.store(true, Ordering::Relaxed);
             let last_handle = mem::replace(&mut *state, SlotState::Empty);
             // Dropping a session calls wakers, which must not happen under the lock.
             drop(state);

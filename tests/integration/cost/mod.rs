@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "the fixture panics as a test does")]
 
 mod groups;
+mod idle;
 mod locks;
 mod schedules;
 mod table;

@@ -1,6 +1,7 @@
 //! One member and its workers, on a network that counts bytes.
 
 use std::{
+    path::Path,
     pin::pin,
     sync::{
         Arc,
@@ -13,8 +14,11 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use quorate::{
-    Bytes, ClusterId, Config, Host, Identities, NodeId, Service, client::Clock, driver::ClientHost,
+    Bytes, ClusterId, Config, Host, Identities, NodeId, Service,
+    client::Clock,
+    driver::{ClientHost, Storage},
     store::MemoryStore,
+    wal::{MemoryFs, Wal, WalOptions},
 };
 
 pub(super) struct World {
@@ -48,12 +52,24 @@ pub(super) struct Cost {
 
 impl World {
     pub(super) fn new() -> Self {
+        Self::with_storage(MemoryStore::new().into())
+    }
+
+    /// Returns a world whose member has its files in `dir` on `disk`.
+    pub(super) fn on_disk(disk: &MemoryFs, dir: &Path) -> Self {
+        let mut options = WalOptions::default();
+        options.segment_bytes = 64 << 10;
+        let opened = Wal::open_with(Arc::new(disk.clone()), dir, cluster(), member_id(), options);
+        Self::with_storage(opened.unwrap().into())
+    }
+
+    fn with_storage(storage: Storage) -> Self {
         let millis = Count::default();
         let draws = Count::default();
         let config = Config::founding(cluster(), member_id(), [member_id()]).build().unwrap();
         let builder = Host::builder(config).simulated(clock(&millis), entropy(&draws));
         let mut world = Self {
-            member: builder.open(MemoryStore::new()).unwrap(),
+            member: builder.open(storage).unwrap(),
             workers: Vec::new(),
             millis,
             draws,
@@ -63,6 +79,10 @@ impl World {
         };
         world.run(5);
         world
+    }
+
+    pub(super) fn local(&self) -> Service {
+        Service::new(self.member.client())
     }
 
     pub(super) fn worker(&mut self) -> Service {
@@ -77,7 +97,7 @@ impl World {
     /// Returns services on the member and on a worker that have written the records of their
     /// sessions, which each does once.
     pub(super) fn warm_services(&mut self) -> [Service; 2] {
-        [Service::new(self.member.client()), self.worker()].map(|service| {
+        [self.local(), self.worker()].map(|service| {
             let job = service.with_lock("/warm-up", |_| service.sleep(Duration::from_secs(2)));
             self.wait(job).unwrap().unwrap();
             service

@@ -473,7 +473,13 @@ impl RemoteClient {
         let request = match request {
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
             Request::OpenSession { secret, ttl, .. } => {
-                Request::OpenSession { secret, ttl, identities }
+                let request = Request::OpenSession { secret, ttl, identities };
+                // With no member to move to, a service that has closed its unused session could
+                // not delete anything.
+                if !node.others_have_room() {
+                    return Endpoint::reopen_session(node, request).map(Some);
+                }
+                request
             }
             Request::Attach { session, secret, epoch, .. } => {
                 Request::Attach { session, secret, epoch, identities }

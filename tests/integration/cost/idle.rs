@@ -1,0 +1,35 @@
+//! The closing of unused sessions.
+
+use std::path::Path;
+
+use quorate::wal::{Fs, MemoryFs};
+
+use super::world::World;
+
+#[test]
+fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
+    let disk = MemoryFs::new();
+    let dir = Path::new("/data");
+    let mut world = World::on_disk(&disk, dir);
+    world.step_ms = 200;
+    let services = [(world.local(), "/local"), (world.worker(), "/remote")];
+    for (service, path) in &services {
+        world.wait(service.put(*path, "")).unwrap();
+    }
+    world.run(40);
+    let mut used = 0;
+    for name in disk.list(dir).unwrap() {
+        used += disk.open(&dir.join(name)).unwrap().len().unwrap();
+    }
+    disk.set_capacity(used + 4096);
+    world.run(5);
+    let status = world.wait(world.local().client().status()).unwrap();
+    assert_eq!((status.sessions, status.disk.is_full), (0, true));
+
+    let deletes = services.each_ref().map(|(service, path)| world.wait(service.delete(*path)));
+    assert_eq!(deletes, [Ok(()), Ok(())]);
+    for (service, path) in &services {
+        world.wait(service.ready()).unwrap();
+        assert!(world.wait(service.put(*path, "")).is_err());
+    }
+}
