@@ -52,6 +52,15 @@ impl SessionSlot {
         }
     }
 
+    /// Takes over a session whose caller has stopped waiting for it. It is renewed all the same.
+    fn finish_opening(&self, client: &Client) {
+        let is_done =
+            matches!(&*self.state.lock(), SlotState::Opening(opening) if opening.is_done());
+        if is_done {
+            drop(self.try_get(client));
+        }
+    }
+
     /// Returns the session if nothing refers to it, and no call has taken it since the last check.
     fn unused(&self, state: &SlotState) -> Option<SessionId> {
         let SlotState::Open(session, _) = state else { return None };
@@ -62,7 +71,8 @@ impl SessionSlot {
     }
 
     /// Returns the session if it was unused for the whole interval, and begins the next interval.
-    fn end_interval(&self) -> Option<SessionId> {
+    fn end_interval(&self, client: &Client) -> Option<SessionId> {
+        self.finish_opening(client);
         let state = self.state.lock();
         let unused = self.unused(&state);
         self.was_used.store(false, Ordering::Relaxed);
@@ -93,7 +103,7 @@ async fn check_periodically(weak: Weak<Inner>, client: Client) {
 
 async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
     let without_work = || weak.upgrade().filter(|service| !service.has_work());
-    let Some(id) = without_work().and_then(|service| service.session.end_interval()) else {
+    let Some(id) = without_work().and_then(|service| service.session.end_interval(client)) else {
         return Ok(());
     };
     // A recipe may have left a znode that is meant to last as long as the session.

@@ -33,3 +33,17 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
         assert!(world.wait(service.put(*path, "")).is_err());
     }
 }
+
+#[test]
+fn the_session_of_a_cancelled_call_is_closed() {
+    let mut world = World::new();
+    world.step_ms = 200;
+    let service = world.worker();
+    let ready = service.ready();
+    world.step();
+    drop(ready);
+    for (seconds, sessions) in [(5, 1), (35, 0)] {
+        world.run(seconds);
+        assert_eq!(world.wait(world.local().client().status()).unwrap().sessions, sessions);
+    }
+}
