@@ -110,6 +110,11 @@ impl Reporter {
         has_record && self.finished.lock().values().any(is_recent)
     }
 
+    /// Returns whether the record has a failure that an operator must still see.
+    pub(super) fn shows_failure(&self, now: Duration) -> bool {
+        self.failures.lock().iter().any(|failure| now.saturating_sub(failure.age) < RECOVERY)
+    }
+
     /// Looks for jobs that are stalled or have lost their claims, and updates the record.
     pub(super) fn check(&self, service: &Arc<Inner>) {
         let now = service.client.now();

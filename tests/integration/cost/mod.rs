@@ -4,6 +4,7 @@
 mod groups;
 mod idle;
 mod locks;
+mod records;
 mod schedules;
 mod table;
 mod turns;
