@@ -130,10 +130,15 @@ impl Reporter {
             // One more than fits marks the record as truncated.
             keys.extend(own.take(ENTRIES_MAX + 1).map(|(_, key)| *key));
             let queued = self.queued.lock();
-            let contended = record.contended.iter().flat_map(|&checksum| {
-                queued.range((session.id(), checksum, 0)..=(session.id(), checksum, u64::MAX))
-            });
-            keys.extend(contended.take(ENTRIES_MAX + 1).map(|(_, _, key)| *key));
+            // The oldest jobs of all recipes go first. The record omits brief ones, so those of one
+            // recipe must not displace the holder of another.
+            let mut oldest = BTreeSet::<u64>::new();
+            for &checksum in &record.contended {
+                let jobs =
+                    queued.range((session.id(), checksum, 0)..=(session.id(), checksum, u64::MAX));
+                oldest.extend(jobs.take(ENTRIES_MAX + 1).map(|(_, _, key)| *key));
+            }
+            keys.extend(oldest.into_iter().take(ENTRIES_MAX + 1));
         }
         cost::count(Unit::Visit, keys.len());
         for key in keys {

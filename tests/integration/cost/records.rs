@@ -23,6 +23,33 @@ fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
     assert_eq!(records(&mut world), "");
 }
 
+#[test]
+fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
+    for (busy, quiet) in [("/a", "/b"), ("/b", "/a")] {
+        let mut world = World::new();
+        let [service, other] = world.warm_services();
+        for path in [busy, quiet] {
+            let held = world.wait(other.write_lock(path).acquire()).unwrap();
+            world.spawn(service.write_lock(path).acquire());
+            world.run(3);
+            drop(held);
+            world.run(1);
+        }
+        let held = world.wait(service.write_lock(quiet).acquire()).unwrap();
+        for index in 0..100 {
+            let service = service.clone();
+            world.spawn(async move {
+                service.sleep(Duration::from_millis(7 * index)).await.unwrap();
+                let lock = service.read_lock(busy);
+                while lock.run(|_| service.sleep(Duration::from_millis(800))).await.is_ok() {}
+            });
+        }
+        world.run(3);
+        let line = format!("\nheld {} ", held.term().token().as_u64());
+        assert!(records(&mut world).contains(&line), "{quiet}");
+    }
+}
+
 /// Returns the text of all records.
 fn records(world: &mut World) -> String {
     let reader = world.local();
