@@ -32,6 +32,8 @@ fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
     for lock in &locks {
         writes_of(&mut world, lock);
     }
+    // An idle service would close its session, and pay for the next one.
+    let _registration = world.wait(service.register("/instances", "")).unwrap();
     world.run(200);
     assert!(!world.wait(service.list("/")).unwrap().contains(&"orders".to_owned()));
     for lock in &locks {
