@@ -66,10 +66,6 @@ impl Batch {
         })
     }
 
-    pub(super) fn contains(&self, seed: u64) -> bool {
-        self.seeds.contains(&seed)
-    }
-
     pub(super) fn count(&self) -> u64 {
         self.seeds.end - self.seeds.start
     }

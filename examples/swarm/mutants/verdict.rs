@@ -28,7 +28,7 @@ impl Verdict {
         with_mutant: impl Fn(u64) -> Outcome + Sync,
         without_mutant: impl FnOnce(u64) -> Outcome,
     ) -> Self {
-        let recorded = recorded.filter(|seed| batch.contains(*seed));
+        // The recorded seed counts even beyond the batch: a rare deployment needs a long search.
         let found = recorded
             .map(|seed| (seed, with_mutant(seed)))
             .filter(|(_, outcome)| matches!(outcome, Outcome::Failed { .. }))
@@ -111,6 +111,8 @@ mod tests {
             failed()
         };
         assert_eq!(Verdict::reach(&ten_seeds(), Some(6), with_mutant, fails_at(&[])), caught(6));
+        let beyond = Verdict::reach(&ten_seeds(), Some(10), fails_at(&[10]), fails_at(&[]));
+        assert_eq!(beyond, caught(10));
     }
 
     #[test]
@@ -120,7 +122,6 @@ mod tests {
         };
         assert_eq!(reach(6, &[4]), caught(4));
         assert_eq!(reach(6, &[]), Verdict::Missed);
-        assert_eq!(reach(10, &[10]), Verdict::Missed);
     }
 
     #[test]
