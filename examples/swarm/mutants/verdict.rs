@@ -19,9 +19,9 @@ pub(super) enum Verdict {
 }
 
 impl Verdict {
-    /// Finds a seed of the batch that fails with the mutant, and runs it without the mutant.
+    /// Finds a seed that fails with the mutant, and runs it without the mutant.
     ///
-    /// The `recorded` seed only changes the order in which the seeds are tried.
+    /// The `recorded` seed is tried first, and then those of the batch.
     pub(super) fn reach(
         batch: &Batch,
         recorded: Option<u64>,
