@@ -9,6 +9,8 @@ mod record;
 mod register;
 mod rescue;
 mod task;
+#[cfg(test)]
+mod tests;
 mod votes;
 
 use std::{future::Future, io};

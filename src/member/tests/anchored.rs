@@ -113,4 +113,9 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
     drop(member);
     assert!(refusal(with_founder("1")).contains("a cluster with an anchor"));
     assert!(refusal(anchored("2")).contains("a cluster without an anchor"));
+
+    // A damaged store is replaced even if there is no peer, so that a rescue can run there.
+    std::fs::write(world.data.path().join("1").join(crate::wal::MANIFEST), [0; 200]).unwrap();
+    let damaged = anchored("1").start().unwrap();
+    until("it looks for its cluster", || damaged.waiting().filter(|why| why.contains("127.0.0.1")));
 }
