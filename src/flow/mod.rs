@@ -6,7 +6,7 @@ mod queue;
 mod queue_time;
 mod throughput;
 
-#[cfg(feature = "tcp")]
+#[cfg(feature = "driver")]
 pub(crate) use self::budget::TURN_WORK_MAX;
 pub(crate) use self::{
     budget::{Budget, Stage},
