@@ -17,7 +17,7 @@ use super::{
 use crate::{
     client::{Client, Completion, Error},
     path::Path,
-    task::{Notify, unless},
+    task::{Notify, Until},
 };
 
 /// This instance's place in an election. See
@@ -236,7 +236,7 @@ impl Campaign {
         // The join would otherwise report a place behind a candidate that this service has just
         // dropped. The task of that one was woken first, and so has recorded its release. If the
         // release fails, the place really is taken.
-        let _ = unless(self.shared.ended(), service.releases.wait(&self.shared.path)).await;
+        let _ = service.releases.wait(&self.shared.path).until(self.shared.ended()).await;
         while !self.shared.has_ended() {
             if let Err(error) = self.serve_term().await {
                 self.log_end(&error);
@@ -250,7 +250,7 @@ impl Campaign {
 
     /// Waits for the leadership, and keeps it until it gets notice, is lost or is resigned.
     async fn serve_term(&mut self) -> Result<(), Error> {
-        let Ok(acquired) = unless(self.shared.ended(), self.call.acquire()).await else {
+        let Ok(acquired) = self.call.acquire().until(self.shared.ended()).await else {
             return Ok(());
         };
         let mut job = acquired?;

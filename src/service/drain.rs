@@ -8,7 +8,7 @@ use super::inner::Latch;
 use crate::{
     client::{Client, Error, state::services::JOB_GRACE},
     mutant::Mutant,
-    task::{Notify, unless},
+    task::{Notify, Until},
 };
 
 /// The jobs that a shutdown waits for, while the service still works.
@@ -99,7 +99,7 @@ impl Drain {
         while let Some(limit) = self.longest_limit() {
             let expiry = client.sleep(began_at.saturating_add(limit).saturating_sub(client.now()));
             let has_ended = || if self.longest_limit() == Some(limit) { None } else { Some(()) };
-            if unless(expiry, self.counts.changed.wait_for(has_ended)).await.is_err() {
+            if self.counts.changed.wait_for(has_ended).until(expiry).await.is_err() {
                 return;
             }
         }
@@ -108,7 +108,7 @@ impl Drain {
     async fn wait_for(&self, client: &Client, start: Start) {
         let has_ended = || (self.counts.guards.lock()[start as usize] == 0).then_some(());
         // A job that outlasts this wait loses its term in the next stage.
-        let _ = unless(client.sleep(JOB_GRACE), self.counts.changed.wait_for(has_ended)).await;
+        let _ = self.counts.changed.wait_for(has_ended).until(client.sleep(JOB_GRACE)).await;
     }
 
     fn count(&self, start: Start, closed: &Latch<Error>) -> Result<DrainGuard, Error> {

@@ -25,7 +25,7 @@ use crate::{
     op::OpError,
     path::Path,
     request::Consistency,
-    task::unless,
+    task::Until,
 };
 
 /// The markers that the jobs of one service follow. Jobs share those of their common ancestors.
@@ -75,7 +75,7 @@ impl Markers {
             };
             let is_renamed = || (name::of(client) != name).then_some(());
             // `follow` never completes, so the result only says that the instance has a new name.
-            let _ = unless(client.shared().name_changed.wait_for(is_renamed), follow).await;
+            let _ = follow.until(client.shared().name_changed.wait_for(is_renamed)).await;
         }
     }
 
@@ -148,7 +148,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
             let changed = select_all(markers.iter().map(|marker| Box::pin(marker.value.changed())));
             let changed = async { changed.await.0 };
             match recheck {
-                Some(delay) => unless(self.client.sleep(delay), changed).await.unwrap_or(Ok(None)),
+                Some(delay) => changed.until(self.client.sleep(delay)).await.unwrap_or(Ok(None)),
                 None => changed.await,
             }?;
         }

@@ -24,7 +24,7 @@ use crate::{
         state::services::{Closing, JOB_GRACE, Shutdown},
     },
     mutant::Mutant,
-    task::{Notify, unless},
+    task::{Notify, Until},
 };
 
 pub(super) struct Inner {
@@ -138,10 +138,10 @@ impl Inner {
     async fn close(self: &Arc<Self>) -> Result<(), Error> {
         let idle = self.job_ended.wait_for(|| self.is_idle().then_some(()));
         // If a job outlasts this wait, the session is not closed below.
-        let _ = unless(self.client.sleep(JOB_GRACE), idle).await;
+        let _ = idle.until(self.client.sleep(JOB_GRACE)).await;
         self.jobs_awaited.set(());
         // Each write reports its own result.
-        let _ = unless(self.client.sleep(self.client.call_timeout()), self.flush()).await;
+        let _ = self.flush().until(self.client.sleep(self.client.call_timeout())).await;
         let Some(session) = self.session.take() else { return Ok(()) };
         if self.is_idle() {
             return session.close().await;

@@ -28,7 +28,7 @@ use crate::{
     id::Zxid,
     op::Guard,
     path::Path,
-    task::{Task, unless},
+    task::{Task, Until},
 };
 
 /// The handling of a job that is interrupted.
@@ -323,7 +323,7 @@ async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
 
 async fn acquire_until_shutdown(request: Request) -> Result<JobGuard, Error> {
     let service = request.service.inner.monitored();
-    let guard = unless(service.drain.refusing.wait(), request.acquire()).await??;
+    let guard = request.acquire().until(service.drain.refusing.wait()).await??;
     guard.term.delay_shutdown(service.drain.delay_for_lock()?);
     Ok(guard)
 }
@@ -337,7 +337,7 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
         }
         acquire_while_fit(&request).await
     };
-    let mut guard = unless(service.drain.begun.wait(), campaign).await??;
+    let mut guard = campaign.until(service.drain.begun.wait()).await??;
     service.drain.begun.get().map_or(Ok(()), Err)?;
     // Most leaders never return, and would delay every handover by the whole notice.
     guard.term.forgo_notice();
@@ -356,7 +356,7 @@ pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Err
     request.prepare_metrics();
     loop {
         request.wait_until_fit().await?;
-        if let Ok(guard) = unless(service.fitness.lost(&job), request.clone().acquire()).await {
+        if let Ok(guard) = request.clone().acquire().until(service.fitness.lost(&job)).await {
             let mut guard = guard?;
             guard.fitness = Some(fitness);
             return Ok(guard);

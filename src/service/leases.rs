@@ -7,7 +7,7 @@ use crate::{
     client::{Completion, Error, Lease, Written, lease::WriteQueue},
     op::Txn,
     request::RequestError,
-    task::unless,
+    task::Until,
 };
 
 /// # Leases
@@ -37,7 +37,7 @@ impl Service {
         let service = Arc::clone(&self.inner);
         let timeout = self.client().sleep(self.client().call_timeout());
         self.client().run_cancellable(async move {
-            unless(timeout, grant(service, ttl)).await.map_err(|()| RequestError::TimedOut)?
+            grant(service, ttl).until(timeout).await.map_err(|()| RequestError::TimedOut)?
         })
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     op::{CreateMode, Op, OpError},
     path::Path,
     request::Consistency,
-    task::{Notify, Subscription, unless},
+    task::{Notify, Subscription, Until},
 };
 
 /// An ephemeral znode that exists while this instance runs and this handle is kept. Dropping the
@@ -155,7 +155,7 @@ impl Registration {
         drop(self);
         client.await_write(async move {
             let timeout = service.client.sleep(service.client.call_timeout());
-            let removed = unless(timeout, entry.removed(&service)).await;
+            let removed = entry.removed(&service).until(timeout).await;
             removed.unwrap_or_else(|()| Err(Error::timed_out()))
         })
     }
@@ -293,7 +293,7 @@ impl Reconciler {
     async fn run(mut self) {
         let entry = Arc::clone(&self.entry);
         let dropped = entry.wait_until(|state| state.is_dropped);
-        if let Ok(Err(failure)) = unless(dropped, self.maintain()).await {
+        if let Ok(Err(failure)) = self.maintain().until(dropped).await {
             entry.change(|state| state.failure = Some(failure));
         }
         let deletion = self.delete().await;
@@ -390,7 +390,7 @@ impl Reconciler {
         let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
         let gone = or(deleted(client, &znode.path, followed), session_lost);
         let updated = self.entry.wait_until(|state| state.is_update(state.target().number));
-        if unless(updated, gone).await.is_ok() {
+        if gone.until(updated).await.is_ok() {
             znode.followed = None;
             self.entry.change(|state| state.session = None);
         }

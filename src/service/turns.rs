@@ -16,7 +16,7 @@ use crate::{
     path::Path,
     recipes::{Layout, State, layout::sequence},
     request::Consistency,
-    task::{Notify, unless},
+    task::{Notify, Until},
 };
 
 /// The updates of one znode that a service has in progress.
@@ -72,7 +72,7 @@ impl<'a> Turn<'a> {
             }
             let first = self.is_first.wait_for(|| self.is_first().then_some(()));
             // The loop finds out which of the two has happened.
-            let _ = unless(client.sleep(left), first).await;
+            let _ = first.until(client.sleep(left)).await;
         }
     }
 
@@ -106,7 +106,7 @@ impl<'a> Turn<'a> {
         let Some(path) = self.queue_to_join().cloned() else { return Ok(()) };
         let client = &self.service.client;
         let joining = client.sleep(patience(self.service, Duration::ZERO));
-        let Ok(Ok(session)) = unless(joining, self.service.session()).await else { return Ok(()) };
+        let Ok(Ok(session)) = self.service.session().until(joining).await else { return Ok(()) };
         let slice = SLICE.max(client.shared().write_latency.allowance(2));
         let needs = slice + patience(self.service, attempt);
         let place = session.lock_with(Layout::Curator, &path, needs.as_millis().to_string());
@@ -139,7 +139,7 @@ impl<'a> Turn<'a> {
                 client.sleep(CHECK_INTERVAL).await;
                 client.list(List::of(path.clone()).with_data(), Consistency::Linearizable).await
             };
-            let listing = match unless(look, &mut place).await {
+            let listing = match (&mut place).until(look).await {
                 Ok(guard) => return Ok(guard.ok()),
                 Err(listing) => listing,
             };

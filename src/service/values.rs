@@ -10,7 +10,7 @@ use crate::{
     op::{Stat, Txn},
     path::Path,
     request::{Consistency, RequestError},
-    task::unless,
+    task::Until,
 };
 
 /// # Values
@@ -152,7 +152,7 @@ impl Inner {
                 read(&client).await
             };
             let timeout = client.sleep(client.call_timeout());
-            unless(timeout, read).await.map_err(|()| RequestError::TimedOut)?
+            read.until(timeout).await.map_err(|()| RequestError::TimedOut)?
         }
     }
 }

@@ -49,17 +49,22 @@ pub(crate) fn block_on<T>(
     }
 }
 
-/// Runs `work`, or returns the output of `interrupt` as an error if that completes first.
-///
-/// For a choice between futures with one kind of output, use [`or`]. Both prefer one side, so a
-/// simulation is reproducible.
-pub(crate) fn unless<T, E>(
-    interrupt: impl Future<Output = E>,
-    work: impl Future<Output = T>,
-) -> impl Future<Output = Result<T, E>> {
-    // An `async fn` would store both futures twice, which multiplies when calls are nested.
-    or(work.map(Ok), interrupt.map(Err))
+/// Adds [`until`](Until::until) to every future.
+pub(crate) trait Until: Future + Sized {
+    /// Runs this future, or returns the output of `interrupt` as an error if that completes first.
+    ///
+    /// For a choice between futures with one kind of output, use [`or`]. Both prefer the left side
+    /// if both are ready, so a simulation is reproducible.
+    fn until<I: Future>(
+        self,
+        interrupt: I,
+    ) -> impl Future<Output = Result<Self::Output, I::Output>> {
+        // An `async fn` would store both futures twice, which multiplies when calls are nested.
+        or(self.map(Ok), interrupt.map(Err))
+    }
 }
+
+impl<F: Future> Until for F {}
 
 /// Wakes a task.
 pub(crate) fn wake(waker: Waker) {

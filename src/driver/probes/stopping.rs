@@ -15,7 +15,7 @@ use crate::{
     mutant::Mutant,
     node::{Consistency, Status, Waiting},
     op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
-    task::unless,
+    task::Until,
 };
 
 /// One request for the permission.
@@ -179,7 +179,7 @@ impl<V: Voters> StopRequest<V> {
 
     async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, String> {
         let expiry = self.client.sleep(self.deadline.saturating_sub(self.client.now()));
-        unless(expiry, call).await.map_err(|()| timed_out(self.timeout))
+        call.until(expiry).await.map_err(|()| timed_out(self.timeout))
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     request::{Consistency, Watch},
     service::operating::{BARRIER_MARKER, Part},
     service::{Operation, Service, meter::Meter, parse_path, writes::Origin},
-    task::unless,
+    task::Until,
 };
 
 /// # Barriers
@@ -114,7 +114,7 @@ impl Participant {
         let _waiter = meter.count(&WAITERS);
         let start = inner.client.now();
         loop {
-            match unless(inner.closing.wait(), self.attend()).await? {
+            match self.attend().until(inner.closing.wait()).await? {
                 Ok(Some(round)) => {
                     meter.record(&WAIT, inner.client.now().saturating_sub(start));
                     return Ok(round);
@@ -134,7 +134,7 @@ impl Participant {
             self.definition.ensure(&inner).await?;
             inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)
         };
-        let round = match unless(read, opened(self.arrival.as_mut())).await {
+        let round = match opened(self.arrival.as_mut()).until(read).await {
             Ok(()) => return Ok(self.complete()),
             Err(read) => Round::of(&read?.1),
         };

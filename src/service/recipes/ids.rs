@@ -31,7 +31,7 @@ use crate::{
         parse_path,
         writer::Writer,
     },
-    task::unless,
+    task::Until,
 };
 
 /// # Unique ids
@@ -120,7 +120,7 @@ impl Ids {
                     state.reserving.get_or_insert_with(|| ids.start_reserving()).clone()
                 };
                 let stopped = ids.service.client.sleep(Duration::MAX);
-                unless(stopped, reserving.wait()).await.unwrap_or(Err(Error::stopped(false)))?;
+                reserving.wait().until(stopped).await.unwrap_or(Err(Error::stopped(false)))?;
             }
         })
     }

@@ -21,7 +21,7 @@ use crate::{
         parse_path,
         releases::Tracked,
     },
-    task::unless,
+    task::Until,
 };
 
 /// # Locks
@@ -298,7 +298,8 @@ impl Recipe for Queue {
             let mut place = Tracked::new(attempt.inner(), &self.path, place);
             // A stale read can only miss a recipe that has just been created, and does it no harm.
             let stored = attempt.inner().client.get(&self.path, Consistency::Local);
-            let held = unless(place.blocked(), &mut *place).await.ok().transpose()?;
+            let blocked = place.blocked();
+            let held = (&mut *place).until(blocked).await.ok().transpose()?;
             let claim =
                 held.map(|held| Tracked::new(attempt.inner(), &self.path, Claim::from(held)));
             match stored.await {

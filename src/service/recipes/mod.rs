@@ -66,7 +66,7 @@ use crate::{
     op::{CreateMode, Op, Outcome, Txn},
     path::Path,
     recipes::{contender::OwnZnode, layout::Role},
-    task::unless,
+    task::Until,
 };
 
 /// A way to become a holder.
@@ -146,7 +146,7 @@ impl Request {
         let service = &self.service.inner;
         let _waiter = self.count_as_waiter();
         let _wait = Recovery::new(&self.service, self.role(&*recipe), recipe.path()).wait();
-        unless(service.closing.wait(), service.fitness.regained(&self.job_path()?)).await
+        service.fitness.regained(&self.job_path()?).until(service.closing.wait()).await
     }
 
     /// Waits for a claim, in as many sessions as that takes.
@@ -169,7 +169,7 @@ impl Request {
                     let on_blocked = self.on_blocked.clone();
                     recipe.acquire(&Attempt { timeout, wait, on_blocked, ..attempt }).await
                 };
-                let acquired = unless(service.closing.wait(), attempt).await?;
+                let acquired = attempt.until(service.closing.wait()).await?;
                 wait.set_blocked(false);
                 match acquired {
                     Ok(mut claim) => {
@@ -196,7 +196,7 @@ impl Request {
         let acquire = pin!(acquire);
         let acquire = wait.observe(acquire);
         let Some(timeout) = &timeout else { return acquire.await };
-        unless(timeout.expired(&self.service, recipe.path()), acquire).await?
+        acquire.until(timeout.expired(&self.service, recipe.path())).await?
     }
 
     fn role(&self, recipe: &dyn Recipe) -> reporter::Role {

@@ -17,7 +17,7 @@ use crate::{
     path::Path,
     request::RequestError,
     service::Service,
-    task::{Notify, unless},
+    task::{Notify, Until},
 };
 
 /// The timeout of one call, which all its attempts share.
@@ -69,7 +69,7 @@ impl Timeout {
                 client.sleep(latency.allowance(FURTHER_WRITES_MAX)).await;
             }
         };
-        let waited = unless(requests_time_out, self.blocked_at_batch(service)).await;
+        let waited = self.blocked_at_batch(service).until(requests_time_out).await;
         if client.is_stopped() {
             Error::stopped(false)
         } else if waited.is_ok() || self.is_blocked() {

@@ -20,7 +20,7 @@ use crate::{
     op::{LimitName, OpError},
     path::Path,
     request::SubmitError,
-    task::unless,
+    task::Until,
 };
 
 /// The handler for the failed requests of one retry loop.
@@ -97,7 +97,7 @@ impl Recovery {
         }
         // Each refused attempt costs an entry in the log, and a shortage can last for hours.
         let delay = client.sleep(failure::delay(streak.shortages));
-        unless(self.service.closing.wait(), delay).await?;
+        delay.until(self.service.closing.wait()).await?;
         if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }
 

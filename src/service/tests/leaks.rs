@@ -16,7 +16,7 @@ use crate::{
     client::Client,
     op::{Filter, Op},
     service::{Schedule, Service, Term, inner::Latch},
-    task::unless,
+    task::Until,
 };
 
 /// Everything that a call could leave behind on its host or in the cluster.
@@ -149,13 +149,13 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
     let followed = harness.world.wait(harness.service.follow("/values/quiet")).unwrap();
     followed.get();
     harness.check("a changed that times out", async |service| {
-        unless(service.client().sleep(SHORT), followed.changed()).await.unwrap_err();
+        followed.changed().until(service.client().sleep(SHORT)).await.unwrap_err();
     });
     drop(followed);
     harness.check("register and update", async |service| {
         let registration = service.register("/workers", "1").await.unwrap();
         registration.update("2").await.unwrap();
-        unless(service.client().sleep(SHORT), registration.states().lost()).await.unwrap_err();
+        registration.states().lost().until(service.client().sleep(SHORT)).await.unwrap_err();
         registration.remove().await.unwrap();
     });
     harness.check("with_lock", async |service| {
@@ -169,7 +169,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         let lock = service.lock("/locks/guarded");
         lock.acquire().await.unwrap().release().await.unwrap();
         let _held = lock.acquire().await.unwrap();
-        unless(service.client().sleep(SHORT), lock.acquire()).await.unwrap_err();
+        lock.acquire().until(service.client().sleep(SHORT)).await.unwrap_err();
     });
     harness.check("candidates that resign and are dropped", async |service| {
         let first = service.join_election("/leader", "").await.unwrap();
@@ -179,12 +179,12 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
     });
     harness.check("a lead that times out", async |service| {
         let lead = service.lead("/leader", |_| pending::<()>());
-        unless(service.client().sleep(SHORT), lead).await.unwrap_err();
+        lead.until(service.client().sleep(SHORT)).await.unwrap_err();
     });
     harness.check("a wait for a lock that times out", async |service| {
         let inner = async |_| {
             let wait = service.with_lock("/locks/b", async |_| unreachable!("the lock is held"));
-            unless(service.client().sleep(SHORT), wait).await.unwrap_err();
+            wait.until(service.client().sleep(SHORT)).await.unwrap_err();
         };
         service.with_lock("/locks/b", inner).await.unwrap();
     });
@@ -198,8 +198,8 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         let session = client.open_session(Duration::from_secs(10)).await.unwrap();
         let lease = session.grant_lease(Duration::from_secs(10)).await.unwrap();
         let mut watcher = client.watch(Filter::Node(path("/values/quiet")), None).await.unwrap();
-        let waits = unless(lease.states().lost(), watcher.next_async());
-        unless(client.sleep(SHORT), waits).await.unwrap_err();
+        let waits = watcher.next_async().until(lease.states().lost());
+        waits.until(client.sleep(SHORT)).await.unwrap_err();
     });
     harness.check_back_at(start);
 }
@@ -243,7 +243,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
             runs.set(());
         };
         let schedule = Schedule::every(SHORT).max_delay(SHORT);
-        unless(runs.wait(), service.schedule("/kept/schedule", schedule, job)).await.unwrap_err();
+        service.schedule("/kept/schedule", schedule, job).until(runs.wait()).await.unwrap_err();
     });
     harness.check("partitions", async |service| {
         let _routes = service.follow_partitions("/kept/partitions").await.unwrap();

@@ -44,7 +44,7 @@ use crate::{
         reporter::Role,
         snapshots::Znodes,
     },
-    task::unless,
+    task::Until,
 };
 
 #[derive(Clone)]
@@ -101,7 +101,7 @@ impl GroupMember {
         };
         let mut tasks = Tasks { running: FuturesUnordered::new(), assigned: BTreeMap::new() };
         let mut exit = loop {
-            match unless(service.drain.begun.wait(), self.take_part(&mut tasks, &mut task)).await {
+            match self.take_part(&mut tasks, &mut task).until(service.drain.begun.wait()).await {
                 Ok(Ok(())) => {
                     self.log_moves(&tasks, &BTreeSet::new());
                     tasks.revoke(|_| true);
@@ -142,7 +142,7 @@ impl GroupMember {
         F: Future<Output = Result<(), Exit<T>>>,
     {
         let request = self.request(self.clone(), Role::Membership);
-        let membership = unless(tasks.first_exit(), acquire_while_fit(&request)).await?;
+        let membership = acquire_while_fit(&request).until(tasks.first_exit()).await?;
         let membership = membership.map_err(Exit::Failed)?;
         let fence = membership.term().fence();
         let plan = Followed::value(self.service.client(), self.paths.plan.clone());
@@ -153,7 +153,7 @@ impl GroupMember {
         loop {
             let changed = pin!(plan.changed().map_ok(Some));
             let next_plan = or(wait.observe(changed), ended.as_mut().map_ok(|()| None));
-            let next_plan = unless(tasks.first_exit(), next_plan).await?.map_err(Exit::Failed)?;
+            let next_plan = next_plan.until(tasks.first_exit()).await?.map_err(Exit::Failed)?;
             let Some(data) = next_plan else { return Ok(()) };
             let share = share_of(&data.unwrap_or_default(), fence.path.name());
             self.log_moves(tasks, &share);
@@ -187,7 +187,7 @@ impl GroupMember {
         let planner = Planner { service, recovery, paths, options, term, plan, count, members };
         let duties = or(planner.run(), upkeep.map_ok(drop));
         let must_leave = or(service.inner.fitness.lost(&paths.root), term.states().lost());
-        unless(must_leave, duties).await.unwrap_or(Ok(()))
+        duties.until(must_leave).await.unwrap_or(Ok(()))
     }
 
     /// Warns while this instance may not read the plan, the members or the number of partitions.

@@ -24,7 +24,7 @@ use crate::{
         registration::deleted,
         reporter::Role,
     },
-    task::unless,
+    task::Until,
 };
 
 /// Claims a partition by creating its ephemeral znode, as soon as the previous owner's is gone.
@@ -114,7 +114,7 @@ impl Task<'_> {
                 Ok(output) => output,
                 // The job could not be started.
                 Err(error) => {
-                    let retry = unless(self.revoked.wait(), recovery.retry(error));
+                    let retry = recovery.retry(error).until(self.revoked.wait());
                     retry.await.unwrap_or(Ok(())).map_err(Exit::Failed)?;
                     continue;
                 }
@@ -148,7 +148,7 @@ impl Task<'_> {
         if self.is_revoked() {
             return Ok(None);
         }
-        let guard = unless(self.revoked.wait(), self.request.clone().acquire()).await;
+        let guard = self.request.clone().acquire().until(self.revoked.wait()).await;
         let Some(mut guard) = guard.ok().transpose()? else { return Ok(None) };
         let revoked = self.revoked.clone();
         let mutant = Mutant::MovesUnderJob.active().then(|| guard.term().clone());

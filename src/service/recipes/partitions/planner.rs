@@ -20,7 +20,7 @@ use crate::{
         Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, recovery::Recovery,
         snapshots::Znodes,
     },
-    task::unless,
+    task::Until,
 };
 
 pub(super) struct Planner<'a> {
@@ -62,7 +62,7 @@ impl Planner<'_> {
                 continue;
             };
             let turn = self.service.sleep(TAKEOVER_DELAY * rank as u32);
-            if let Err(changed) = unless(self.changed(), turn).await {
+            if let Err(changed) = turn.until(self.changed()).await {
                 changed?;
                 continue;
             }
@@ -81,7 +81,7 @@ impl Planner<'_> {
                 // An instance joins or leaves its groups at about the same time.
                 self.service.client().sleep(SETTLE_DELAY).await;
             };
-            unless(reconsider, self.changed()).await.unwrap_or(Ok(()))?;
+            self.changed().until(reconsider).await.unwrap_or(Ok(()))?;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::{
         Followed, Service, Term, recipes::Attempt, recovery::Recovery, snapshots::Znodes,
         writes::Origin,
     },
-    task::unless,
+    task::Until,
 };
 
 /// The znode that an instance keeps while it is in a group, and deletes only if it leaves in order.
@@ -160,7 +160,7 @@ pub(super) async fn end_probations(
         }
         if wait == Duration::MAX {
             members.changed().await?;
-        } else if let Ok(changed) = unless(service.client().sleep(wait), members.changed()).await {
+        } else if let Ok(changed) = members.changed().until(service.client().sleep(wait)).await {
             changed?;
         }
         znodes = members.get();

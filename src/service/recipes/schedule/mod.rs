@@ -60,7 +60,7 @@ use crate::{
         recovery::Recovery,
         reporter::Role,
     },
-    task::unless,
+    task::Until,
 };
 
 /// # Scheduled jobs
@@ -237,7 +237,7 @@ impl Scheduler {
         loop {
             inner.drain.begun.get().map_or(Ok(()), Err)?;
             let mut released = None;
-            let ended = match unless(inner.drain.begun.wait(), self.campaign()).await? {
+            let ended = match self.campaign().until(inner.drain.begun.wait()).await? {
                 Ok((candidates, controls, mut guard)) => {
                     released = Some(guard.released());
                     let guard = Arc::new(guard);
@@ -253,14 +253,14 @@ impl Scheduler {
             match ended {
                 Err(error) if !is_outdated(&error) => {
                     let retry = self.recovery.retry(error);
-                    unless(inner.drain.begun.wait(), retry).await??;
+                    retry.until(inner.drain.begun.wait()).await??;
                 }
                 // The next leader reads the record again.
                 Ok(()) | Err(_) => {}
             }
             // A claim that cannot be deleted stays ahead of every candidate, including this one.
             if let Some(released) = released {
-                check_released(unless(inner.drain.begun.wait(), released).await?)?;
+                check_released(released.until(inner.drain.begun.wait()).await?)?;
             }
         }
     }
@@ -275,7 +275,7 @@ impl Scheduler {
         drop(preparing);
         let mut candidacy = self.service.candidacy(election, candidates.data());
         candidacy.role = Some(Role::Scheduler);
-        let guard = unless(candidates.answer(&self.schedule), acquire_while_fit(&candidacy)).await;
+        let guard = acquire_while_fit(&candidacy).until(candidates.answer(&self.schedule)).await;
         Ok((candidates, controls, guard.unwrap_or(Err(Error::PlaceLost))?))
     }
 

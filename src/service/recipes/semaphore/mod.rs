@@ -29,7 +29,7 @@ use crate::{
     request::Consistency,
     service::operating::{self, SEMAPHORE_MARKER},
     service::{Operation, RETRY_DELAY, Service, parse_path, releases::Tracked, writer::Writer},
-    task::unless,
+    task::Until,
 };
 
 /// # Semaphores
@@ -268,7 +268,7 @@ impl Semaphore {
         loop {
             let covered = self.wait_until_covered(attempt, &waiter);
             let stored =
-                unless(place.states().lost(), covered).await.unwrap_or(Err(Error::PlaceLost))?;
+                covered.until(place.states().lost()).await.unwrap_or(Err(Error::PlaceLost))?;
             if Mutant::OnePermitAtATime.active() {
                 client.sleep(RETRY_DELAY).await;
             }

@@ -34,7 +34,7 @@ use crate::{
         },
         registry::Registered,
     },
-    task::{Notify, unless},
+    task::{Notify, Until},
 };
 
 /// The copy of one semaphore. Its task is cancelled when the last waiter has left.
@@ -222,7 +222,9 @@ impl Task {
             });
             if let Some(milestone) = self.choose_milestone() {
                 drop(watchers);
-                return unless(doubt.wait(), self.reach(milestone))
+                return self
+                    .reach(milestone)
+                    .until(doubt.wait())
                     .await
                     .unwrap_or(Ok(()))
                     .map(|()| true);
@@ -231,7 +233,7 @@ impl Task {
             let reload_at = self.client.now() + REPLICA_AGE_MAX;
             while self.client.now() < reload_at && doubt.get().is_none() {
                 let quiet = or(self.client.sleep(RECHECK_INTERVAL), doubt.wait());
-                let Ok(events) = unless(quiet, next_events(&mut watchers)).await else { break };
+                let Ok(events) = next_events(&mut watchers).until(quiet).await else { break };
                 let Some(events) = events? else { return Ok(false) };
                 if !self.apply(&events, &mut cursor) {
                     break;
@@ -267,7 +269,7 @@ impl Task {
             Err(Error::Submit(SubmitError::Compacted { .. })) => return Ok(()),
             watcher => watcher?.without_view(),
         };
-        while unless(self.client.sleep(MILESTONE_INTERVAL), watcher.next_async()).await.is_err() {
+        while watcher.next_async().until(self.client.sleep(MILESTONE_INTERVAL)).await.is_err() {
             let mutex = self.client.exists(&self.znodes.mutex, Consistency::Local);
             let stored = self.client.exists(&self.znodes.definition.path, Consistency::Local);
             let is_reached =

@@ -22,7 +22,7 @@ use crate::{
     op::{Op, Txn},
     path::Path,
     service::{Schedule, Service, Term},
-    task::unless,
+    task::Until,
 };
 
 /// The calls of one process. They are polled only after a wake-up.
@@ -151,7 +151,7 @@ impl Caller {
             poll_fn(|_| if has_given_up.get() { Poll::Ready(()) } else { Poll::Pending })
         });
         let started = poll_fn(|_| term.take().map_or(Poll::Pending, Poll::Ready));
-        let term: Term = match unless(started, &mut call).await {
+        let term: Term = match (&mut call).until(started).await {
             Ok(ended) => return ended,
             Err(term) => term,
         };

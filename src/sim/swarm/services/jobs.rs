@@ -17,7 +17,7 @@ use crate::{
     id::Zxid,
     path::Path,
     service::{Service, Term},
-    task::unless,
+    task::Until,
 };
 
 /// The jobs of all processes.
@@ -93,7 +93,8 @@ impl Plan {
                 let candidate = service.join_election(&self.path, Bytes::new()).await?;
                 loop {
                     let term = candidate.elected().await?;
-                    if unless(term.stopping(), job(term)).await.is_ok() {
+                    let stopping = term.stopping();
+                    if job(term).until(stopping).await.is_ok() {
                         return candidate.resign().await;
                     }
                 }

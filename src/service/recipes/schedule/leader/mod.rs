@@ -44,7 +44,7 @@ use crate::{
     op::Txn,
     path::Path,
     service::{Term, job::JobGuard, meter::Metric, operating::Run, recipes::definition::conflict},
-    task::unless,
+    task::Until,
 };
 
 pub(super) struct Leader<'a> {
@@ -182,10 +182,10 @@ impl<'a> Leader<'a> {
         if self.candidates.has_old_release() {
             return Ok(());
         }
-        unless(scheduler.must_resign(), self.set_clock(true)).await.unwrap_or(Ok(()))?;
+        self.set_clock(true).until(scheduler.must_resign()).await.unwrap_or(Ok(()))?;
         self.resume_backoff();
         while self.token.is_some() {
-            let Ok(next) = unless(scheduler.must_resign(), self.wait_until_due()).await else {
+            let Ok(next) = self.wait_until_due().until(scheduler.must_resign()).await else {
                 break;
             };
             let goes_on = match next? {
@@ -196,7 +196,7 @@ impl<'a> Leader<'a> {
             if !goes_on {
                 break;
             }
-            if unless(scheduler.must_resign(), self.hands_over()).await.unwrap_or(Ok(true))? {
+            if self.hands_over().until(scheduler.must_resign()).await.unwrap_or(Ok(true))? {
                 break;
             }
         }
@@ -270,7 +270,7 @@ impl<'a> Leader<'a> {
     /// Sleeps, unless an operator intervenes.
     async fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let (Ok(result) | Err(result)) =
-            unless(self.controls.changed(), self.scheduler.service.sleep(duration)).await;
+            self.scheduler.service.sleep(duration).until(self.controls.changed()).await;
         result
     }
 
@@ -366,7 +366,7 @@ impl<'a> Leader<'a> {
                 break;
             }
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
-            let Ok(changed) = unless(expiry, self.candidates.changed()).await else { break };
+            let Ok(changed) = self.candidates.changed().until(expiry).await else { break };
             changed?;
         }
         if readings.majority().is_none() && !service.client().is_remote() {

@@ -11,7 +11,7 @@ use crate::{
     op::{Check, CreateMode, Guard, Op, Outcome, Relation, Stat, Txn},
     path::Path,
     service::{operating::SchedulePaths, writes::unchanged},
-    task::unless,
+    task::Until,
 };
 
 impl Leader<'_> {
@@ -149,7 +149,9 @@ impl Leader<'_> {
     /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
     pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
         let Scheduler { service, recovery, .. } = self.scheduler;
-        unless(service.inner.fitness.lost(&self.scheduler.path), recovery.retry(error.clone()))
+        recovery
+            .retry(error.clone())
+            .until(service.inner.fitness.lost(&self.scheduler.path))
             .await
             .unwrap_or(Err(error))
     }

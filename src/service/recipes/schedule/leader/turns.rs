@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{ANSWER_MAX, Leader, Scheduler, as_millis, clock};
-use crate::{client::Error, op::Txn, service::RETRY_DELAY, task::unless};
+use crate::{client::Error, op::Txn, service::RETRY_DELAY, task::Until};
 
 impl Leader<'_> {
     /// Returns whether it is the turn of another instance.
@@ -68,7 +68,7 @@ impl Leader<'_> {
                     && successor.next_due == Some(next_due));
             }
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
-            let Ok(changed) = unless(expiry, self.candidates.changed()).await else {
+            let Ok(changed) = self.candidates.changed().until(expiry).await else {
                 return Ok(false);
             };
             changed?;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::*;
-use crate::task::{Notify, unless};
+use crate::task::{Notify, Until};
 
 pub(super) struct Instance {
     pub(super) service: Service,
@@ -103,7 +103,7 @@ impl Job {
     pub(super) async fn run(self, term: Term) {
         let _running = Running::begin(&self, &term);
         let ordered = self.ordered.wait_for(|| self.state.lock().order.take());
-        if unless(term.stopping(), ordered).await == Ok(Order::Fail) {
+        if ordered.until(term.stopping()).await == Ok(Order::Fail) {
             term.fail("no database");
         }
     }
