@@ -51,7 +51,7 @@ create_workspace() {
     members=$(toml_list "$programs" "$programs/shared-features" "${packages[@]/#/$programs/}")
     rm -rf "$workspace"
     mkdir -p "$workspace"
-    ln -s "$tree"/{README.md,docs,examples,src,testkit} "$workspace"
+    ln -s "$tree"/{README.md,docs,examples,src,testkit,tools} "$workspace"
     cp Cargo.lock "$workspace"
     awk -v members="$members" '
         /^\[/ { skip = /^\[workspace\]/; if (skip) print "[workspace]\nmembers = " members }

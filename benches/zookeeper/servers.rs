@@ -17,7 +17,7 @@ use crate::{clients::Clients, connection, narrow};
 
 /// A server implementation.
 pub(crate) enum Software {
-    /// This build of `examples/zookeeper_server`.
+    /// This build of `tools/zookeeper_server`.
     Ours(PathBuf),
     /// Debian's Apache ZooKeeper, with its class path.
     Apache(String),

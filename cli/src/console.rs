@@ -1,6 +1,6 @@
 //! Messages for the operator: escaped, never a cause of a panic, and optionally never blocking.
 //!
-//! `examples/zookeeper_server` includes this module, so it uses nothing else of the command line.
+//! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},

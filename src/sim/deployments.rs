@@ -102,7 +102,7 @@ impl Order {
 
 /// Runs the deployment that `seed` selects.
 ///
-/// This is public only for `examples/swarm`, and is exempt from semantic versioning.
+/// This is public only for `tools/swarm`, and is exempt from semantic versioning.
 ///
 /// # Errors
 ///

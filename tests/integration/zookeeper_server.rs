@@ -1,4 +1,4 @@
-//! `examples/zookeeper_server` as a process: it serves soon after its start, and when it is told to
+//! `tools/zookeeper_server` as a process: it serves soon after its start, and when it is told to
 //! end it answers what it has taken, and forgets nothing.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real process")]
 

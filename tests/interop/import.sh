@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# examples/import from Debian's ZooKeeper into running members: import.sh HOSTS.
+# tools/import from Debian's ZooKeeper into running members: import.sh HOSTS.
 # The first import is cut off, the second goes on, and the third takes over what has changed since.
 set -euo pipefail
 cd "$(dirname "$0")"

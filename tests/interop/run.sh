@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Clients of ZooKeeper that nobody here wrote, against one member and against three:
-# kazoo and Curator with their recipes, Apache's C client, zkCli.sh; and examples/import from Debian's
+# kazoo and Curator with their recipes, Apache's C client, zkCli.sh; and tools/import from Debian's
 # ZooKeeper. All but the C client, which Debian builds without TLS, also run over TLS.
 #   tests/interop/run.sh
 # Env: INTEROP_PYTHON   a Python that has kazoo (python3)

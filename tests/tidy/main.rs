@@ -188,7 +188,7 @@ fn no_test_passes_by_skipping_itself() {
 
 #[test]
 fn programs_print_the_sentence_of_an_error() {
-    let folders = ["cli/", "examples/", "benches/"];
+    let folders = ["cli/", "examples/", "benches/", "tools/"];
     let is_program = |file: &&Source| folders.iter().any(|folder| file.path.starts_with(folder));
     report(all_code().iter().filter(is_program).flat_map(texts::mains).collect());
 }

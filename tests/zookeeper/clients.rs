@@ -2,7 +2,7 @@
 //! this process; and what it shares with the handles of this crate.
 //!
 //! What it talks to is `zookeeper::Listener` over loopback sockets, and in `options`
-//! `examples/zookeeper_server`. Other clients are in `tests/interop`.
+//! `tools/zookeeper_server`. Other clients are in `tests/interop`.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 mod cluster;

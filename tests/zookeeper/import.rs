@@ -1,4 +1,4 @@
-//! `examples/import` on files of a ZooKeeper 3.8, which `tests/interop/files.sh` has written.
+//! `tools/import` on files of a ZooKeeper 3.8, which `tests/interop/files.sh` has written.
 
 use std::{
     fs,

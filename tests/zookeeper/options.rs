@@ -1,4 +1,4 @@
-//! What the command line of `examples/zookeeper_server` leads to, as a client of ZooKeeper sees it.
+//! What the command line of `tools/zookeeper_server` leads to, as a client of ZooKeeper sees it.
 #![expect(clippy::disallowed_types, reason = "the clients of a server have sockets")]
 
 use std::{

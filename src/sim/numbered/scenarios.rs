@@ -14,7 +14,7 @@ use crate::{id::ClusterId, node::bootstrap_check::listening_period, sim::Rng};
 /// Simulates self-healing hosts through lost disks, crashes, partitions and a restore. Returns the
 /// number of messages that were sent, which is the same in every run of a seed.
 ///
-/// This is public only for `examples/swarm`, and is exempt from semantic versioning.
+/// This is public only for `tools/swarm`, and is exempt from semantic versioning.
 ///
 /// # Errors
 ///

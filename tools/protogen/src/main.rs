@@ -2,16 +2,19 @@
 //!
 //! Run from the project's root: `cargo run --manifest-path tools/protogen/Cargo.toml`.
 
-use std::{error::Error, fs, path::Path};
+use std::{error::Error, fs, path::Path, process::ExitCode};
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> ExitCode {
+    let Err(error) = generate() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn generate() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(["quorate.proto"], ["proto"])?;
     let out = std::env::temp_dir().join("quorate-protogen");
     fs::create_dir_all(&out)?;
-    prost_build::Config::new()
-        .bytes(["."])
-        .out_dir(&out)
-        .compile_fds(descriptors)?;
+    prost_build::Config::new().bytes(["."]).out_dir(&out).compile_fds(descriptors)?;
     let code = fs::read_to_string(out.join("quorate.rs"))?;
     let head = "//! Generated from proto/quorate.proto by tools/protogen; do not edit.\n\n";
     fs::write(Path::new("src/proto.rs"), format!("{head}{code}"))?;

@@ -1,6 +1,6 @@
 //! The server's startup, main loop and shutdown.
 //!
-//! `examples/zookeeper_server` includes this module, so it uses nothing else of the command line
+//! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line
 //! but `console` and `input`.
 
 pub(crate) mod existing;

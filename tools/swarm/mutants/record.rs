@@ -61,7 +61,7 @@ fn parse_line(line: &str) -> Option<(Mutant, u64)> {
     Some((*mutant, seed.trim().parse().ok()?))
 }
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/swarm/mutants/seeds.txt");
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/swarm/mutants/seeds.txt");
 
 #[cfg(test)]
 mod tests {
