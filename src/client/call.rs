@@ -14,7 +14,6 @@ use crate::{
         state::{
             gate::Seen,
             gateway::{GatewayCell, GatewayRequest},
-            remote_queue::{ConnectionEvent, RemoteQueue},
             session::SessionCell,
             stream::Stream,
         },
@@ -23,6 +22,7 @@ use crate::{
     op::{Identities, Txn},
     path::Path,
     recipes::{Layout, Leadership, contender::OwnZnode, layout::Role},
+    remote::{ConnectionEvent, RemoteQueue},
     request::{Read, Request, Watch, WatchId},
 };
 

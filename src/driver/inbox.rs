@@ -12,9 +12,9 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 #[cfg(feature = "tcp")]
-use crate::client::{
-    call::Call,
-    state::remote_queue::{ConnectionEvent, RemoteQueue},
+use crate::{
+    client::call::Call,
+    remote::{ConnectionEvent, RemoteQueue},
 };
 use crate::{
     client::mailbox::{Calls, Mailbox},

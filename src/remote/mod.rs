@@ -1,26 +1,25 @@
-//! The protocol between remote clients and members, and its client side, without IO.
+//! The protocol between remote clients and members, without IO.
 //!
 //! - `protocol` has the messages.
 //! - `link` is the client's state machine. Like a node, it implements `Endpoint`. It retries
 //!   requests, and resumes sessions and watches across connections.
 //! - `dialer` is the policy that finds a member for the link.
 //! - `channel` makes connections from the messages of an unreliable transport.
-//! - `backlog` is a member's queue of responses to one client.
+//! - `server` has a member's queues of requests from its clients, and of responses to them.
 //! - `edits` replaces the data of a followed value with its changed lines.
 //!
-//! `driver::RemoteHost` connects handles to a link, and `tcp::client` has its sockets. The member
-//! side is in `driver::server`. docs/design/remote.md has the rules that comments refer to by
-//! number.
+//! `driver::LinkLoop` connects handles to a link, and `tcp::client` has its sockets. The code that
+//! submits a client's requests to a member's node is in `driver::server`. docs/design/remote.md has
+//! the rules that comments refer to by number.
 
-mod backlog;
 mod channel;
 mod dialer;
 mod edits;
 mod link;
 mod password;
 pub(crate) mod protocol;
+mod server;
 
-pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
 pub(crate) use channel::{Channel, ClientChannels, Packet};
 #[cfg(feature = "tcp")]
 pub(crate) use dialer::STAGGER;
@@ -31,6 +30,7 @@ pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     Traffic, ZnodeEntry,
 };
+pub(crate) use server::{Backlog, CLIENT_SILENCE_MAX, ConnectionEvent, Outgoing, RemoteQueue};
 
 use crate::request::SubmitError;
 

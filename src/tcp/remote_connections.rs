@@ -22,13 +22,15 @@ use super::{
     network::LocalContext,
 };
 use crate::{
-    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     cost::Spent,
     flow::TURN_WORK_MAX,
     id::NodeId,
     net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
-    remote::{Backlog, CLIENT_SILENCE_MAX, ClientMessage, ClientPayload, ServerMessage},
+    remote::{
+        Backlog, CLIENT_SILENCE_MAX, ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue,
+        ServerMessage,
+    },
 };
 
 #[derive(Debug, Default)]

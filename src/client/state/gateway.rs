@@ -3,9 +3,10 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    client::{Changes, Error, state::outgoing::Outgoing},
+    client::{Changes, Error},
     id::{Secret, SessionId, Zxid},
     op::{Identities, Outcome, Txn},
+    remote::Outgoing,
     request::{Attachment, Consistency, Detach, ReadOp, ReadOutcome},
 };
 

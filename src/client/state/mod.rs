@@ -8,8 +8,6 @@ pub(crate) mod followed;
 pub(crate) mod gate;
 pub(crate) mod gateway;
 pub(crate) mod latency;
-pub(crate) mod outgoing;
-pub(crate) mod remote_queue;
 pub(crate) mod retried;
 pub(crate) mod services;
 pub(crate) mod session;

@@ -18,13 +18,14 @@ use super::route::{ClientName, Route};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
-    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     cost::{self, Spent, Unit},
     driver::Transport,
     flow::TURN_WORK_MAX,
     mutant::Mutant,
     op::Identities,
-    remote::{Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, Packet},
+    remote::{
+        Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, ConnectionEvent, Packet, RemoteQueue,
+    },
     wire::FRAME_BYTES_MAX,
 };
 

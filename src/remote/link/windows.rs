@@ -15,7 +15,7 @@ use crate::{
     mutant::Mutant,
     namespace::outcome_bytes,
     op::Outcome,
-    remote::{ClientMessage, ClientPayload, ServerPayload, Traffic, backlog::UNANSWERED_MAX},
+    remote::{ClientMessage, ClientPayload, ServerPayload, Traffic, server::UNANSWERED_MAX},
     request::{Read, ReadOp, Request},
 };
 

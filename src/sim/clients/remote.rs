@@ -10,16 +10,14 @@ use parking_lot::Mutex;
 
 use super::pipe::{Pipe, Read};
 use crate::{
-    client::{
-        Client,
-        state::remote_queue::{ConnectionEvent, RemoteQueue},
-    },
+    client::Client,
     cost::Spent,
-    driver::{HostContext, RemoteHost},
+    driver::{HostContext, LinkLoop},
     id::NodeId,
     op::Identities,
     remote::{
-        Backlog, ClientMessage, DialAction, Dialer, HANDSHAKE_TIMEOUT, LinkOptions, SocketId,
+        Backlog, ClientMessage, ConnectionEvent, DialAction, Dialer, HANDSHAKE_TIMEOUT,
+        LinkOptions, RemoteQueue, SocketId,
     },
     sim::{
         Cluster, Rng,
@@ -30,7 +28,7 @@ use crate::{
 };
 
 pub(in crate::sim) struct RemoteClient {
-    host: RemoteHost,
+    host: LinkLoop,
     client: Client,
     dialer: Dialer,
     rng: Rng,
@@ -109,7 +107,7 @@ impl RemoteClient {
         let options =
             LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
         let secrets = Arc::new(Mutex::new(Rng::new(rng.next())));
-        let host = RemoteHost::new(options, &host_context, move || Ok(secrets.lock().bytes()));
+        let host = LinkLoop::new(options, &host_context, move || Ok(secrets.lock().bytes()));
         let is_balanced = rng.chance(BALANCED_PPM);
         let given = if is_balanced {
             vec![BALANCER.to_owned()]

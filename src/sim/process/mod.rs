@@ -22,14 +22,11 @@ pub(super) use self::{
     start::Failure,
 };
 use crate::{
-    client::{
-        Client,
-        call::Call,
-        state::remote_queue::{ConnectionEvent, RemoteQueue},
-    },
+    client::{Client, call::Call},
     cost::Spent,
     driver::{Host, Inbox},
     node::{Ended, Message, Node},
+    remote::{ConnectionEvent, RemoteQueue},
     sim::{
         Application, Instance, Rng,
         clients::{Outside, Port},

@@ -22,10 +22,7 @@ use self::{
     state::{AddressList, Announcer},
 };
 use crate::{
-    client::state::{
-        remote_queue::{ConnectionEvent, RemoteQueue},
-        stream::Delivery,
-    },
+    client::state::stream::Delivery,
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, Watching},
@@ -36,7 +33,10 @@ use crate::{
     node::Node,
     op::{Identities, OpError, Outcome, Rights},
     path::Path,
-    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, ZnodeEntry},
+    remote::{
+        ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerMessage, ServerPayload,
+        ZnodeEntry,
+    },
     request::{
         Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
         RequestError, SubmitError, Watch, WatchEnd, WatchId,

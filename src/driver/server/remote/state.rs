@@ -4,10 +4,9 @@ use std::{collections::BTreeSet, mem, time::Duration};
 
 use super::RemoteServer;
 use crate::{
-    client::state::remote_queue::RemoteQueue,
     dispatch::ids::ConnectionId,
     node::Node,
-    remote::{MemberState, PROTOCOL_VERSION, ServerPayload},
+    remote::{MemberState, PROTOCOL_VERSION, RemoteQueue, ServerPayload},
     request::Endpoint as _,
 };
 

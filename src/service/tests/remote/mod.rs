@@ -9,13 +9,9 @@ use bytes::BytesMut;
 
 use crate::{
     CreateMode, EventKind, Filter, List, NodeId, OpError, Path,
-    client::{
-        Client, Error, LeaseState, LockGuard, Session, SessionKey,
-        call::Call,
-        state::remote_queue::{ConnectionEvent, RemoteQueue},
-    },
+    client::{Client, Error, LeaseState, LockGuard, Session, SessionKey, call::Call},
     driver::{
-        HostContext, Inbox, RemoteHost,
+        HostContext, Inbox, LinkLoop,
         tests::{
             Trio,
             failures::{fill_up, on_disks},
@@ -24,7 +20,10 @@ use crate::{
     node::{Consistency, Detach, RequestError, SubmitError},
     op::{Identities, Identity},
     recipes::State,
-    remote::{ClientMessage, LinkOptions, PROTOCOL_VERSION, ServerMessage, ServerPayload},
+    remote::{
+        ClientMessage, ConnectionEvent, LinkOptions, PROTOCOL_VERSION, RemoteQueue, ServerMessage,
+        ServerPayload,
+    },
     request::Unknown,
     service::Service,
     task::Clock,
@@ -45,7 +44,7 @@ fn held(state: State) -> bool {
 /// A remote client, connected to one of three members.
 pub(super) struct RemoteClient {
     pub(super) trio: Trio,
-    pub(super) host: RemoteHost,
+    pub(super) host: LinkLoop,
     pub(super) client: Client,
     line: Option<Connection>,
     lines: u64,
@@ -83,7 +82,7 @@ impl RemoteClient {
             drawn += 1 << 64;
             Ok((drawn + 77).to_le_bytes())
         };
-        let host = RemoteHost::new(options, &host_context, draw);
+        let host = LinkLoop::new(options, &host_context, draw);
         let (client, members) = (host_context.client(), vec![1, 2, 3]);
         let (lines, told) = (0, Vec::new());
         let (loses, is_black_hole): (fn(&ServerMessage) -> bool, _) = (|_| false, false);

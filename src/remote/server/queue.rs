@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, fmt};
 
 use parking_lot::Mutex;
 
+use super::Outgoing;
 use crate::{
-    client::state::outgoing::Outgoing,
     id::NodeId,
     op::Identities,
     remote::{ClientMessage, ServerMessage},

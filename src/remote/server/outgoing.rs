@@ -2,6 +2,7 @@
 
 use std::{
     mem,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -9,8 +10,6 @@ use std::{
 };
 
 use parking_lot::Mutex;
-
-use crate::task::guarded;
 
 /// Messages in the node's order, which are passed on in batches.
 pub(crate) struct Outgoing<T> {
@@ -73,8 +72,9 @@ impl<T> Outgoing<T> {
     }
 
     fn wake(&self) {
-        // The waker may be application code, so it runs without the lock.
+        // The waker may be application code, so it runs without the lock, and its panic must not
+        // stop the node.
         let wake = Arc::clone(&self.wake.lock());
-        guarded(&*wake);
+        let _ = catch_unwind(AssertUnwindSafe(&*wake));
     }
 }

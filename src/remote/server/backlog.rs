@@ -344,7 +344,7 @@ fn value_bytes(what: &ServerPayload) -> usize {
 /// few seconds.
 pub(crate) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The number of a client's unanswered requests at which reading pauses.
-pub(super) const UNANSWERED_MAX: usize = 1_024;
+pub(in crate::remote) const UNANSWERED_MAX: usize = 1_024;
 /// The number of queued responses and events above which a client is disconnected.
 const OUTGOING_MAX: usize = 65_536;
 /// The limit of the events queued for one client. Events keep old values in memory.
