@@ -9,7 +9,7 @@ use crate::{
     client::{Client, Shared},
     config::{ConfigError, FRAME_LIMIT_MIN, default_logger},
     driver::{
-        HostContext, Inbox, RemoteHost, SystemClock, Turn, Woken,
+        HostContext, Inbox, LinkLoop, SystemClock, Turn, Woken,
         clock::{TurnClock, simulated_now},
         random::RandomSource,
     },
@@ -47,7 +47,7 @@ pub struct ClientHost {
     context: HostContext,
     /// `None` if the clock is simulated.
     turn_clock: Option<TurnClock>,
-    host: RemoteHost,
+    host: LinkLoop,
     channels: ClientChannels,
 }
 
@@ -136,7 +136,7 @@ impl ClientHost {
         let context = HostContext::of(inbox, shared, SystemClock::start());
         let random = settings.random.clone();
         let secrets = random.clone();
-        let mut host = RemoteHost::new(settings.link, &context, move || secrets.bytes());
+        let mut host = LinkLoop::new(settings.link, &context, move || secrets.bytes());
         host.link.expect_cluster(settings.cluster);
         // The hash spreads the values of a simulation's source, which may be a counter.
         let number = move || random.number().unwrap_or(0).wrapping_mul(0x9e37_79b9_7f4a_7c15);

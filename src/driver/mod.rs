@@ -13,6 +13,7 @@ mod context;
 mod disk;
 mod host;
 mod inbox;
+mod link_loop;
 mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]
@@ -25,7 +26,6 @@ pub mod numbered;
 mod placeholder;
 pub(crate) mod probes;
 mod random;
-mod remote_host;
 mod run_loop;
 mod server;
 #[cfg(test)]
@@ -42,6 +42,7 @@ pub(crate) use context::HostContext;
 pub(crate) use disk::Writer;
 pub use host::{Host, HostBuilder, HostError, Turn, Woken};
 pub use inbox::Inbox;
+pub(crate) use link_loop::LinkLoop;
 pub use log::{Log, Storage};
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "metrics")]
@@ -55,7 +56,6 @@ use no_meter::{Gauges, PlaceholderMeter};
 #[cfg(feature = "tcp")]
 pub(crate) use placeholder::PlaceholderEndpoint;
 pub use probes::{Health, Probes, Unhealthy};
-pub(crate) use remote_host::RemoteHost;
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;

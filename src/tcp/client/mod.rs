@@ -18,7 +18,7 @@ use slog::Logger;
 
 use crate::{
     client::{Client, exit},
-    driver::{HostContext, RemoteHost},
+    driver::{HostContext, LinkLoop},
     id::ClusterId,
     net::{EventLoop, NextTurn, Service},
     remote::{Dialer, LinkOptions, Password},
@@ -165,7 +165,7 @@ impl Connect {
         let failed = |source| TcpError::Thread { source };
         let host_context = HostContext::remote();
         host_context.shared.set_logger(self.options.logger.clone());
-        let mut host = RemoteHost::new(self.link, &host_context, crate::random::bytes);
+        let mut host = LinkLoop::new(self.link, &host_context, crate::random::bytes);
         if let Some(cluster) = self.cluster {
             host.link.expect_cluster(cluster);
         }
@@ -195,7 +195,7 @@ impl Connect {
 }
 
 /// Runs the client's thread, which serves the handles and the sockets.
-fn run(mut host: RemoteHost, context: &HostContext, mut event_loop: EventLoop, shared: &Shared) {
+fn run(mut host: LinkLoop, context: &HostContext, mut event_loop: EventLoop, shared: &Shared) {
     let clock = context.clock;
     let signal = &context.shared.signal;
     while host.is_wanted() {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A client's handles, and the link that serves them.
-pub(crate) struct RemoteHost {
+pub(crate) struct LinkLoop {
     pub(crate) link: Link,
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
@@ -41,7 +41,7 @@ pub(crate) struct RemoteTurn {
     pub(crate) next: Duration,
 }
 
-impl RemoteHost {
+impl LinkLoop {
     /// Creates a host for the handles of the given context.
     pub(crate) fn new(
         options: LinkOptions,
