@@ -19,13 +19,11 @@ use crate::{
 use crate::{
     client::mailbox::{Calls, Mailbox},
     config::MEMBERS_MAX,
-    driver::{
-        probes::ReportMessage,
-        server::{ClientPacket, Route},
-    },
+    driver::server::{ClientPacket, Route},
     id::NodeId,
     op::Identities,
     task::{HostSignal, Work},
+    wire::ReportMessage,
 };
 
 /// The bounded queue through which a host receives frames from its transport and requests from its

@@ -16,6 +16,7 @@ mod entry;
 mod fragment;
 mod message;
 mod opening;
+mod report;
 
 use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
@@ -27,6 +28,7 @@ pub(crate) use self::{
     fragment::{Fragment, MISSING_MAX, Split},
     message::{RaftMessage, SnapshotMeta},
     opening::{Hello, Opening, Openings, Pin, Promise, Refusal},
+    report::ReportMessage,
 };
 use crate::{
     config::{SIZE_BYTES_MAX, TXN_OPS_MAX},

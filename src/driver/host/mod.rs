@@ -34,7 +34,7 @@ use crate::{
         clock::TurnClock,
         disk::{ClosedFlag, Disk, Job, Queue},
         inbox::Arrivals,
-        probes::{Permission, ReportMessage},
+        probes::{Permission, reports},
         random::RandomSource,
         server::Server,
         transport::{NameProbes, Sockets},
@@ -44,6 +44,7 @@ use crate::{
     node::{Ended, Message, Node},
     op::Identities,
     time::{Now, with_margin},
+    wire::ReportMessage,
 };
 
 /// A node together with its log, its transport and the requests of its client handles.
@@ -417,7 +418,7 @@ impl Host {
                 let _ = self.node.step(from, bytes);
                 continue;
             };
-            if let Some(response) = report.respond(&self.node) {
+            if let Some(response) = reports::respond(&report, &self.node) {
                 self.transport.send(Message::new(from, response));
             }
         }

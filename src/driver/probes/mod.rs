@@ -2,7 +2,7 @@
 
 mod health;
 mod permission;
-mod reports;
+pub(super) mod reports;
 pub(crate) mod reserved;
 pub(crate) mod shared_check;
 pub(crate) mod stopping;
@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 pub(crate) use self::health::RESPONSE_TIMEOUT;
 pub use self::health::{Health, Unhealthy};
 pub(crate) use self::permission::Permission;
-pub(super) use self::reports::ReportMessage;
 use self::{
     shared_check::SharedCheck,
     stopping::{Remainder, StopRequest, Voters},
@@ -31,6 +30,7 @@ use crate::{
     node::{Node, Role, Status, Waiting},
     request::listed,
     task::Clock,
+    wire::ReportMessage,
 };
 
 /// The liveness, readiness and pre-stop probes of a host. See
@@ -205,7 +205,7 @@ impl Probes {
         state.observed_at = self.client.now();
         state.turned_at = now;
         if wants_reports {
-            let requests = ReportMessage::requests(node, &state.status, state.observed_at);
+            let requests = reports::requests(node, &state.status, state.observed_at);
             drop(state);
             requests.into_iter().for_each(|request| transport.send(request));
             transport.flush();

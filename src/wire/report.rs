@@ -1,0 +1,130 @@
+//! The messages with which a host that wants to stop asks the other voters whether they are up
+//! (docs/design/frames.md, "Reports"). Hosts exchange them directly, so they never reach a node.
+//!
+//! ```text
+//! request    0 4 magic "QRV1"   4 4 CRC32C of the rest   8 16 cluster id   24 8 boot nonce
+//!           32 8 time of the request in microseconds            all numbers little-endian
+//! response  the same, then   40 8 the sender's id   48 .. from the leader, the synced voters' ids
+//! ```
+//!
+//! If a synced voter has permission to stop, the leader repeats that voter's id at the end.
+//! Releases before 0.5 read the ids as a set, so they ignore the repetition.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+
+use crate::{
+    config::FRAME_LIMIT_MIN,
+    id::{ClusterId, NodeId},
+    time::as_micros,
+};
+
+/// A request for a voter's report, or the response to one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ReportMessage {
+    pub(crate) cluster: ClusterId,
+    /// The requester's boot nonce, which the response repeats.
+    pub(crate) nonce: u64,
+    /// The time of the request on the requester's clock, which the response repeats.
+    pub(crate) asked_at: Duration,
+    /// The responder's id and, if it leads, the voters that have caught up. `None` in a request.
+    pub(crate) response: Option<(NodeId, Option<BTreeSet<NodeId>>)>,
+    /// The voter that has permission to stop, if it is among those that have caught up.
+    pub(crate) stopping: Option<NodeId>,
+}
+
+impl ReportMessage {
+    /// The most synced voters in a response, which must fit the smallest size limit of a transport.
+    /// Omitted voters do not count as up.
+    pub(crate) const SYNCED_MAX: usize = (FRAME_LIMIT_MIN - 48) / 8 - 1;
+
+    pub(crate) fn is_response(&self) -> bool {
+        self.response.is_some()
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = MAGIC.to_vec();
+        // The checksum is filled in below.
+        out.put_u32_le(0);
+        out.put_slice(self.cluster.as_bytes());
+        out.put_u64_le(self.nonce);
+        out.put_u64_le(as_micros(self.asked_at));
+        if let Some((sender, synced)) = &self.response {
+            out.put_u64_le(sender.as_u64());
+            if let Some(synced) = synced {
+                for id in synced {
+                    out.put_u64_le(id.as_u64());
+                }
+            }
+            if let Some(stopping) = self.stopping {
+                out.put_u64_le(stopping.as_u64());
+            }
+        }
+
+        let checksum = crc32c::crc32c(&out[8..]);
+        out[4..8].copy_from_slice(&checksum.to_le_bytes());
+        out.into()
+    }
+
+    /// Returns `None` if `message` is damaged or of another kind, such as a frame for the node.
+    pub(crate) fn decode(message: &[u8]) -> Option<Self> {
+        if message.len() > FRAME_LIMIT_MIN {
+            return None;
+        }
+        let mut rest = message.strip_prefix(MAGIC)?;
+        let checksum = rest.try_get_u32_le().ok()?;
+        if checksum != crc32c::crc32c(rest) {
+            return None;
+        }
+
+        let cluster = ClusterId::from_bytes(rest.try_get_u128_le().ok()?.to_le_bytes());
+        let nonce = rest.try_get_u64_le().ok()?;
+        let asked_at = Duration::from_micros(rest.try_get_u64_le().ok()?);
+        let ids: Vec<NodeId> = rest.chunks(8).map(decode_id).collect::<Option<_>>()?;
+
+        let response = match ids.as_slice() {
+            [] => None,
+            [sender] => Some((*sender, None)),
+            [sender, synced @ ..] => Some((*sender, Some(synced.iter().copied().collect()))),
+        };
+        let stopping = match ids.as_slice() {
+            [_sender, synced @ .., last] if synced.contains(last) => Some(*last),
+            _ => None,
+        };
+        Some(Self { cluster, nonce, asked_at, response, stopping })
+    }
+}
+
+fn decode_id(mut bytes: &[u8]) -> Option<NodeId> {
+    NodeId::new(bytes.try_get_u64_le().ok()?)
+}
+
+const MAGIC: &[u8; 4] = b"QRV1";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_survive_encoding_and_damaged_ones_are_ignored() {
+        let id = NodeId::new(7).unwrap();
+        let most = (1..=ReportMessage::SYNCED_MAX as u64).filter_map(NodeId::new).collect();
+        let all = Some((id, Some(most)));
+        for (response, stopping) in
+            [(None, None), (Some((id, None)), None), (all.clone(), None), (all, Some(id))]
+        {
+            let asked_at = Duration::from_micros(5);
+            let message = ReportMessage {
+                cluster: ClusterId::named("a"),
+                nonce: 9,
+                asked_at,
+                response,
+                stopping,
+            };
+            let encoded = message.encode();
+            assert_eq!(ReportMessage::decode(&encoded), Some(message));
+            assert!((0..encoded.len()).all(|end| ReportMessage::decode(&encoded[..end]).is_none()));
+        }
+    }
+}
