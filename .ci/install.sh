@@ -41,7 +41,7 @@ install_kubernetes() {
     done
 }
 
-usage="usage: $0 run|simulation|compatibility|before-release|packaging|platforms|systems ..."
+usage="usage: $0 run|simulation|mutation|compatibility|before-release|packaging|platforms|systems ..."
 [ $# -gt 0 ] || { echo "$usage" >&2 && exit 2; }
 packages python3 python3-pip curl
 for job in "$@"; do
@@ -52,6 +52,7 @@ for job in "$@"; do
         toolchain nightly
         cargo_tool cargo-fuzz 0.13.2
         ;;
+    mutation) python3 -m pip install --break-system-packages tree-sitter tree-sitter-rust ;;
     compatibility) cargo_tool cargo-semver-checks 0.51.0 ;;
     packaging)
         packages protobuf-compiler systemd

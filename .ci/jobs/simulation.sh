@@ -66,6 +66,19 @@ fuzz_smoke() {
     done
 }
 
+# Reports how many of a sample of generated bugs the tests detect (tools/mutate/README.md). Many of
+# them are harmless, so a survivor does not fail the step.
+mutation_sample() {
+    python3 -c "import tree_sitter, tree_sitter_rust" 2>/dev/null ||
+        missing "tree-sitter for Python" "pip install tree-sitter tree-sitter-rust"
+    local mutate=(python3 -B tools/mutate/mutate.py --work "$output/mutate") long_scenarios
+    local test_doubles='wal/memory|store/(memory|conformance)|driver/memory_network|member/test_cluster'
+    mapfile -t long_scenarios <.ci/long-scenarios.txt
+    "${mutate[@]}" build
+    "${mutate[@]}" run --sample "${MUTATION_SAMPLE:-1000}" --seed "${MUTATION_SEED:-1}" \
+        --cpu-max 6 --path "^(?!src/($test_doubles))" --skip "${long_scenarios[@]}"
+}
+
 library_and_nightly() {
     library "$@"
     # The step itself reports a missing toolchain.
@@ -79,3 +92,7 @@ step swarm --reads library swarm
 step storage-faults --reads code storage_faults
 step mutants --reads library mutants
 step fuzz --reads library_and_nightly fuzz_smoke
+
+# It tests `HEAD`, and can take over an hour on two cores: raise STEP_SECONDS_MAX.
+job mutation --on-request
+step mutation-sample mutation_sample
