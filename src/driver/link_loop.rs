@@ -1,6 +1,7 @@
 //! The run loop of a remote client, which has a link in place of a node.
 //!
-//! It owns no socket. The owner of the sockets exchanges frames with the link.
+//! The loop owns no socket. Its owner, `tcp::client` or a `ClientHost`, exchanges frames with the
+//! link between the turns.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -9,9 +10,10 @@ use bytes::Bytes;
 use crate::{
     client::{
         Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall, mailbox::Calls,
+        state::writes::WriteQueue,
     },
     dispatch::{Dispatcher, Entropy},
-    driver::HostContext,
+    driver::{HostContext, handle_loop::HandleLoop},
     node::{Image, Status},
     remote::{Link, LinkEvent, LinkOptions, NO_VIEW},
     request::{AdminRequest, ClientLoads, SubmitError, Ticket},
@@ -26,15 +28,15 @@ pub(crate) struct LinkLoop {
     calls: Calls,
     /// The pending administrative requests, by ticket.
     admin_requests: BTreeMap<Ticket, LocalCall>,
-    /// Filled when the sessions have no request in flight.
+    /// The pending flushes, which complete when the sessions have no request in flight.
     flushes: Vec<Promise<()>>,
     next_tick: Duration,
-    ticked: Duration,
+    last_tick: Duration,
 }
 
 /// The result of a turn.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RemoteTurn {
+pub(crate) struct LinkTurn {
     /// Whether work remains for another turn.
     pub(crate) more: bool,
     /// The time of the next turn if no event occurs.
@@ -42,7 +44,7 @@ pub(crate) struct RemoteTurn {
 }
 
 impl LinkLoop {
-    /// Creates a host for the handles of the given context.
+    /// Creates a loop for the handles of the given context. `generate` supplies random bytes.
     pub(crate) fn new(
         options: LinkOptions,
         host_context: &HostContext,
@@ -59,7 +61,7 @@ impl LinkLoop {
             admin_requests: BTreeMap::new(),
             flushes: Vec::new(),
             next_tick: Duration::ZERO,
-            ticked: Duration::ZERO,
+            last_tick: Duration::ZERO,
         }
     }
 
@@ -76,54 +78,15 @@ impl LinkLoop {
     }
 
     /// Processes the handles' calls and delivers responses.
-    pub(crate) fn turn(&mut self, now: Duration) -> RemoteTurn {
+    pub(crate) fn turn(&mut self, now: Duration) -> LinkTurn {
         self.begin_turn(now);
-        if now >= self.next_tick {
-            self.link.tick();
-            self.dispatcher.tick(&mut self.link);
-            let timeout = with_margin(self.link.options.request_timeout);
-            self.dispatcher.give_up(now.saturating_sub(timeout));
-            self.ticked = now;
+        let more = self.serve_handles(now).has_more;
+        if !more {
+            self.complete_flushes();
         }
-        if let Some(name) = &*self.shared.name.lock() {
-            self.link.announce_name(name);
-        }
-        self.link.send_throttled();
-        // Process rejections first: the next write must reuse a sequence number that they free.
-        let more = self.answer();
-        let queues = self.shared.writes.accept();
-        let has_writes = !queues.is_empty();
-        self.shared.mailbox.take(&mut self.calls);
-        for (_, call) in self.calls.drain(..) {
-            match call {
-                Call::Local(call) => match call.admin() {
-                    Ok(what) => {
-                        drop(self.admin_requests.insert(self.link.admin_request(what), call))
-                    }
-                    Err(error) => call.refuse(error.into()),
-                },
-                #[cfg(feature = "tcp")]
-                Call::Flush(promise) => self.flushes.push(promise),
-                Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
-                call => self.dispatcher.call(call, &mut self.link),
-            }
-        }
-        self.dispatcher.send_writes(queues, &mut self.link);
-        // A queue may have made calls, for example to open a session.
-        let more = self.answer() || more || (has_writes && self.shared.signal.has_work(false));
-        // Avoid needless wake-ups: thousands of idle clients may share a machine.
-        let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
-        let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
-        self.next_tick = self.ticked.saturating_add(rest).min(keep_alive);
-        self.dispatcher.wake();
-        self.shared.timers.fire();
-        let more = self.shared.tasks.run() || more || self.shared.writes.has_woken();
-        let is_flushed = || !more && !self.shared.signal.has_work(false) && self.link.is_flushed();
-        if !self.flushes.is_empty() && is_flushed() {
-            self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
-        }
+
         let next = self.link.throttled_until().unwrap_or(Duration::MAX).min(self.next_tick);
-        RemoteTurn { more, next: self.shared.timers.next_deadline(next).max(now) }
+        LinkTurn { more, next: self.shared.timers.next_deadline(next).max(now) }
     }
 
     /// Returns whether any handle or pending request exists.
@@ -143,35 +106,23 @@ impl LinkLoop {
         self.shared.end(why);
     }
 
-    /// Delivers the link's events. Returns whether work remains for another turn.
-    fn answer(&mut self) -> bool {
+    /// Completes the pending flushes, once no call is queued and no request is in flight.
+    fn complete_flushes(&mut self) {
+        if self.flushes.is_empty() || self.shared.signal.has_work(false) || !self.link.is_flushed()
+        {
+            return;
+        }
+        for promise in self.flushes.drain(..) {
+            promise.fill(Ok(()));
+        }
+    }
+
+    /// Delivers the link's events for a bounded number of rounds, because a recipe that gets a
+    /// response may send another request. Returns whether work remains for another turn.
+    fn deliver_events(&mut self) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
-            while let Some(link_event) = self.link.next_event() {
-                match link_event {
-                    LinkEvent::Learned(ticket, learned) => {
-                        if let Some(call) = self.admin_requests.remove(&ticket) {
-                            call.learn(learned.map_err(Error::from));
-                        }
-                    }
-                    LinkEvent::Refused(ticket, error)
-                        if self.admin_requests.contains_key(&ticket) =>
-                    {
-                        let call = self.admin_requests.remove(&ticket);
-                        call.into_iter().for_each(|call| call.refuse(error.clone().into()));
-                    }
-                    LinkEvent::Refused(ticket, error) => {
-                        self.dispatcher.refused(ticket, error, &mut self.link)
-                    }
-                    LinkEvent::Output(output) => self.dispatcher.deliver(output, &mut self.link),
-                    LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
-                    LinkEvent::Armed { watch, zxid, lineage } => {
-                        self.dispatcher.armed(watch, zxid, lineage)
-                    }
-                    LinkEvent::Content { watch, zxid, nodes } => {
-                        self.dispatcher.content(watch, zxid, nodes)
-                    }
-                    LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
-                }
+            while let Some(event) = self.link.next_event() {
+                self.deliver_event(event);
             }
             self.dispatcher.deliver_claim_updates(&mut self.link);
             if !self.dispatcher.pump(&mut self.link) {
@@ -180,11 +131,100 @@ impl LinkLoop {
         }
         true
     }
+
+    fn deliver_event(&mut self, event: LinkEvent) {
+        match event {
+            LinkEvent::Learned(ticket, response) => {
+                if let Some(call) = self.admin_requests.remove(&ticket) {
+                    call.complete(response.map_err(Error::from));
+                }
+            }
+            LinkEvent::Refused(ticket, error) => match self.admin_requests.remove(&ticket) {
+                Some(call) => call.refuse(error.into()),
+                None => self.dispatcher.refused(ticket, error, &mut self.link),
+            },
+            LinkEvent::Output(output) => self.dispatcher.deliver(output, &mut self.link),
+            LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
+            LinkEvent::Armed { watch, zxid, lineage } => {
+                self.dispatcher.armed(watch, zxid, lineage)
+            }
+            LinkEvent::Content { watch, zxid, nodes } => {
+                self.dispatcher.content(watch, zxid, nodes)
+            }
+            LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
+        }
+    }
+}
+
+impl HandleLoop for LinkLoop {
+    type Time = Duration;
+
+    fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    fn takes_input(&self) -> bool {
+        true
+    }
+
+    fn advance(&mut self, now: Duration) -> bool {
+        if now >= self.next_tick {
+            self.link.tick();
+            self.dispatcher.tick(&mut self.link);
+            let timeout = with_margin(self.link.options.request_timeout);
+            self.dispatcher.give_up(now.saturating_sub(timeout));
+            self.last_tick = now;
+        }
+
+        if let Some(name) = &*self.shared.name.lock() {
+            self.link.announce_name(name);
+        }
+        self.link.send_throttled();
+
+        // Process rejections first: the next write must reuse a sequence number that they free.
+        self.deliver_events()
+    }
+
+    fn submit_calls(&mut self, _has_writes: bool) -> bool {
+        self.shared.mailbox.take(&mut self.calls);
+        for (_, call) in self.calls.drain(..) {
+            match call {
+                Call::Local(call) => match call.to_admin_request() {
+                    Ok(request) => {
+                        let ticket = self.link.admin_request(request);
+                        self.admin_requests.insert(ticket, call);
+                    }
+                    Err(error) => call.refuse(error.into()),
+                },
+                #[cfg(feature = "tcp")]
+                Call::Flush(promise) => self.flushes.push(promise),
+                // A gateway reads the tree of a member in the same process.
+                Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
+                call => self.dispatcher.call(call, &mut self.link),
+            }
+        }
+        false
+    }
+
+    fn submit_writes(&mut self, queues: Vec<Arc<dyn WriteQueue>>) -> bool {
+        self.dispatcher.send_writes(queues, &mut self.link);
+        self.deliver_events()
+    }
+
+    fn deliver_responses(&mut self, _now: Duration) -> bool {
+        // Avoid needless wake-ups: thousands of idle clients may share a machine.
+        let interval = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
+        let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
+        self.next_tick = self.last_tick.saturating_add(interval).min(keep_alive);
+
+        self.dispatcher.wake();
+        false
+    }
 }
 
 impl LocalCall {
     /// Returns the equivalent request to a remote member, or the reason why there is none.
-    fn admin(&self) -> Result<AdminRequest, SubmitError> {
+    fn to_admin_request(&self) -> Result<AdminRequest, SubmitError> {
         match self {
             Self::Status(_) => Ok(AdminRequest::Status),
             Self::Image(_) => Ok(AdminRequest::Image),
@@ -195,23 +235,26 @@ impl LocalCall {
     }
 
     /// Completes the call with a remote member's response.
-    fn learn(self, learned: Result<Vec<Bytes>, Error>) {
-        let odd = || Error::unexpected_response(false);
-        match (self, learned) {
+    fn complete(self, response: Result<Vec<Bytes>, Error>) {
+        match (self, response) {
             (Self::Status(promise), Ok(chunks)) => {
-                promise.fill(Status::from_pieces(chunks).ok_or_else(odd));
+                promise.fill(Status::from_pieces(chunks).ok_or_else(unexpected_response));
             }
             (Self::Image(promise), Ok(chunks)) => {
-                promise.fill(Image::from_pieces(chunks).ok_or_else(odd));
+                promise.fill(Image::from_pieces(chunks).ok_or_else(unexpected_response));
             }
             (Self::Loads(promise), Ok(chunks)) => {
-                promise.fill(ClientLoads::decode(&chunks.concat()).ok_or_else(odd));
+                promise.fill(ClientLoads::decode(&chunks.concat()).ok_or_else(unexpected_response));
             }
             (Self::TransferLeader(_, promise), Ok(_)) => promise.fill(Ok(())),
-            (call, Ok(_)) => call.refuse(odd()),
+            (call, Ok(_)) => call.refuse(unexpected_response()),
             (call, Err(error)) => call.refuse(error),
         }
     }
+}
+
+fn unexpected_response() -> Error {
+    Error::unexpected_response(false)
 }
 
 /// The tick interval of recipes.

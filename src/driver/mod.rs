@@ -11,6 +11,7 @@ mod client_host;
 mod clock;
 mod context;
 mod disk;
+mod handle_loop;
 mod host;
 mod inbox;
 mod link_loop;

@@ -6,9 +6,9 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Error, mailbox::Calls},
+    client::{Error, Shared, mailbox::Calls},
     config::Config,
-    driver::HostContext,
+    driver::{HostContext, handle_loop::HandleLoop},
     id::{Boot, StoreId},
     node::{Node, OpenError, Restored, Waiting},
     request::RequestError,
@@ -25,6 +25,12 @@ pub(crate) struct PlaceholderEndpoint {
     why: Arc<Mutex<String>>,
 }
 
+/// A placeholder together with the handles that it serves in one turn.
+struct PlaceholderLoop<'a> {
+    endpoint: &'a PlaceholderEndpoint,
+    context: &'a HostContext,
+}
+
 impl PlaceholderEndpoint {
     pub(crate) fn new(joining: Config, why: Arc<Mutex<String>>) -> Result<Self, OpenError> {
         let request_timeout = joining.tick_interval() * joining.limits().request_ticks_max;
@@ -36,24 +42,43 @@ impl PlaceholderEndpoint {
     /// Answers status requests, fails the requests that have timed out, and runs the timers and
     /// tasks of handles. Returns the time of the next turn.
     pub(crate) fn turn(&self, context: &HostContext, now: Now) -> Duration {
-        let HostContext { inbox, shared, .. } = context;
-        let mailbox = &shared.mailbox;
-        mailbox.begin_turn(now.mono);
+        context.shared.mailbox.begin_turn(now.mono);
+        PlaceholderLoop { endpoint: self, context }.serve_handles(now.mono);
+        context.shared.timers.next_deadline(now.mono + TURN_INTERVAL)
+    }
+}
+
+impl HandleLoop for PlaceholderLoop<'_> {
+    type Time = Duration;
+
+    fn shared(&self) -> &Shared {
+        &self.context.shared
+    }
+
+    fn takes_input(&self) -> bool {
+        false
+    }
+
+    fn advance(&mut self, now: Duration) -> bool {
+        let PlaceholderEndpoint { node, request_timeout, why } = self.endpoint;
+        let HostContext { inbox, shared, .. } = self.context;
+
+        // There is no node to pass the frames to. Their senders retransmit them.
         inbox.take_all();
-        let late = now.mono.saturating_sub(self.request_timeout);
-        let why = Error::Request(RequestError::NoLeader);
-        for promise in mailbox.give_up(&mut Calls::new(), late, &why).status {
-            let mut status = self.node.status();
-            status.waiting = Some(Waiting::Cluster(self.why.lock().clone()));
+
+        let cutoff = now.saturating_sub(*request_timeout);
+        let error = Error::Request(RequestError::NoLeader);
+        for promise in shared.mailbox.give_up(&mut Calls::new(), cutoff, &error).status {
+            let mut status = node.status();
+            status.waiting = Some(Waiting::Cluster(why.lock().clone()));
             promise.fill(Ok(status));
         }
-        *shared.request_timeout.lock() = self.request_timeout;
-        shared.writes.give_up(&why);
-        shared.timers.fire();
-        shared.tasks.run();
-        shared.timers.next_deadline(now.mono + TURN)
+
+        *shared.request_timeout.lock() = *request_timeout;
+        shared.writes.give_up(&error);
+        false
     }
 }
 
 /// The interval between checks for timeouts.
-const TURN: Duration = Duration::from_millis(100);
+const TURN_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,6 +8,7 @@ mod drain;
 mod healing;
 mod manual;
 mod open;
+mod steps;
 mod stopping;
 mod ticks;
 mod variants;
@@ -22,19 +23,15 @@ use std::{
 pub use self::{builder::HostBuilder, manual::Woken, open::HostError};
 use self::{healing::Healing, manual::Manual};
 use crate::{
-    client::{
-        Client, Error, NodeGone, Shared,
-        call::Call,
-        completion::Failure,
-        mailbox::{Calls, GivenUp},
-    },
+    client::{Client, NodeGone, Shared, completion::Failure, mailbox::Calls},
     dispatch::Dispatcher,
     driver::{
         BackgroundTask, BackgroundTaskDone, Inbox, Meter, Probes, SystemClock, Transport,
         clock::TurnClock,
         disk::{ClosedFlag, Disk, Job, Queue},
+        handle_loop::HandleLoop,
         inbox::Arrivals,
-        probes::{Permission, reports},
+        probes::Permission,
         random::RandomSource,
         server::Server,
         transport::{NameProbes, Sockets},
@@ -43,8 +40,7 @@ use crate::{
     net::LoopHandle,
     node::{Ended, Message, Node},
     op::Identities,
-    time::{Now, with_margin},
-    wire::ReportMessage,
+    time::Now,
 };
 
 /// A node together with its log, its transport and the requests of its client handles.
@@ -173,35 +169,23 @@ impl Host {
     fn run_turn(&mut self, now: Now) -> Turn {
         self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
-        if !self.over {
-            let disk_use = self.disk.disk_use();
-            #[cfg(test)]
-            let disk_use = self.shared.test_hooks.disk_use(disk_use);
-            self.node.set_disk(disk_use);
-            self.follow_permission(now.mono);
-            // Only a drained node takes a tick. Until its first one it dates requests at zero,
-            // which is not the origin of the application's clock.
-            let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
-                && self.next_tick.is_zero();
-            if self.settle_disk() || awaits_first_tick {
-                self.drain();
-            }
-            self.tick(now);
-            self.give_up(now.mono);
-            let more = self.node.ended().is_none() && self.take();
-            let more = self.drain() || more || (self.node.has_more() && !self.node.is_blocked());
-            self.publish(now.mono);
-            self.scrub(now.mono);
-            let more = self.run_timers_and_tasks() || more;
-            let has_client_work = self.server.transmit(&mut *self.transport, now.mono);
-            let more = more || (has_client_work && !self.is_paused());
-            self.supervise(now.mono);
-            let more = self.rejoin() || more;
-            self.end_with_node();
-            self.measure(now.mono);
-            return self.done(more, now.mono);
+        if self.over {
+            return self.done(false, now.mono);
         }
-        self.done(false, now.mono)
+
+        let served = self.serve_handles(now);
+        self.told |= served.ran_timers_or_tasks;
+        let mut has_more = served.has_more;
+
+        let has_client_work = self.server.transmit(&mut *self.transport, now.mono);
+        has_more |= has_client_work && !self.is_paused();
+
+        self.supervise(now.mono);
+        has_more |= self.rejoin();
+
+        self.end_with_node();
+        self.measure(now.mono);
+        self.done(has_more, now.mono)
     }
 
     /// Accepts the result of [`BackgroundTask::run`]. A failed task ends the node in the next turn.
@@ -344,94 +328,8 @@ impl Host {
         }
     }
 
-    /// Fails the requests that have timed out. A running node does this itself, with more precise
-    /// errors. A node that waits for its disk takes no input, and its clock does not advance.
-    fn give_up(&mut self, now: Duration) {
-        let waits = self.node.is_blocked();
-        let request_timeout =
-            if waits { self.request_timeout } else { with_margin(self.request_timeout) };
-        let late = now.saturating_sub(request_timeout);
-        self.dispatcher.give_up(late);
-        if !waits {
-            return;
-        }
-        let refusal = self.node.blocked_error();
-        let why = Error::Submit(refusal.clone());
-        let GivenUp { status, failed } = self.shared.mailbox.give_up(&mut self.calls, late, &why);
-        self.told |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
-        self.meter.gave_up(&refusal, failed + self.shared.writes.give_up(&why));
-        status.into_iter().for_each(|promise| promise.fill(Ok(self.node.status())));
-    }
-
-    /// Takes a bounded amount of input. Returns whether more remains.
-    fn take(&mut self) -> bool {
-        if self.node.is_blocked() {
-            return false;
-        }
-        let queues = self.shared.writes.accept();
-        if self.arrivals.frames.is_empty() && self.calls.is_empty() {
-            self.inbox.take(&mut self.arrivals);
-            self.shared.mailbox.take(&mut self.calls);
-        }
-        let frames = self.take_frames();
-        let packets = self.arrivals.packets.drain(..);
-        self.disk.count_inputs(packets.len());
-        self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
-        let calls = self.calls.len().min(CALLS_PER_TURN);
-        let has_writes = !queues.is_empty();
-        if calls > 0 || has_writes {
-            self.told = true;
-            self.renew_view();
-        }
-        self.disk.count_inputs(frames);
-        for (_, call) in self.calls.drain(..calls) {
-            self.disk.count_inputs(call.requests());
-            match call {
-                Call::Local(call) => call.answer(&mut self.node),
-                call => {
-                    let routes = &mut self.dispatcher.routes;
-                    if let Some(call) = self.server.call(call, &mut self.node, routes) {
-                        self.dispatcher.call(call, &mut self.node);
-                    }
-                }
-            }
-        }
-        self.disk.count_inputs(self.dispatcher.send_writes(queues, &mut self.node));
-        if self.node.is_leader() {
-            // A write may have blocked since the time of this turn was read.
-            self.node.input_arrived_by(self.shared.clock.now());
-        }
-        // A queue may have made calls, for example to open a session.
-        let has_new_calls = has_writes && self.shared.signal.has_work(false);
-        has_new_calls || !(self.arrivals.frames.is_empty() && self.calls.is_empty())
-    }
-
-    /// Takes a bounded number of frames, and returns that number.
-    fn take_frames(&mut self) -> usize {
-        for address in self.arrivals.sending.drain(..) {
-            self.node.ids_at(address).into_iter().for_each(|id| self.node.partial_frame(id));
-        }
-        let count = self.arrivals.frames.len().min(FRAMES_PER_TURN);
-        for (from, bytes) in self.arrivals.frames.drain(..count) {
-            let Some(report) = ReportMessage::decode(&bytes) else {
-                // The node counts and logs the frames that it rejects.
-                let _ = self.node.step(from, bytes);
-                continue;
-            };
-            if let Some(response) = reports::respond(&report, &self.node) {
-                self.transport.send(Message::new(from, response));
-            }
-        }
-        if self.arrivals.frames.is_empty() {
-            for address in self.arrivals.disconnected.drain(..) {
-                self.node.ids_at(address).into_iter().for_each(|id| self.node.disconnected(id));
-            }
-        }
-        count
-    }
-
     /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
-    fn publish(&mut self, now: Duration) {
+    fn publish_view(&mut self, now: Duration) {
         let published = &self.shared.published;
         if published.take_wanted() {
             self.publish_until = Some(now.saturating_add(self.tick_interval * PUBLISH_TICKS));
@@ -467,15 +365,6 @@ impl Host {
         }
         self.next_scrub = now.saturating_add(SCRUB_INTERVAL);
         self.disk.give(Job::Scrub);
-    }
-
-    /// Returns whether a task ran, and so may have made calls, or a write queue has work.
-    fn run_timers_and_tasks(&mut self) -> bool {
-        self.told |= self.shared.timers.fire();
-        let ran = self.shared.tasks.run();
-        self.told |= ran;
-        let takes_input = !self.node.is_blocked() && self.node.ended().is_none();
-        ran || (takes_input && self.shared.writes.has_woken())
     }
 
     fn measure(&mut self, now: Duration) {
@@ -559,10 +448,6 @@ impl fmt::Debug for Host {
     }
 }
 
-/// The maximum number of frames per turn.
-const FRAMES_PER_TURN: usize = 4096;
-/// The maximum number of requests per turn.
-const CALLS_PER_TURN: usize = 8192;
 /// The interval between scrubs, which read up to 4 MiB each, and between retries on a full disk.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks for which views are published after the last one was read.

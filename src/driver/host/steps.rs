@@ -1,0 +1,171 @@
+//! The steps in which a host's turn takes input, and serves the handles. [`HandleLoop`] has their
+//! order.
+
+use std::{sync::Arc, time::Duration};
+
+use super::Host;
+use crate::{
+    client::{Error, Shared, call::Call, mailbox::GivenUp, state::writes::WriteQueue},
+    driver::{handle_loop::HandleLoop, probes::reports},
+    node::Message,
+    time::{Now, with_margin},
+    wire::ReportMessage,
+};
+
+impl HandleLoop for Host {
+    type Time = Now;
+
+    fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    fn takes_input(&self) -> bool {
+        !self.node.is_blocked() && self.node.ended().is_none()
+    }
+
+    fn advance(&mut self, now: Now) -> bool {
+        let disk_use = self.disk.disk_use();
+        #[cfg(test)]
+        let disk_use = self.shared.test_hooks.disk_use(disk_use);
+        self.node.set_disk(disk_use);
+        self.follow_permission(now.mono);
+
+        // Only a drained node takes a tick. Until its first tick, the node dates requests at zero,
+        // which is not the origin of the application's clock.
+        let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
+            && self.next_tick.is_zero();
+        if self.settle_disk() || awaits_first_tick {
+            self.drain();
+        }
+
+        self.tick(now);
+        self.fail_overdue_requests(now.mono);
+        false
+    }
+
+    /// Takes a bounded number of calls, and before them the input from the network.
+    fn submit_calls(&mut self, has_writes: bool) -> bool {
+        // Both queues are taken by swapping, so the input that an earlier turn left must go first.
+        if !self.has_leftover_input() {
+            self.inbox.take(&mut self.arrivals);
+            self.shared.mailbox.take(&mut self.calls);
+        }
+
+        let frame_count = self.step_frames();
+        let packets = self.arrivals.packets.drain(..);
+        self.disk.count_inputs(packets.len());
+        self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
+
+        let call_count = self.calls.len().min(CALLS_PER_TURN);
+        if call_count > 0 || has_writes {
+            self.told = true;
+            self.renew_view();
+        }
+        self.disk.count_inputs(frame_count);
+        for (_, call) in self.calls.drain(..call_count) {
+            self.disk.count_inputs(call.requests());
+            match call {
+                Call::Local(call) => call.answer(&mut self.node),
+                call => {
+                    // The server returns the calls that are not its own.
+                    let routes = &mut self.dispatcher.routes;
+                    if let Some(call) = self.server.call(call, &mut self.node, routes) {
+                        self.dispatcher.call(call, &mut self.node);
+                    }
+                }
+            }
+        }
+        self.has_leftover_input()
+    }
+
+    fn submit_writes(&mut self, queues: Vec<Arc<dyn WriteQueue>>) -> bool {
+        let write_count = self.dispatcher.send_writes(queues, &mut self.node);
+        self.disk.count_inputs(write_count);
+        if self.node.is_leader() {
+            // A disk write may have blocked this thread since the time of the turn was read. With
+            // that older time, a lease could begin before its request was made.
+            self.node.input_arrived_by(self.shared.clock.now());
+        }
+        false
+    }
+
+    fn deliver_responses(&mut self, now: Now) -> bool {
+        let has_more = self.drain() || (self.node.has_more() && !self.node.is_blocked());
+        self.publish_view(now.mono);
+        self.scrub(now.mono);
+        has_more
+    }
+}
+
+impl Host {
+    /// Fails the requests that have timed out.
+    ///
+    /// A running node does this itself, with more precise errors, so the host waits a little
+    /// longer. A node that waits for its disk takes no input, and its clock does not advance.
+    fn fail_overdue_requests(&mut self, now: Duration) {
+        if !self.node.is_blocked() {
+            self.dispatcher.give_up(now.saturating_sub(with_margin(self.request_timeout)));
+            return;
+        }
+
+        let cutoff = now.saturating_sub(self.request_timeout);
+        self.dispatcher.give_up(cutoff);
+
+        let refusal = self.node.blocked_error();
+        let error = Error::Submit(refusal.clone());
+        let GivenUp { status, failed } =
+            self.shared.mailbox.give_up(&mut self.calls, cutoff, &error);
+        self.told |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
+        let failed_writes = self.shared.writes.give_up(&error);
+        self.meter.gave_up(&refusal, failed + failed_writes);
+
+        // Status requests are answered even now, because they are how a user learns the cause.
+        for promise in status {
+            promise.fill(Ok(self.node.status()));
+        }
+    }
+
+    /// Returns whether input was taken from the inbox or the mailbox, and is not yet processed.
+    fn has_leftover_input(&self) -> bool {
+        !self.arrivals.frames.is_empty() || !self.calls.is_empty()
+    }
+
+    /// Passes a bounded number of frames to the node, and returns that number.
+    fn step_frames(&mut self) -> usize {
+        for address in self.arrivals.sending.drain(..) {
+            for id in self.node.ids_at(address) {
+                self.node.partial_frame(id);
+            }
+        }
+
+        let count = self.arrivals.frames.len().min(FRAMES_PER_TURN);
+        for (from, bytes) in self.arrivals.frames.drain(..count) {
+            match ReportMessage::decode(&bytes) {
+                Some(request) => {
+                    if let Some(response) = reports::respond(&request, &self.node) {
+                        self.transport.send(Message::new(from, response));
+                    }
+                }
+                None => {
+                    // The node counts and logs the frames that it rejects.
+                    let _ = self.node.step(from, bytes);
+                }
+            }
+        }
+
+        // A connection has closed after its last frame, so the node must see them in that order.
+        if self.arrivals.frames.is_empty() {
+            for address in self.arrivals.disconnected.drain(..) {
+                for id in self.node.ids_at(address) {
+                    self.node.disconnected(id);
+                }
+            }
+        }
+        count
+    }
+}
+
+/// The maximum number of frames per turn.
+const FRAMES_PER_TURN: usize = 4096;
+/// The maximum number of requests per turn.
+const CALLS_PER_TURN: usize = 8192;
