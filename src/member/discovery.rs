@@ -1,7 +1,7 @@
 //! The decision of an instance without data: join a cluster, bootstrap one, or wait.
 //!
-//! The rule for a bootstrap is that of [`BootstrapCheck`]. This module translates introductions for
-//! it, and its reasons for the operator.
+//! The rule for a bootstrap is that of [`BootstrapCheck`]. This module passes introductions to
+//! that check, and turns the check's reasons to wait into messages for the operator.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
@@ -18,6 +18,7 @@ use crate::{
     tcp::ProbeError,
 };
 
+/// The next step of an instance without data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
     /// Wait, for this reason.
@@ -57,48 +58,75 @@ pub(super) fn find_cluster(
     now: Duration,
 ) -> Result<Option<Cluster>, Ambiguity> {
     let all: Vec<&Introduction> = peers.recent(Stage::Member, now).collect();
-    // The survivors of a replaced cluster do not count, unless it still works. A restore replaces
-    // it only once the new cluster is in service, or the old one has lost a majority of its
-    // founders: until then it may be a mistake.
-    let is_obsolete = |lineage: Lineage| {
-        let is_lost = has_lost_majority(settings, peers, lineage);
-        let replaces = |member: &&Introduction| {
-            let is_restored = (member.is_serving || is_lost) && member.descends_from(lineage);
-            member.lineage != Some(lineage) && (member.succeeded.contains(&lineage) || is_restored)
-        };
-        all.iter().any(replaces)
-            && !all.iter().any(|peer| peer.lineage == Some(lineage) && peer.is_serving)
-    };
-    let members: Vec<_> =
-        all.iter().filter(|peer| !peer.lineage.is_some_and(is_obsolete)).collect();
+    let mut members = Vec::new();
+    for &peer in &all {
+        if !peer.lineage.is_some_and(|lineage| is_obsolete(lineage, &all, settings, peers)) {
+            members.push(peer);
+        }
+    }
+    if members.is_empty() {
+        return Ok(None);
+    }
+
     for (at, one) in members.iter().enumerate() {
-        if let Some(other) = members[at + 1..].iter().find(|other| are_apart(one, other)) {
+        if let Some(other) =
+            members[at + 1..].iter().find(|other| are_in_different_clusters(one, other))
+        {
             return Err(Ambiguity([one, other].map(|peer| peer.location.name().clone())));
         }
     }
+
     let entries = members.iter().flat_map(|member| &member.peers);
     let cluster = Cluster {
         lineage: members.iter().find_map(|member| member.lineage),
         members: entries.filter(|entry| entry.is_member).map(|entry| entry.id).collect(),
     };
-    Ok((!members.is_empty()).then_some(cluster))
+    Ok(Some(cluster))
+}
+
+/// Returns whether the cluster `lineage` has been replaced by that of one of the `members`, so that
+/// its survivors do not count.
+fn is_obsolete(
+    lineage: Lineage,
+    members: &[&Introduction],
+    settings: &Settings,
+    peers: &Peers,
+) -> bool {
+    // A cluster that still works counts in any case.
+    if members.iter().any(|member| member.lineage == Some(lineage) && member.is_serving) {
+        return false;
+    }
+
+    let is_lost = has_lost_majority(settings, peers, lineage);
+    members.iter().any(|member| {
+        let is_rescue = member.succeeded.contains(&lineage);
+        // A restore may be a mistake. It replaces the old cluster only once the new one is in
+        // service, or the old one has lost a majority of its founders.
+        let is_restore = member.descends_from(lineage) && (member.is_serving || is_lost);
+        member.lineage != Some(lineage) && (is_rescue || is_restore)
+    })
 }
 
 /// Returns whether most founders are known to lack the data of `lineage`, as this instance does.
 fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bool {
-    let lacks_data =
-        |peer: &Introduction| peer.stage != Stage::Member || !peer.may_share(Some(lineage));
-    let is_lost = |address: &&String| {
-        peers.is_itself(address) || peers.responder(address).is_some_and(lacks_data)
-    };
-    settings.founders.iter().filter(is_lost).count() * 2 > settings.founders.len()
+    let mut lost = 0;
+    for address in &settings.founders {
+        let lacks_data = peers
+            .responder(address)
+            .is_some_and(|peer| peer.stage != Stage::Member || !peer.may_share(Some(lineage)));
+        if lacks_data || peers.is_itself(address) {
+            lost += 1;
+        }
+    }
+    lost * 2 > settings.founders.len()
 }
 
 /// Returns whether two members belong to different clusters.
-fn are_apart(one: &Introduction, other: &Introduction) -> bool {
-    match one.lineage.zip(other.lineage) {
-        Some((one, other)) => one != other,
-        None => !one.lists(other.id) && !other.lists(one.id),
+fn are_in_different_clusters(one: &Introduction, other: &Introduction) -> bool {
+    match (one.lineage, other.lineage) {
+        (Some(one), Some(other)) => one != other,
+        // A member of 0.2 sends no lineage.
+        _ => !one.lists(other.id) && !other.lists(one.id),
     }
 }
 
@@ -114,7 +142,8 @@ pub(super) fn new_check(settings: &Settings) -> BootstrapCheck {
     BootstrapCheck::new(process(settings.nonce), founders, options)
 }
 
-/// Passes an introduction to the check. `asked` is the address at which it was the response.
+/// Passes an introduction to the bootstrap check. If `peer` is a response, `asked` is the address
+/// that was probed.
 pub(super) fn report(
     check: &mut BootstrapCheck,
     settings: &Settings,
@@ -135,9 +164,13 @@ pub(super) fn report(
             }
         }
     };
-    // A restarted member may still claim the address that it has lost.
-    if let Some(claim) = peer.location.founder.as_ref().filter(|_| peer.stage != Stage::Member) {
-        check.claimed(&name(claim), process(peer.nonce), now);
+
+    // The claim of a member is ignored, because after a restart it may still claim the address that
+    // it has lost.
+    if peer.stage != Stage::Member {
+        if let Some(claim) = &peer.location.founder {
+            check.claimed(&name(claim), process(peer.nonce), now);
+        }
     }
     match asked {
         Some(address) => check.answered(&name(address), process(peer.nonce), report, now),
@@ -150,34 +183,49 @@ pub(super) fn report(
 
 /// Tells the check which of the configured addresses have not answered.
 pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, peers: &Peers) {
-    // A name of a founder may have unused addresses, which the listening period gives their time.
-    let pending = settings.addresses().filter(|address| {
-        settings.seeds.contains(*address) && !peers.is_complete(address)
-            || peers.withheld_state(address).is_some()
-    });
-    let silent = settings.addresses().filter(|address| peers.has_silent_socket(address));
-    let name = |address: &String| name(address);
-    check.set_unanswered(pending.map(name).collect(), silent.map(name).collect());
+    // Only a seed must have a result at each socket address. The name of a founder may have unused
+    // addresses, and the listening period gives those their time.
+    let pending = settings
+        .addresses()
+        .filter(|address| {
+            let is_incomplete_seed =
+                settings.seeds.contains(*address) && !peers.is_complete(address);
+            is_incomplete_seed || peers.running_process_error(address).is_some()
+        })
+        .map(|address| name(address))
+        .collect();
+    let silent = settings
+        .addresses()
+        .filter(|address| peers.has_silent_socket(address))
+        .map(|address| name(address))
+        .collect();
+    check.set_unanswered(pending, silent);
 }
 
 /// Returns a warning for a founder that other machines can reach, although it names none of them.
 pub(super) fn loopback_warning(settings: &Settings) -> Option<String> {
-    let is_loopback = |address: &String| match address.parse::<SocketAddr>() {
-        Ok(socket) => socket.ip().is_loopback() || socket.ip().is_unspecified(),
-        Err(_) => address.starts_with("localhost:"),
-    };
     let is_exposed = !settings.listen.ip().is_loopback();
-    (is_exposed && settings.addresses().all(is_loopback)).then(|| {
-        format!(
-            "this instance listens on {}, but its founders ({}) are all on this machine: every \
-             machine with this configuration starts a cluster of its own. List the addresses at \
-             which the other machines reach the founders",
-            settings.listen,
-            list(&settings.founders)
-        )
-    })
+    if !is_exposed || !settings.addresses().all(|address| is_loopback(address)) {
+        return None;
+    }
+    Some(format!(
+        "this instance listens on {}, but its founders ({}) are all on this machine: every \
+         machine with this configuration starts a cluster of its own. List the addresses at \
+         which the other machines reach the founders",
+        settings.listen,
+        list(&settings.founders)
+    ))
 }
 
+/// Returns whether `address` leads every machine to itself.
+fn is_loopback(address: &str) -> bool {
+    match address.parse::<SocketAddr>() {
+        Ok(socket) => socket.ip().is_loopback() || socket.ip().is_unspecified(),
+        Err(_) => address.starts_with("localhost:"),
+    }
+}
+
+/// Returns the name by which the bootstrap check knows `address`.
 pub(super) fn name(address: &str) -> Name {
     Name::Address(address.to_owned())
 }
@@ -196,6 +244,7 @@ pub(super) struct Discovery<'a> {
 }
 
 impl Discovery<'_> {
+    /// Joins a cluster if one is reachable, and otherwise follows the bootstrap check.
     pub(super) fn decide(&self) -> Decision {
         match find_cluster(self.settings, self.peers, self.now) {
             // A member names no lineage and no members until its node's first status. Every cluster
@@ -215,7 +264,7 @@ impl Discovery<'_> {
         }
     }
 
-    /// Adds the results of the probes to the check's reason.
+    /// Describes the bootstrap check's reason to wait, with the results of the probes.
     pub(super) fn explain(&self, wait: &Wait) -> String {
         let Settings { founders, seeds, .. } = self.settings;
         match wait {
@@ -234,12 +283,14 @@ impl Discovery<'_> {
                 let found = if found.len() > 1 { found.join(", ") } else { "them in turn".into() };
                 format!("{wait}. Probes have reached {found}")
             }
-            Wait::Pending(pending) => match self.peers.withheld_state(&pending.to_string()) {
-                Some(error) => {
-                    Wait::Pending(name(&format!("{pending} ({})", error.why))).to_string()
+            Wait::Pending(pending) => {
+                match self.peers.running_process_error(&pending.to_string()) {
+                    Some(error) => {
+                        Wait::Pending(name(&format!("{pending} ({})", error.why))).to_string()
+                    }
+                    None => wait.to_string(),
                 }
-                None => wait.to_string(),
-            },
+            }
             Wait::OtherFounders(..) => format!("{wait}. This one lists {}", list(founders)),
             _ => wait.to_string(),
         }
@@ -247,18 +298,21 @@ impl Discovery<'_> {
 
     /// Lists addresses, each with the result of its latest probe.
     fn describe<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> String {
-        let describe =
-            |address: &String| match self.peers.result(address).map(|result| &result.responder) {
-                Some(Responder::None(ProbeError { member: Some(_), .. })) => {
-                    format!("{address} (a member of an earlier release runs there)")
-                }
-                Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
-                _ => format!("{address} (no member has responded yet)"),
-            };
-        addresses.map(describe).collect::<Vec<_>>().join(", ")
+        addresses.map(|address| self.describe_address(address)).collect::<Vec<_>>().join(", ")
+    }
+
+    fn describe_address(&self, address: &str) -> String {
+        match self.peers.result(address).map(|result| &result.responder) {
+            Some(Responder::None(ProbeError { member: Some(_), .. })) => {
+                format!("{address} (a member of an earlier release runs there)")
+            }
+            Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
+            _ => format!("{address} (no member has responded yet)"),
+        }
     }
 }
 
+/// Formats addresses for a message, separated by commas.
 pub(super) fn list(addresses: &BTreeSet<String>) -> String {
     Vec::from_iter(addresses.iter().map(String::as_str)).join(", ")
 }

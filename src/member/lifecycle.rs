@@ -11,6 +11,7 @@ use super::{
 };
 use crate::id::Lineage;
 
+/// The state of an instance.
 #[derive(Debug)]
 pub(super) enum Lifecycle {
     /// The data directory has not been read yet.
@@ -33,6 +34,7 @@ pub(super) enum Lifecycle {
     Retiring,
     /// The store is unusable, and the instance waits for permission to replace it.
     Damaged(Repair),
+    /// The instance has stopped. This state is final.
     Stopped {
         reason: String,
         /// Whether the cluster no longer counts the instance as a member.
@@ -40,6 +42,7 @@ pub(super) enum Lifecycle {
     },
 }
 
+/// An occurrence that can change the state of an instance.
 #[derive(Debug)]
 pub(super) enum Event {
     /// The directory has no store, or its store was set aside. Discovery begins at this time.
@@ -68,13 +71,15 @@ pub(super) enum Event {
 }
 
 impl Lifecycle {
+    /// Moves to the next state. An event that does not apply to the current state is ignored.
     pub(super) fn apply(&mut self, event: Event) {
         *self = match (mem::replace(self, Self::Starting), event) {
             (Self::Starting | Self::Discovering(_), Event::BootstrapStarted) => Self::Bootstrapping,
             (Self::Starting, Event::StoreFound(check)) => Self::Verifying(check),
-            (Self::Verifying(check), Event::Admitted) => {
-                check.rescue.map_or(Self::Active, Self::Rescuing)
-            }
+            (Self::Verifying(check), Event::Admitted) => match check.rescue {
+                Some(rescue) => Self::Rescuing(rescue),
+                None => Self::Active,
+            },
             (Self::Discovering(_), Event::JoinStarted(lineage))
             | (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
             (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
@@ -84,28 +89,17 @@ impl Lifecycle {
             }
 
             (Self::Active, Event::RescueRequested(rescue)) => Self::Rescuing(rescue),
-            (mut state, Event::RescueRequested(request)) => {
-                match &mut state {
-                    Self::Rescuing(rescue)
-                    | Self::Replacing(rescue)
-                    | Self::Verifying(CopyCheck { rescue: Some(rescue), .. }) => {
-                        rescue.merge(request);
-                    }
-                    Self::Verifying(check) => check.rescue = Some(request),
-                    Self::Stopped { reason, .. } => {
-                        request.finish(&Err(RescueError::Ended { why: reason.clone() }));
-                    }
-                    _ => request.finish(&Err(RescueError::NoState)),
-                }
+            (mut state, Event::RescueRequested(rescue)) => {
+                state.queue_or_refuse_rescue(rescue);
                 state
             }
             (Self::Rescuing(rescue), Event::RescueRefused(error)) => {
-                rescue.finish(&Err(error));
+                rescue.request.finish(&Err(error));
                 Self::Active
             }
             (Self::Rescuing(rescue), Event::RescueApproved) => Self::Replacing(rescue),
             (Self::Replacing(rescue), Event::RescueCompleted) => {
-                rescue.finish(&Ok(()));
+                rescue.request.finish(&Ok(()));
                 Self::Active
             }
 
@@ -131,12 +125,29 @@ impl Lifecycle {
         matches!(self, Self::Active | Self::Rescuing(_) | Self::Replacing(_))
     }
 
+    /// Handles the request for a rescue in a state in which none can begin.
+    fn queue_or_refuse_rescue(&mut self, new: Rescue) {
+        match self {
+            Self::Rescuing(current)
+            | Self::Replacing(current)
+            | Self::Verifying(CopyCheck { rescue: Some(current), .. }) => {
+                current.request.merge(new.request);
+            }
+            Self::Verifying(check) => check.rescue = Some(new),
+            Self::Stopped { reason, .. } => {
+                new.request.finish(&Err(RescueError::Ended { why: reason.clone() }));
+            }
+            _ => new.request.finish(&Err(RescueError::NoState)),
+        }
+    }
+
+    /// Sends `error` to the requesters of this state's rescue, if it has one.
     fn abort_rescue(self, error: RescueError) {
         if let Self::Rescuing(rescue)
         | Self::Replacing(rescue)
         | Self::Verifying(CopyCheck { rescue: Some(rescue), .. }) = self
         {
-            rescue.finish(&Err(error));
+            rescue.request.finish(&Err(error));
         }
     }
 }

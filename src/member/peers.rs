@@ -1,14 +1,20 @@
 //! The results of probing addresses, and the latest introduction of each instance.
+//!
+//! An address is a `host:port`, whose name may resolve to several socket addresses. Each of those
+//! is probed, and their results are combined into one [`ProbeResult`]. A process is identified by
+//! its nonce, because an empty instance has no member id, and a copy has that of its original.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use super::introduction::{Introduction, Stage};
 use crate::{id::NodeId, node::bootstrap_check::RECENT, tcp::ProbeError};
 
+/// The schedule and the results of an instance's probes.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
+    /// The state of each address that is probed.
     probes: BTreeMap<String, Probe>,
-    /// By the nonce of the process.
+    /// The other processes that were heard from, by their nonces.
     contacts: BTreeMap<u64, Contact>,
 }
 
@@ -23,6 +29,7 @@ pub(super) struct Contact {
 #[derive(Debug)]
 pub(super) struct ProbeResult {
     pub(super) responder: Responder,
+    /// The time at which this result arrived.
     pub(super) at: Duration,
     /// The time at which the latest probe before this result was sent.
     pub(super) asked_at: Duration,
@@ -30,17 +37,34 @@ pub(super) struct ProbeResult {
     pub(super) since: Duration,
 }
 
+/// The process that has answered a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Responder {
     /// The address leads to this instance.
     Itself,
-    /// It leads to the process with this nonce.
+    /// The address leads to the process with this nonce.
     Peer(u64),
-    /// It is a name with socket addresses that lead to different processes.
+    /// The address is a name with socket addresses that lead to different processes.
     Several,
+    /// No process has answered with an introduction.
     None(ProbeError),
 }
 
+impl Responder {
+    fn has_answered(&self) -> bool {
+        !matches!(self, Self::None(_))
+    }
+
+    /// Returns whether both are the same process, or both are failures of any kind.
+    fn is_same_as(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::None(_), Self::None(_)) => true,
+            _ => self == other,
+        }
+    }
+}
+
+/// The schedule and the results of the probes of one address.
 #[derive(Debug, Default)]
 struct Probe {
     /// The time of the last probe, or `None` if the next one is due at once.
@@ -55,24 +79,30 @@ struct Probe {
 }
 
 impl Probe {
+    /// Returns the responders at those socket addresses that have answered.
     fn responders(&self) -> impl Iterator<Item = &Responder> {
-        self.sockets.values().flatten().filter(|responder| !matches!(responder, Responder::None(_)))
+        self.sockets.values().flatten().filter(|responder| responder.has_answered())
     }
 
+    /// Returns whether each socket address has had a result.
     fn is_complete(&self) -> bool {
         !self.sockets.is_empty() && self.sockets.values().all(Option::is_some)
     }
 
-    /// Returns the responder of the whole name, if `latest` is evidence for it.
+    /// Returns the responder of the whole name after the result `latest` at one socket address, or
+    /// `None` if that result says nothing new about the name.
     fn combine(&self, latest: Responder) -> Option<Responder> {
         let mut responders = self.responders();
         let Some(first) = responders.next() else {
-            return self.is_complete().then_some(latest);
+            // The name is silent only once all its socket addresses have failed.
+            return if self.is_complete() { Some(latest) } else { None };
         };
         let combined =
             if responders.all(|other| other == first) { first.clone() } else { Responder::Several };
+
+        // A failure at one socket address must not make an earlier answer at another look recent.
         let is_new = self.result.as_ref().is_none_or(|result| result.responder != combined);
-        (is_new || !matches!(latest, Responder::None(_))).then_some(combined)
+        if is_new || latest.has_answered() { Some(combined) } else { None }
     }
 }
 
@@ -87,6 +117,7 @@ impl Peers {
     ) -> Vec<String> {
         self.probes.retain(|address, _| intervals.contains_key(address));
         self.contacts.retain(|_, contact| now.saturating_sub(contact.at) < CONTACT_RETENTION);
+
         let mut in_flight = 0;
         let mut due = Vec::new();
         for (address, interval) in intervals {
@@ -98,7 +129,8 @@ impl Peers {
                 due.push((due_at, address));
             }
         }
-        // The most overdue first, so that unreachable addresses cannot starve the others.
+
+        // The most overdue go first, so that unreachable addresses cannot starve the others.
         due.sort();
         due.truncate(IN_FLIGHT_MAX.saturating_sub(in_flight));
         for (_, address) in &due {
@@ -112,19 +144,27 @@ impl Peers {
 
     /// Returns the time at which the next of these probes is due.
     pub(super) fn next_due(&self, intervals: &BTreeMap<String, Duration>) -> Duration {
-        let due_at = |(address, interval): (&String, &Duration)| {
-            let probe = self.probes.get(address).filter(|probe| probe.deadline.is_none())?;
-            Some(probe.sent_at? + *interval)
-        };
-        intervals.iter().filter_map(due_at).min().unwrap_or(Duration::MAX)
+        let mut earliest = Duration::MAX;
+        for (address, interval) in intervals {
+            let Some(probe) = self.probes.get(address) else { continue };
+            if probe.deadline.is_some() {
+                continue;
+            }
+            if let Some(sent_at) = probe.sent_at {
+                earliest = earliest.min(sent_at + *interval);
+            }
+        }
+        earliest
     }
 
     /// Makes all addresses due. One with a probe in flight is probed again afterwards.
     pub(super) fn refresh(&mut self) {
-        self.probes.values_mut().for_each(|probe| probe.sent_at = None);
+        for probe in self.probes.values_mut() {
+            probe.sent_at = None;
+        }
     }
 
-    /// The same for one address.
+    /// Makes one address due. If a probe of it is in flight, it is probed again afterwards.
     pub(super) fn refresh_address(&mut self, address: &str) {
         if let Some(probe) = self.probes.get_mut(address) {
             probe.sent_at = None;
@@ -149,31 +189,35 @@ impl Peers {
     ) {
         let probe = self.probes.entry(address.to_owned()).or_default();
         probe.deadline = None;
+
+        // Results are kept only for the socket addresses to which the name still resolves.
         let mut earlier = std::mem::take(&mut probe.sockets);
         probe.sockets = sockets.iter().map(|key| (*key, earlier.remove(key).flatten())).collect();
         probe.sockets.insert(socket, Some(responder.clone()));
+
         let Some(responder) = probe.combine(responder) else { return };
-        let is_same = |last: &ProbeResult| match (&last.responder, &responder) {
-            (Responder::None(_), Responder::None(_)) => true,
-            (last, new) => last == new,
+        let since = match &probe.result {
+            Some(last) if last.responder.is_same_as(&responder) => last.since,
+            _ => now,
         };
-        let since = probe.result.take().filter(is_same).map_or(now, |last| last.since);
         probe.result = Some(ProbeResult { responder, at: now, asked_at: probe.asked_at, since });
     }
 
+    /// Stores an introduction, in place of any earlier one of the same process or member.
     pub(super) fn record_contact(&mut self, introduction: Introduction, now: Duration) {
-        // Two clusters with the same founders use the same ids, so the id alone is not enough.
-        let is_earlier_process = |known: &Introduction| {
-            known.id.is_some()
-                && known.id == introduction.id
-                && known.may_share(introduction.lineage)
-        };
-        self.contacts.retain(|_, known| !is_earlier_process(&known.introduction));
+        if introduction.id.is_some() {
+            // Two clusters with the same founders use the same ids, so the id alone is not enough.
+            self.contacts.retain(|_, contact| {
+                let known = &contact.introduction;
+                known.id != introduction.id || !known.may_share(introduction.lineage)
+            });
+        }
         if self.contacts.len() < CONTACTS_MAX || self.contacts.contains_key(&introduction.nonce) {
             self.contacts.insert(introduction.nonce, Contact { at: now, introduction });
         }
     }
 
+    /// Returns the latest result of the probes of `address`.
     pub(super) fn result(&self, address: &str) -> Option<&ProbeResult> {
         self.probes.get(address)?.result.as_ref()
     }
@@ -183,8 +227,9 @@ impl Peers {
         self.probes.get(address).is_some_and(Probe::is_complete)
     }
 
-    /// Returns the error of a process at `address` that runs, and has not told its state.
-    pub(super) fn withheld_state(&self, address: &str) -> Option<&ProbeError> {
+    /// Returns the error of a probe that has found a running process at `address`, but no
+    /// introduction. That process may have data: it is still starting, or fails authentication.
+    pub(super) fn running_process_error(&self, address: &str) -> Option<&ProbeError> {
         self.probes.get(address)?.sockets.values().find_map(|responder| match responder {
             Some(Responder::None(error)) if error.is_running => Some(error),
             _ => None,
@@ -195,26 +240,30 @@ impl Peers {
     /// machine's.
     pub(super) fn has_silent_socket(&self, address: &str) -> bool {
         let Some(probe) = self.probes.get(address) else { return true };
-        let mut sockets = probe.sockets.iter();
-        probe.responders().next().is_none()
-            || sockets.any(|(socket, responder)| {
-                matches!(responder, Some(Responder::None(_)))
-                    && socket.is_none_or(|socket| !socket.ip().is_loopback())
-            })
+        if probe.responders().next().is_none() {
+            return true;
+        }
+        probe.sockets.iter().any(|(socket, responder)| {
+            matches!(responder, Some(Responder::None(_)))
+                && socket.is_none_or(|socket| !socket.ip().is_loopback())
+        })
     }
 
     /// Returns the socket addresses of `address` at which an instance has responded.
     pub(super) fn answering_sockets(&self, address: &str) -> Vec<SocketAddr> {
-        let sockets = self.probes.get(address).into_iter().flat_map(|probe| &probe.sockets);
-        let is_answer = |responder: &Responder| !matches!(responder, Responder::None(_));
-        let answering = sockets.filter(|(_, responder)| responder.as_ref().is_some_and(is_answer));
-        answering.filter_map(|(socket, _)| *socket).collect()
+        let Some(probe) = self.probes.get(address) else { return Vec::new() };
+        probe
+            .sockets
+            .iter()
+            .filter(|(_, responder)| responder.as_ref().is_some_and(Responder::has_answered))
+            .filter_map(|(socket, _)| *socket)
+            .collect()
     }
 
     /// Returns whether any socket address of `address` leads to this instance.
     pub(super) fn includes_itself(&self, address: &str) -> bool {
-        let mut responders = self.probes.get(address).into_iter().flat_map(Probe::responders);
-        responders.any(|responder| *responder == Responder::Itself)
+        let Some(probe) = self.probes.get(address) else { return false };
+        probe.responders().any(|responder| *responder == Responder::Itself)
     }
 
     /// Returns the other instances that have responded at any socket address of `address`.
@@ -249,6 +298,11 @@ impl Peers {
         self.contacts.values()
     }
 
+    /// Returns the latest introduction of each instance that is still remembered.
+    pub(super) fn introductions(&self) -> impl Iterator<Item = &Introduction> {
+        self.contacts().map(|contact| &contact.introduction)
+    }
+
     /// Returns the instances that were heard from at or after `since`.
     pub(super) fn heard_since(&self, since: Duration) -> impl Iterator<Item = &Introduction> {
         self.contacts()
@@ -266,10 +320,11 @@ impl Peers {
     }
 }
 
-/// Longer than the slowest probe interval.
+/// The time for which an introduction is kept. It is longer than the slowest probe interval.
 const CONTACT_RETENTION: Duration = Duration::from_secs(15);
 const CONTACTS_MAX: usize = 512;
-/// The transport reports every result sooner, unless it had to drop the probe.
+/// The time after which a probe counts as lost. The transport reports every result sooner, unless
+/// it had to drop the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Below the transport's limit.
+/// The number of addresses that are probed at a time. It is below the transport's limit.
 const IN_FLIGHT_MAX: usize = 60;

@@ -3,16 +3,19 @@
 //! A lost member cannot be told from a partitioned one, so an operator names the lost members. All
 //! others must respond, and only the one with the most recent log may proceed. It then waits until
 //! every lease of the old cluster has expired.
+//!
+//! This file is for clusters with founders (docs/design/instances.md, "Rescue"). `succession.rs`
+//! then starts the new cluster. `anchor/rescue.rs` has the rules for a cluster with an anchor.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use crossbeam_channel::Sender;
 use thiserror::Error;
 
 use super::{
     directory::{Directory, Location},
     introduction::{Introduction, LogPosition, Stage},
     peers::Peers,
+    rescue_request::{Requester, RescueRequest},
 };
 use crate::{
     id::NodeId,
@@ -98,15 +101,11 @@ pub enum RescueError {
     },
 }
 
-/// The channel on which a requester receives the outcome of a rescue.
-pub(crate) type Requester = Sender<Result<(), RescueError>>;
-
 /// A rescue in progress.
 #[derive(Debug)]
 pub(super) struct Rescue {
-    /// The addresses or ids of the lost members.
-    lost: BTreeSet<String>,
-    requesters: Vec<Requester>,
+    /// The arguments of the request are the addresses or ids of the lost members.
+    pub(super) request: RescueRequest<BTreeSet<String>>,
     requested_at: Duration,
     /// The latest time at which the old cluster may have renewed a lease.
     last_renewal: Duration,
@@ -123,7 +122,7 @@ enum Phase {
     Waiting(Duration),
 }
 
-/// The inputs of the decision.
+/// What a surviving member knows about its cluster, which is the input of the decision.
 #[derive(Debug)]
 pub(super) struct Survivor<'a> {
     pub(super) status: &'a Status,
@@ -135,26 +134,11 @@ pub(super) struct Survivor<'a> {
 
 impl Rescue {
     pub(super) fn new(lost: BTreeSet<String>, requester: Requester, now: Duration) -> Self {
-        let requesters = vec![requester];
-        Self { lost, requesters, requested_at: now, last_renewal: now, phase: Phase::Probing }
+        let request = RescueRequest::new(lost, requester);
+        Self { request, requested_at: now, last_renewal: now, phase: Phase::Probing }
     }
 
-    /// Handles a further request. A repetition gets the outcome of this rescue.
-    pub(super) fn merge(&mut self, other: Self) {
-        if other.lost == self.lost && self.requesters.len() < REQUESTERS_MAX {
-            self.requesters.extend(other.requesters);
-        } else {
-            other.finish(&Err(RescueError::InProgress));
-        }
-    }
-
-    pub(super) fn finish(self, outcome: &Result<(), RescueError>) {
-        for requester in self.requesters {
-            // The requester may have stopped waiting.
-            let _ = requester.try_send(outcome.clone());
-        }
-    }
-
+    /// Returns whether the rescue waits for [`set_longest_ttl`](Self::set_longest_ttl).
     pub(super) fn needs_longest_ttl(&self) -> bool {
         self.phase == Phase::Measuring
     }
@@ -165,6 +149,7 @@ impl Rescue {
         }
     }
 
+    /// Describes the progress for the operator.
     pub(super) fn describe(&self) -> String {
         match self.phase {
             Phase::Probing | Phase::Measuring => "rescuing: probing the other members".to_owned(),
@@ -184,18 +169,21 @@ impl Rescue {
             self.last_renewal = now;
         }
         self.check_not_superseded(survivor)?;
+
         match self.phase {
-            Phase::Probing if now >= self.requested_at + PROBING => {
+            Phase::Probing if now >= self.requested_at + PROBING_TIME => {
                 self.check_survivors(survivor, now)?;
                 self.phase = Phase::Measuring;
                 Ok(false)
             }
             Phase::Waiting(ttl) => {
                 let expiry = self.last_renewal + with_drift(ttl);
+                // Until then, a client of the old cluster may still believe that it holds a lock.
                 if now < expiry && !Mutant::RescuesEarly.active() {
                     return Ok(false);
                 }
-                self.check_survivors(survivor, now).map(|()| true)
+                self.check_survivors(survivor, now)?;
+                Ok(true)
             }
             Phase::Probing | Phase::Measuring => Ok(false),
         }
@@ -203,13 +191,18 @@ impl Rescue {
 
     /// Fails as soon as there is proof that the rescue is wrong.
     fn check_not_superseded(&self, survivor: &Survivor<'_>) -> Result<(), RescueError> {
-        if let Some(successor) = survivor.successor.filter(|_| !Mutant::RescuesTwice.active()) {
-            return Err(RescueError::AlreadyRescued { place: successor.location.name().clone() });
+        if let Some(successor) = survivor.successor {
+            if !Mutant::RescuesTwice.active() {
+                let place = successor.location.name().clone();
+                return Err(RescueError::AlreadyRescued { place });
+            }
         }
-        let mut heard = survivor.heard_since(self.requested_at);
-        let alive = heard.find(|(id, peer)| self.is_lost(*id, Some(&peer.location)));
-        let alive = alive.map(|(_, peer)| peer.location.name().clone());
-        match (survivor.status.leader, alive) {
+
+        let lost_but_responding = survivor
+            .heard_since(self.requested_at)
+            .find(|(id, peer)| self.is_lost(*id, Some(&peer.location)))
+            .map(|(_, peer)| peer.location.name().clone());
+        match (survivor.status.leader, lost_but_responding) {
             // Right after the loss, a member may still believe in its leader.
             (Some(_), None) if self.phase == Phase::Probing => Ok(()),
             (Some(leader), _) => Err(RescueError::HasLeader { leader }),
@@ -224,54 +217,70 @@ impl Rescue {
         if let Some(leader) = status.leader {
             return Err(RescueError::HasLeader { leader });
         }
+
         let since = self.requested_at.max(now.saturating_sub(RESPONSE_AGE_MAX));
         // A member that has just restarted does not know the end of its log yet.
-        let knows_log = |peer: &Introduction| peer.stage != Stage::Member || peer.log_end.index > 0;
-        let heard: Vec<_> =
-            survivor.heard_since(since).filter(|(_, peer)| knows_log(peer)).collect();
-        let is_present =
-            |id: NodeId| id == status.id || heard.iter().any(|(other, _)| *other == id);
+        let responses: Vec<_> = survivor
+            .heard_since(since)
+            .filter(|(_, peer)| peer.stage != Stage::Member || peer.log_end.index > 0)
+            .collect();
+
+        let silent = self.silent_members(survivor, &responses);
+        if !silent.is_empty() {
+            return Err(RescueError::Silent { places: silent.join(", ") });
+        }
+        if can_elect_leader(status, &responses) {
+            return Err(RescueError::Majority);
+        }
+
+        let own_rank = rank(status.id, LogPosition::end_of(status));
+        match responses.iter().max_by_key(|(id, peer)| rank(*id, peer.log_end)) {
+            Some((id, best)) if rank(*id, best.log_end) > own_rank => {
+                Err(RescueError::Behind { place: best.location.name().clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the names of the members that have neither responded nor been declared lost.
+    fn silent_members(
+        &self,
+        survivor: &Survivor<'_>,
+        responses: &[(NodeId, &Introduction)],
+    ) -> Vec<String> {
+        let status = survivor.status;
+        let (present, absent): (Vec<NodeId>, Vec<NodeId>) =
+            status.members.keys().copied().partition(|id| {
+                *id == status.id || responses.iter().any(|(responder, _)| responder == id)
+            });
 
         let mut silent = Vec::new();
-        for &id in status.members.keys().filter(|id| !is_present(**id)) {
+        for id in absent {
             let location = survivor.directory.get(id);
-            let name = location.map_or_else(|| id.to_string(), |known| known.name().clone());
-            let has_name = |other: &NodeId| {
-                survivor.directory.get(*other).is_some_and(|known| *known.name() == name)
+            let name = match location {
+                Some(location) => location.name().clone(),
+                None => id.to_string(),
             };
-            let is_replaced =
-                status.members.keys().any(|member| is_present(*member) && has_name(member));
+            // An operator could not declare this name lost, because another member responds there.
+            let is_replaced = present
+                .iter()
+                .filter_map(|other| survivor.directory.get(*other))
+                .any(|other| *other.name() == name);
             if !is_replaced && !self.is_lost(id, location) {
                 silent.push(name);
             }
         }
-        if !silent.is_empty() {
-            return Err(RescueError::Silent { places: silent.join(", ") });
-        }
-        let voters = status.members.iter().filter(|(_, member)| member.voter);
-        let can_vote = |id: NodeId| {
-            if id == status.id {
-                !cannot_vote(status)
-            } else {
-                heard.iter().any(|(other, peer)| *other == id && !peer.cannot_vote)
-            }
-        };
-        if voters.clone().filter(|(id, _)| can_vote(**id)).count() * 2 > voters.count() {
-            return Err(RescueError::Majority);
-        }
-        // The id breaks ties, so that exactly one survivor may proceed.
-        let own = LogPosition::end_of(status);
-        let rank = |(id, peer): &&(NodeId, &Introduction)| (peer.log_end, Reverse(*id));
-        match heard.iter().max_by_key(rank).filter(|peer| rank(peer) > (own, Reverse(status.id))) {
-            Some((_, ahead)) => Err(RescueError::Behind { place: ahead.location.name().clone() }),
-            None => Ok(()),
-        }
+        silent
     }
 
+    /// Returns whether the request names the member, by its id or by any of its addresses.
     fn is_lost(&self, id: NodeId, location: Option<&Location>) -> bool {
-        let mut names =
-            location.into_iter().flat_map(|location| location.addresses().chain(&location.founder));
-        self.lost.contains(&id.to_string()) || names.any(|name| self.lost.contains(name))
+        let lost = &self.request.arguments;
+        if lost.contains(&id.to_string()) {
+            return true;
+        }
+        let Some(location) = location else { return false };
+        location.addresses().chain(&location.founder).any(|name| lost.contains(name))
     }
 }
 
@@ -282,14 +291,44 @@ impl Survivor<'_> {
             let id = peer.id?;
             let is_listed = self.status.members.contains_key(&id);
             let belongs = match peer.stage {
-                // It may have joined after the end of this member's log.
+                // The peer may have joined after the end of this member's log.
                 Stage::Member => is_listed || peer.lineage == Some(self.status.lineage),
                 Stage::Joining => is_listed,
                 Stage::Empty | Stage::Bootstrapping => false,
             };
-            (belongs && peer.may_share(Some(self.status.lineage))).then_some((id, peer))
+            if belongs && peer.may_share(Some(self.status.lineage)) {
+                Some((id, peer))
+            } else {
+                None
+            }
         })
     }
+}
+
+/// Returns whether this member and those that have responded include a quorum of working voters.
+fn can_elect_leader(status: &Status, responses: &[(NodeId, &Introduction)]) -> bool {
+    let mut voters = 0;
+    let mut working_voters = 0;
+    for (&id, member) in &status.members {
+        if !member.voter {
+            continue;
+        }
+        voters += 1;
+        let can_vote = if id == status.id {
+            !cannot_vote(status)
+        } else {
+            responses.iter().any(|(responder, peer)| *responder == id && !peer.cannot_vote)
+        };
+        if can_vote {
+            working_voters += 1;
+        }
+    }
+    working_voters * 2 > voters
+}
+
+/// Orders survivors by their logs. The lower id wins a tie, so that exactly one may proceed.
+fn rank(id: NodeId, log_end: LogPosition) -> (LogPosition, Reverse<NodeId>) {
+    (log_end, Reverse(id))
 }
 
 /// Returns the time after which `wait` has passed on every machine. The margin covers clock drift,
@@ -304,10 +343,10 @@ pub(super) fn cannot_vote(status: &Status) -> bool {
 }
 
 /// The time that members have to respond.
-pub(super) const PROBING: Duration = Duration::from_secs(5);
-/// A survivor that has not responded for longer may have started a rescue of its own.
+pub(super) const PROBING_TIME: Duration = Duration::from_secs(5);
+/// The age up to which a response counts. A survivor that has not responded for longer may have
+/// started a rescue of its own.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
-pub(super) const REQUESTERS_MAX: usize = 64;
 /// The word in a request that lets a cluster with an anchor continue with an empty tree.
 pub(crate) const ALLOW_EMPTY: &str = "allow-empty";
 
@@ -339,7 +378,9 @@ mod tests {
         status.members = (1..=5).map(|it| (id(it), MemberEntry::new(true, None))).collect();
         let location = |number: u64| Location::at(&format!("m{number}:1"));
         let mut directory = Directory::default();
-        (1..=5).for_each(|it| directory.set(id(it), location(it)));
+        for number in 1..=5 {
+            directory.set(id(number), location(number));
+        }
 
         let lost = lost.iter().map(|it| (*it).to_owned()).collect();
         let mut rescue = Rescue::new(lost, crossbeam_channel::bounded(1).0, Duration::ZERO);

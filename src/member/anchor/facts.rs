@@ -27,17 +27,17 @@ pub(in crate::member) struct Facts<'a> {
 pub(in crate::member) enum Standing<'a> {
     /// The node is starting or stopping, so nothing can be decided.
     InTransition,
-    /// No node runs. The instance has last been a member of this cluster, if of any.
-    Outside {
-        former: Option<Lineage>,
-    },
+    /// No node runs. `former` is the last cluster of which the instance was a member.
+    Outside { former: Option<Lineage> },
     /// The store has the data of a member of this cluster, and its node has not started yet.
     Restarting(Lineage),
     /// The node waits to be added to this cluster.
     Joining(Lineage),
+    /// The node has the data of a member.
     Member(MemberFacts<'a>),
 }
 
+/// What an instance whose node is a member knows about its cluster.
 #[derive(Debug)]
 pub(in crate::member) struct MemberFacts<'a> {
     pub(in crate::member) status: &'a Status,
@@ -47,7 +47,7 @@ pub(in crate::member) struct MemberFacts<'a> {
     pub(in crate::member) is_isolated: bool,
     /// Whether the member is the only voter, and no change of the membership is in progress.
     pub(in crate::member) is_last_voter: bool,
-    /// Whether an instance that is not leaving is on its way to a vote.
+    /// Whether another instance that is not leaving has joined or applied, and so could take over.
     pub(in crate::member) expects_successor: bool,
 }
 
@@ -72,14 +72,17 @@ pub(in crate::member) enum Step {
     SaveIntent(Lineage),
     /// Start the first node of the cluster that this record describes.
     Found(Record),
+    /// Start a node that joins the cluster with this lineage.
     Join(Lineage),
     /// Stop the instance, which has left.
     Stop,
 }
 
+/// The output of a turn.
 #[derive(Debug, Default)]
 pub(in crate::member) struct Decision {
     pub(in crate::member) step: Option<Step>,
+    /// The call to send to the anchor.
     pub(in crate::member) call: Option<Call>,
     /// The reason why the instance cannot serve, with the remedy.
     pub(in crate::member) waiting: Option<String>,
@@ -122,8 +125,10 @@ impl Facts<'_> {
                 return status.leader;
             }
         }
-        let mut members = self.peers.iter().filter(|peer| peer.lineage == Some(lineage));
-        members.find_map(|peer| peer.anchored.as_ref()?.leader)
+        self.peers
+            .iter()
+            .filter(|peer| peer.lineage == Some(lineage))
+            .find_map(|peer| peer.anchored.as_ref()?.leader)
     }
 
     /// Returns the peer with the best data from which the cluster of `record` could continue.

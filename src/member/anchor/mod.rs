@@ -1,5 +1,12 @@
 //! Clusters without founders, whose instances find each other through an external record
 //! (docs/design/anchor.md).
+//!
+//! - `record.rs` has the content of the anchor, and its text format.
+//! - `register.rs` schedules the reads and writes, and keeps their latest result.
+//! - `protocol.rs` decides whether to join, found, renew or stop. `facts.rs` has its inputs and
+//!   outputs, and `rescue.rs` its handling of an operator's rescue.
+//! - `votes.rs` chooses the voters.
+//! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
 
 mod facts;
 #[cfg(any(test, fuzzing))]
@@ -18,8 +25,8 @@ use std::{future::Future, io};
 pub(super) use self::{
     facts::{Facts, KeptData, MemberFacts, Standing, Step},
     protocol::{Protocol, running_record},
-    task::{AnchorTask, OnReply, Unspawned},
-    votes::{Electorate, Seat},
+    task::{AnchorTask, OnReply, UnspawnedTask},
+    votes::{ClusterView, MemberView},
 };
 pub(crate) use self::{
     protocol::PATIENCE,

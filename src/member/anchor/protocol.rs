@@ -15,7 +15,8 @@ use crate::{
     id::Lineage,
     member::{
         introduction::{LogPosition, Stage},
-        rescue::{Requester, RescueError, with_drift},
+        rescue::{RescueError, with_drift},
+        rescue_request::{Requester, RescueRequest},
         settings::Settings,
     },
     mutant::Mutant,
@@ -23,7 +24,8 @@ use crate::{
     node::Status,
 };
 
-/// One instance's part in the protocol.
+/// The state machine that decides, from the record and the probes, whether this instance joins a
+/// cluster, founds one, renews the record or stops its node.
 #[derive(Debug)]
 pub(in crate::member) struct Protocol {
     register: Register,
@@ -31,10 +33,11 @@ pub(in crate::member) struct Protocol {
     nonce: u64,
     found_at_once: bool,
     never_found: bool,
+    /// The data of a cluster that has ended, if the data directory holds any.
     kept: Option<KeptData>,
     /// The cluster that this instance has tried to found. The write may take effect at any time.
     intent: Option<Lineage>,
-    /// The zxid of the record that this write has tried to replace.
+    /// The zxid of the vacant record that this instance has last tried to replace as the founder.
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
     proven: Option<Lineage>,
@@ -71,6 +74,7 @@ impl Protocol {
         }
     }
 
+    /// Handles the reply to the call with this number.
     pub(in crate::member) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
         self.register.receive(number, reply, now);
     }
@@ -87,10 +91,12 @@ impl Protocol {
         self.proven = Some(lineage);
     }
 
+    /// Makes a read of the record due before the regular interval has passed.
     pub(in crate::member) fn read_soon(&mut self) {
         self.register.read_soon();
     }
 
+    /// Begins an orderly stop that may take `patience`. A second call changes nothing.
     pub(in crate::member) fn leave(&mut self, patience: Duration, now: Duration) {
         self.departure.get_or_insert(Departure { since: now, patience, closes: false });
     }
@@ -102,16 +108,17 @@ impl Protocol {
         requester: Requester,
         now: Duration,
     ) {
-        let request = Rescue::new(allows_empty, self.never_found, requester, now);
+        let request = RescueRequest::new(allows_empty, requester);
         match &mut self.rescue {
-            Some(rescue) => rescue.merge(request),
-            None => self.rescue = Some(request),
+            Some(rescue) => rescue.request.merge(request),
+            None => self.rescue = Some(Rescue::new(request, self.never_found, now)),
         }
     }
 
+    /// Ends the rescue in progress, if there is one, and sends `error` to its requesters.
     pub(in crate::member) fn abort_rescue(&mut self, error: RescueError) {
         if let Some(rescue) = self.rescue.take() {
-            rescue.finish(&Err(error));
+            rescue.request.finish(&Err(error));
         }
     }
 
@@ -122,13 +129,16 @@ impl Protocol {
             self.leader_heard_at = facts.now;
         }
         self.advance_rescue(facts);
+
         let mut decision = match &facts.standing {
             Standing::InTransition => Decision::default(),
-            Standing::Outside { former } => self.as_outsider(*former, facts),
-            Standing::Restarting(lineage) => self.as_restarted(*lineage, facts),
-            Standing::Joining(lineage) => self.as_applicant(*lineage, facts),
-            Standing::Member(member) => self.as_member(member, facts),
+            Standing::Outside { former } => self.decide_as_outsider(*former, facts),
+            Standing::Restarting(lineage) => self.decide_as_restarted(*lineage, facts),
+            Standing::Joining(lineage) => self.decide_as_applicant(*lineage, facts),
+            Standing::Member(member) => self.decide_as_member(member, facts),
         };
+
+        // A failing anchor or a rescue explains a wait better than the last record does.
         if let Some(reason) = &mut decision.waiting {
             if let Some(error) = self.register.error() {
                 *reason = format!("waiting for the anchor, which cannot be used: {error}");
@@ -139,6 +149,7 @@ impl Protocol {
             decision.warning =
                 Some(format!("new instances may have to wait, because the anchor fails: {error}"));
         }
+
         decision.call = self.register.next_call(self.read_interval(facts), facts.now);
         decision
     }
@@ -154,16 +165,16 @@ impl Protocol {
     }
 
     /// Returns the lineage and the end of the log of the data that a rescue could continue from.
+    /// `member` is the status of the node, if that has the data of a member.
     pub(in crate::member) fn data(
         &self,
         member: Option<&Status>,
     ) -> Option<(Lineage, LogPosition)> {
-        match member {
-            Some(status) => Some((status.lineage, LogPosition::end_of(status))),
-            None => {
-                self.kept.as_ref().and_then(|kept| Some((kept.record.lineage()?, kept.log_end)))
-            }
+        if let Some(status) = member {
+            return Some((status.lineage, LogPosition::end_of(status)));
         }
+        let kept = self.kept.as_ref()?;
+        Some((kept.record.lineage()?, kept.log_end))
     }
 
     /// Returns whether the node is being stopped as the last one of its cluster.
@@ -171,17 +182,20 @@ impl Protocol {
         self.departure.is_some_and(|departure| departure.closes)
     }
 
+    /// Returns the time at which the next read or a timeout is due.
     pub(in crate::member) fn next_turn_at(&self) -> Duration {
         self.register.next_turn_at()
     }
 
-    fn as_member(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
+    /// Decides for an instance whose node is a member.
+    fn decide_as_member(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
         if let Some(departure) = &mut self.departure {
             if member.is_last_voter && facts.now >= departure.closes_at(member.expects_successor) {
                 departure.closes = true;
                 return Decision::step(Step::Retire);
             }
         }
+
         let status = member.status;
         let mut own = running_record(status);
         own.members.clone_from(&member.addresses);
@@ -189,40 +203,51 @@ impl Protocol {
         let has_leader = status.leader.is_some();
         let is_vacant = self.register.record().is_some_and(Record::is_vacant);
         match relation {
-            Relation::Replaced if Mutant::IgnoresSuccessor.active() => {}
-            Relation::Replaced => return Decision::step(Step::Retire),
-            // Even without a leader: an empty cluster must not take the place of this data.
-            Relation::Outdated if !Mutant::LeavesBlankRecord.active() => {
-                self.register.replace(own);
+            Relation::Replaced => {
+                if !Mutant::IgnoresSuccessor.active() {
+                    return Decision::step(Step::Retire);
+                }
             }
-            Relation::Outdated => {}
+            // The member writes even without a leader, or an empty cluster could take the place of
+            // its data.
+            Relation::Outdated => {
+                if !Mutant::LeavesBlankRecord.active() {
+                    self.register.replace(own);
+                }
+            }
+            // A working cluster is not given up for an unrelated one. An operator must choose.
             Relation::Unrelated if has_leader && !is_vacant => {
-                return Decision { warning: Some(self.split_brain()), ..Decision::default() };
+                return Decision {
+                    warning: Some(self.split_brain_message()),
+                    ..Decision::default()
+                };
             }
             Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
                 self.renew(own, status, facts);
             }
             Relation::Current => {
+                // Members that have all moved can find each other only through the record.
                 self.enter_in_record(false, facts);
                 if member.is_isolated {
-                    return Decision::wait(self.lost_quorum());
+                    return Decision::wait(self.lost_quorum_message());
                 }
             }
-            Relation::Rescuing => return self.contend(facts),
+            Relation::Rescuing => return self.try_to_found(facts),
             Relation::Unrelated if member.is_isolated => {
-                if is_vacant || self.joinable(None, facts).is_some() {
+                if is_vacant || self.joinable_cluster(None, facts).is_some() {
                     return Decision::step(Step::Retire);
                 }
                 self.enter_in_record(true, facts);
-                return Decision::wait(self.split_brain());
+                return Decision::wait(self.split_brain_message());
             }
             Relation::Unrelated => {}
         }
         Decision::default()
     }
 
-    /// Lets a restarted member resume only if that cannot revive a cluster that has been rescued.
-    fn as_restarted(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
+    /// Decides for a restarted member. Its node may start only if that cannot revive a cluster that
+    /// has been rescued.
+    fn decide_as_restarted(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
         if self.relation(&[lineage]) == Some(Relation::Replaced) {
             return Decision::step(Step::Retire);
         }
@@ -231,6 +256,7 @@ impl Protocol {
         if is_confirmed || is_running || Mutant::ResumesUnasked.active() {
             return Decision::step(Step::Resume);
         }
+
         // Only a write shows that the read was not stale.
         match self.register.record().cloned() {
             Some(record) => self.register.amend(record),
@@ -239,7 +265,8 @@ impl Protocol {
         Decision::wait(READING)
     }
 
-    fn as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
+    /// Decides for an instance whose node waits to be added to the cluster `lineage`.
+    fn decide_as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
         // The leader gives no vote to an instance that has not called itself a member yet.
         if self.departure.is_some() {
             return Decision::step(Step::Stop);
@@ -247,34 +274,38 @@ impl Protocol {
         match self.relation(&[lineage]) {
             Some(Relation::Replaced) => Decision::step(Step::Retire),
             _ if facts.leader_of(Some(lineage)).is_some() => Decision::default(),
-            None | Some(Relation::Current) => Decision::wait(self.lost_quorum()),
+            None | Some(Relation::Current) => Decision::wait(self.lost_quorum_message()),
             // This may be the only instance left to found the next cluster.
             Some(_) => Decision::step(Step::Retire),
         }
     }
 
-    fn as_outsider(&mut self, former: Option<Lineage>, facts: &Facts<'_>) -> Decision {
+    /// Decides for an instance that runs no node. `former` is the last cluster that it belonged to.
+    fn decide_as_outsider(&mut self, former: Option<Lineage>, facts: &Facts<'_>) -> Decision {
         if let Some(decision) = self.account_for_kept_data(facts) {
             return decision;
         }
         if self.departure.is_some() && !self.may_have_won() {
             return Decision::step(Step::Stop);
         }
-        if let Some(lineage) = self.joinable(former, facts) {
+        if let Some(lineage) = self.joinable_cluster(former, facts) {
             return Decision::step(Step::Join(lineage));
         }
+
         let Some(reading) = self.register.reading().cloned() else {
             return Decision::wait(READING);
         };
         let Some(record) = reading.record.clone() else {
+            // A blank record starts the wait in which a running cluster can write its own again.
             if self.register.replace(blank_record()) {
                 self.register.read_soon();
             }
             return Decision::wait(READING);
         };
         if record.is_vacant() {
-            return self.contend(facts);
+            return self.try_to_found(facts);
         }
+
         if record.state == State::Founding && record.lineage() == self.intent {
             if reading.is_latest(facts.now) {
                 return Decision::step(Step::Found(record));
@@ -283,10 +314,16 @@ impl Protocol {
             self.register.replace(record);
             return Decision::wait(FOUNDING);
         }
+
         self.enter_in_record(true, facts);
+        Decision::wait(self.reason_not_admitted(&record, &reading, facts))
+    }
+
+    /// Explains why this instance has not been able to join the cluster that `record` describes.
+    fn reason_not_admitted(&self, record: &Record, reading: &Reading, facts: &Facts<'_>) -> String {
         let members = record.members.join(", ");
         let is_renewed = facts.now < reading.since + OVERDUE;
-        Decision::wait(if is_renewed {
+        if is_renewed {
             format!(
                 "looking for the cluster at {members}: if this persists, check that this instance \
                  can connect to these addresses, and has the same secret"
@@ -298,8 +335,8 @@ impl Protocol {
                  from another environment, and only then, delete the copy"
             )
         } else {
-            self.lost_quorum()
-        })
+            self.lost_quorum_message()
+        }
     }
 
     /// Makes the record reflect the cluster whose data this instance keeps. Returns `None` if the
@@ -318,6 +355,7 @@ impl Protocol {
                 self.register.replace(own);
                 Some(Decision::wait("recording in the anchor that the cluster has closed"))
             }
+            // Otherwise an empty cluster could be founded beside this survivor.
             Some(Relation::Outdated) => {
                 own.members = vec![facts.address.clone()];
                 self.register.replace(own);
@@ -328,18 +366,35 @@ impl Protocol {
     }
 
     /// Tries to become the founder in place of a vacant record.
-    fn contend(&mut self, facts: &Facts<'_>) -> Decision {
+    fn try_to_found(&mut self, facts: &Facts<'_>) -> Decision {
         let reading = self.register.reading().expect("the record is vacant");
         let vacant = reading.record.clone().expect("the record is vacant");
         if let Some(reason) = self.reason_not_to_found(&vacant, reading, facts) {
             self.enter_in_record(false, facts);
             return Decision::wait(reason);
         }
+
         // An earlier attempt may still take effect, so its lineage is kept until it has been used.
         let lineage = match self.intent {
             Some(lineage) if !vacant.lineages.contains(&lineage) => lineage,
             _ => Lineage::from_bytes(self.register.random_bytes()),
         };
+        let vacant_zxid = vacant.zxid;
+        let record = self.founding_record(lineage, vacant, facts);
+
+        let mut decision = Decision::wait(FOUNDING);
+        if self.register.replace(record) {
+            self.contested_zxid = vacant_zxid;
+            if self.intent != Some(lineage) {
+                self.intent = Some(lineage);
+                decision.step = Some(Step::SaveIntent(lineage));
+            }
+        }
+        decision
+    }
+
+    /// Returns the record that replaces `vacant` if this instance founds the cluster `lineage`.
+    fn founding_record(&self, lineage: Lineage, vacant: Record, facts: &Facts<'_>) -> Record {
         let own_zxid = match &facts.standing {
             Standing::Member(member) => member.status.zxid.as_u64(),
             _ => self.kept.as_ref().map_or(0, |kept| kept.record.zxid),
@@ -347,6 +402,7 @@ impl Protocol {
         // The record gets the first zxid now, because the founder may die before any renewal.
         let zxid = self.register.highest_zxid().max(own_zxid) + RESTORE_JUMP;
         let has_data = self.own_rank(&vacant, facts).is_some();
+
         let lineages = iter::once(lineage).chain(vacant.lineages).collect();
         let mut record = Record::new(State::Founding, lineages, zxid);
         if has_data {
@@ -354,17 +410,10 @@ impl Protocol {
         }
         let others = vacant.members.into_iter().filter(|address| *address != facts.address);
         record.members = iter::once(facts.address.clone()).chain(others).collect();
-
-        let mut decision = Decision::wait(FOUNDING);
-        if self.register.replace(record) {
-            self.contested_zxid = vacant.zxid;
-            if self.intent.replace(lineage) != Some(lineage) {
-                decision.step = Some(Step::SaveIntent(lineage));
-            }
-        }
-        decision
+        record
     }
 
+    /// Returns the reason why this instance may not replace the vacant `record` yet.
     fn reason_not_to_found(
         &self,
         record: &Record,
@@ -381,6 +430,7 @@ impl Protocol {
                  start one, run `{RESCUE} --allow-empty` on any instance"
             ));
         }
+
         let Some(wait) = record.wait else {
             return Some("the anchor's record has an endless wait: delete the record".to_owned());
         };
@@ -399,6 +449,7 @@ impl Protocol {
                  record within {wait:?}"
             ));
         }
+
         // A leader may have renewed leases for as long as it was heard.
         let expiry = reading.since.max(self.leader_heard_at) + with_drift(wait);
         if wait.is_zero() || facts.now >= expiry || Mutant::FoundsBeforeExpiry.active() {
@@ -432,25 +483,33 @@ impl Protocol {
     }
 
     /// Returns the cluster that this instance may join now.
-    fn joinable(&self, former: Option<Lineage>, facts: &Facts<'_>) -> Option<Lineage> {
-        let named = self.register.record().and_then(Record::lineage);
-        let proven = if Mutant::JoinsCopiedRecord.active() { named } else { self.proven };
+    fn joinable_cluster(&self, former: Option<Lineage>, facts: &Facts<'_>) -> Option<Lineage> {
         let lineage = match self.register.record() {
-            Some(record) if record.is_vacant() => None,
-            Some(_) if named == proven || named == former => named,
-            Some(_) => None,
+            Some(record) if record.is_vacant() => return None,
+            Some(record) => {
+                let named = record.lineage()?;
+                // The record may be a copy from another environment, so a newcomer needs proof that
+                // the named cluster has this anchor. A former member needs none.
+                let is_trusted = Some(named) == self.proven || Some(named) == former;
+                if !is_trusted && !Mutant::JoinsCopiedRecord.active() {
+                    return None;
+                }
+                named
+            }
             // A member that was removed during an absence returns even if the anchor is down.
-            None if self.register.error().is_some() => former,
-            None => None,
-        }?;
+            None if self.register.error().is_some() => former?,
+            None => return None,
+        };
+
         // This instance has retired from that cluster, so the record that names it is stale.
         if self.kept.as_ref().is_some_and(|kept| kept.record.lineages.contains(&lineage)) {
             return None;
         }
-        facts.leader_of(Some(lineage))?;
-        Some(lineage)
+        // Only a leader can add this instance.
+        if facts.leader_of(Some(lineage)).is_some() { Some(lineage) } else { None }
     }
 
+    /// Replaces the record with `own`, which describes this member's cluster, if that is due.
     fn renew(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) {
         let reading = self.register.reading().expect("the record has been read");
         let record = reading.record.as_ref().expect("a missing record is outdated");
@@ -460,13 +519,15 @@ impl Protocol {
         if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
             return;
         }
+
         if record.lineage() == own.lineage() {
             own.generations = record.generations;
         }
+        // Applicants stay in the record until they have become members.
         for &nonce in &record.applicants {
-            let mut members = facts.peers.iter().filter(|peer| peer.stage == Stage::Member);
-            let has_joined =
-                members.any(|peer| peer.nonce == nonce && peer.lineage == own.lineage());
+            let has_joined = facts.peers.iter().any(|peer| {
+                peer.stage == Stage::Member && peer.nonce == nonce && peer.lineage == own.lineage()
+            });
             if nonce != self.nonce && !has_joined {
                 own.applicants.push(nonce);
             }
@@ -490,6 +551,7 @@ impl Protocol {
         }
     }
 
+    /// Polls the rescue in progress, and answers its requesters once it has an outcome.
     fn advance_rescue(&mut self, facts: &Facts<'_>) {
         let Some(mut rescue) = self.rescue.take() else { return };
         let has_survivor = self.register.record().is_some_and(|record| {
@@ -497,7 +559,8 @@ impl Protocol {
         });
         match rescue.poll(&mut self.register, has_survivor, facts) {
             Ok(false) => self.rescue = Some(rescue),
-            outcome => rescue.finish(&outcome.map(drop)),
+            Ok(true) => rescue.request.finish(&Ok(())),
+            Err(error) => rescue.request.finish(&Err(error)),
         }
     }
 
@@ -512,6 +575,7 @@ impl Protocol {
         })
     }
 
+    /// Returns the time between two reads of the record, which also paces the writes.
     fn read_interval(&self, facts: &Facts<'_>) -> Duration {
         let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
         let status = member.status;
@@ -531,10 +595,13 @@ impl Protocol {
 
     /// Returns what the anchor says about a cluster, or `None` if it has not been read.
     fn relation(&self, lineages: &[Lineage]) -> Option<Relation> {
-        let record = self.register.reading()?.record.as_ref();
-        Some(record.map_or(Relation::Outdated, |record| record.relation(lineages)))
+        match &self.register.reading()?.record {
+            Some(record) => Some(record.relation(lineages)),
+            None => Some(Relation::Outdated),
+        }
     }
 
+    /// Returns the rank of this instance's data, if the cluster of `record` could continue from it.
     fn own_rank(&self, record: &Record, facts: &Facts<'_>) -> Option<Rank> {
         let status = match &facts.standing {
             Standing::Member(member) => Some(member.status),
@@ -543,7 +610,7 @@ impl Protocol {
         Rank::of(record, self.data(status)?)
     }
 
-    fn lost_quorum(&self) -> String {
+    fn lost_quorum_message(&self) -> String {
         format!(
             "no leader answers for the cluster in the anchor, whose members were at {}: if a \
              majority of its voters is gone for good, run `{RESCUE}` on any instance",
@@ -551,7 +618,7 @@ impl Protocol {
         )
     }
 
-    fn split_brain(&self) -> String {
+    fn split_brain_message(&self) -> String {
         format!(
             "possible split brain: the anchor names another cluster, at {}; stop all instances of \
              one of the two clusters, unless they belong to another environment, and then delete \

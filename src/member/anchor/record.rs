@@ -14,8 +14,8 @@ pub(crate) struct Record {
     pub(crate) state: State,
     /// The cluster that the record describes, followed by its predecessors, newest first.
     pub(crate) lineages: Vec<Lineage>,
-    /// The number of those lineages, from the first, whose data the cluster continues. The tree has
-    /// started empty since the others.
+    /// The number of leading entries of `lineages` whose data the cluster continues. A founding
+    /// with an empty tree resets it to 1, so that older data does not count in a rescue.
     pub(crate) generations: usize,
     /// The highest zxid that any writer of the record has known of.
     pub(crate) zxid: u64,
@@ -32,17 +32,17 @@ pub(crate) struct Record {
     pub(crate) nonce: u64,
 }
 
+/// The state of the cluster that a record describes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
     /// The record was missing, and no cluster has replaced this one yet.
     Blank,
     /// An instance has won the right to found the cluster.
     Founding,
+    /// The cluster has started, and its voters renew the record.
     Running,
     /// An operator has declared the cluster dead.
-    Rescuing {
-        allows_empty: bool,
-    },
+    Rescuing { allows_empty: bool },
     /// The last member has stopped in an orderly way.
     Closed,
 }
@@ -52,6 +52,7 @@ pub(crate) enum State {
 pub(super) enum Relation {
     /// The record is blank, or describes a predecessor of the cluster.
     Outdated,
+    /// The record describes the cluster as being founded or running.
     Current,
     /// The cluster will be replaced, unless it renews the record first.
     Rescuing,
@@ -114,7 +115,8 @@ impl Record {
         }
     }
 
-    /// Returns what the record says about the cluster whose own `lineages` these are.
+    /// Returns what the record says about a cluster. `lineages` has the lineage of that cluster,
+    /// followed by those of its predecessors.
     pub(super) fn relation(&self, lineages: &[Lineage]) -> Relation {
         let (own, predecessors) = lineages.split_first().expect("a cluster has a lineage");
         let position = self.lineages.iter().position(|lineage| lineage == own);
@@ -135,7 +137,10 @@ impl Record {
     pub(crate) fn to_text(&self, cluster: &str) -> String {
         let (state, _) =
             STATES.iter().find(|(_, state)| *state == self.state).expect("all states are listed");
-        let wait = self.wait.map_or(ENDLESS.to_owned(), |wait| wait.as_secs().to_string());
+        let wait = match self.wait {
+            Some(wait) => wait.as_secs().to_string(),
+            None => ENDLESS.to_owned(),
+        };
         let mut text = format!(
             "{HEADER}\ncluster {}\nstate {state}\nzxid {}\nwait {wait}\nrenewal {}\nnonce {}",
             escape(cluster),
@@ -143,14 +148,17 @@ impl Record {
             self.renewal,
             self.nonce
         );
+
         text.push_str(&format!("\ngenerations {}\nlineages", self.generations));
         for lineage in self.lineages.iter().take(LINEAGES_MAX) {
             text.push_str(&format!(" {lineage}"));
         }
+
         text.push_str("\napplicants");
         for nonce in &self.applicants[self.applicants.len().saturating_sub(MEMBERS_MAX)..] {
             text.push_str(&format!(" {nonce}"));
         }
+
         text.push_str("\nmembers");
         for address in self.members.iter().take(ADDRESSES_MAX) {
             // One bad address from a peer must not make the record unreadable for all.
@@ -171,6 +179,7 @@ impl Record {
         if header != HEADER {
             return Err(RecordError::Format(header.chars().take(QUOTED_MAX).collect()));
         }
+
         let fields = Fields(lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect());
         let name = fields.one("cluster", Some)?;
         if name != escape(cluster) {
@@ -187,8 +196,10 @@ impl Record {
             renewal: fields.one("renewal", |word| word.parse().ok())?,
             nonce: fields.one("nonce", |word| word.parse().ok())?,
         };
+
         let needs_lineage = !matches!(record.state, State::Blank | State::Rescuing { .. });
-        if needs_lineage && record.lineages.is_empty() || record.lineages.contains(&Lineage::NONE) {
+        let lacks_lineage = needs_lineage && record.lineages.is_empty();
+        if lacks_lineage || record.lineages.contains(&Lineage::NONE) {
             return Err(RecordError::Field("lineages"));
         }
         if record.zxid > ZXID_MAX {
@@ -205,6 +216,7 @@ impl Record {
 struct Fields<'a>(BTreeMap<&'a str, &'a str>);
 
 impl<'a> Fields<'a> {
+    /// Parses the rest of the line that starts with `key` as one value.
     fn one<T>(
         &self,
         key: &'static str,
@@ -213,6 +225,7 @@ impl<'a> Fields<'a> {
         self.0.get(key).copied().and_then(parse).ok_or(RecordError::Field(key))
     }
 
+    /// Parses each further word of the line that starts with `key`.
     fn list<T>(
         &self,
         key: &'static str,
@@ -231,6 +244,7 @@ fn parse_state(word: &str) -> Option<State> {
     STATES.iter().find(|(name, _)| *name == word).map(|(_, state)| *state)
 }
 
+/// Returns `Some(None)` for an endless wait, and `None` if the word is invalid.
 fn parse_wait(word: &str) -> Option<Option<Duration>> {
     if word == ENDLESS {
         return Some(None);
@@ -239,6 +253,7 @@ fn parse_wait(word: &str) -> Option<Option<Duration>> {
     Some(Some(Duration::from_secs(seconds.into())))
 }
 
+/// Returns whether `address` is valid, and can be written as one word of a record.
 fn is_listable(address: &str) -> bool {
     is_address(address) && address.bytes().all(|byte| byte.is_ascii_graphic())
 }
@@ -263,9 +278,10 @@ const NAME_BYTES_MAX: usize = 1024;
 /// The number of characters of a foreign record that an error quotes.
 const QUOTED_MAX: usize = 64;
 const LINEAGES_MAX: usize = 1 + Lineage::PREDECESSORS_MAX;
-/// Leaves room for members that have restarted at new addresses while there is no leader.
+/// The number of addresses in a record. It leaves room for members that have restarted at new
+/// addresses while there is no leader.
 const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
-/// Half of the range of a zxid, which lasts for two million foundings.
+/// The highest valid zxid in a record: half of the range, which lasts for two million foundings.
 const ZXID_MAX: u64 = 1 << 61;
 
 #[cfg(test)]

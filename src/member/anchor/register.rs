@@ -1,4 +1,5 @@
-//! The calls of one instance to its anchor, and what they have shown.
+//! The anchor as a compare-and-set register: the schedule of one instance's reads and writes, and
+//! their latest result. This file does no I/O. It returns each [`Call`], and gets the [`Reply`].
 //!
 //! One call is in flight at a time. A write is sent only in the turn that follows a read, so the
 //! interval of the reads also limits the writes.
@@ -18,12 +19,14 @@ pub(crate) struct Call {
     pub(crate) request: Request,
 }
 
+/// A method of [`Anchor`](super::Anchor), with its arguments.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
     Read,
     Replace { old: Option<String>, new: String },
 }
 
+/// The result of a [`Request`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Reply {
     Read(Option<String>),
@@ -34,14 +37,16 @@ pub(crate) enum Reply {
 /// The latest known contents of the anchor.
 #[derive(Clone, Debug)]
 pub(super) struct Reading {
+    /// The exact text, with which the next write is compared.
     text: Option<String>,
     /// `None` if the record is missing.
     pub(super) record: Option<Record>,
+    /// Whether this is the result of a successful write of this process, and not of a read.
     is_own_write: bool,
     received_at: Duration,
     /// The time at which this renewal of the record was first received.
     pub(super) since: Duration,
-    /// The same, but not before the last failure or gap in the reads.
+    /// The time since which this renewal has been observed without a failed call or a gap.
     watched_since: Duration,
 }
 
@@ -57,11 +62,13 @@ impl Reading {
     }
 }
 
+/// One instance's access to its anchor.
 #[derive(Debug)]
 pub(super) struct Register {
     cluster: String,
     /// The nonce of this process, from which all its random values are derived.
     seed: u64,
+    /// The number of random values that have been derived from `seed`.
     draws: u64,
     reading: Option<Reading>,
     /// The reason why the last read has failed.
@@ -76,6 +83,7 @@ pub(super) struct Register {
     write: Option<Request>,
     /// The call in flight, and its deadline.
     in_flight: Option<(Call, Duration)>,
+    /// The number of calls so far, which is also the number of the latest one.
     calls: u64,
     last_read_at: Duration,
     /// The time of a read that is due regardless of the interval.
@@ -117,6 +125,7 @@ impl Register {
                 self.write_error = None;
                 self.observe(Some(new), true, now);
             }
+            // Another instance has written first, or the outcome is unknown.
             (_, Reply::Replaced(_)) => {
                 self.write_error = None;
                 // A random delay keeps the same writers from colliding again.
@@ -146,7 +155,8 @@ impl Register {
         self.amend(record)
     }
 
-    /// Like [`replace`](Self::replace), but the write does not count as a sign of a living cluster.
+    /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
+    /// not restart the wait, and is no sign that the cluster is alive.
     pub(super) fn amend(&mut self, mut record: Record) -> bool {
         if !std::mem::take(&mut self.may_write) {
             return false;
@@ -166,12 +176,13 @@ impl Register {
     /// Ends a turn. Returns its write, or a read if none has been sent for `interval`.
     pub(super) fn next_call(&mut self, interval: Duration, now: Duration) -> Option<Call> {
         if std::mem::take(&mut self.may_write) {
-            // The write that has failed is no longer needed.
+            // This turn could have written and did not, so a write that has failed is obsolete.
             self.write_error = None;
         }
         if self.in_flight.is_some() {
             return None;
         }
+
         self.next_turn_at = self.last_read_at.saturating_add(interval).min(self.extra_read_at);
         let request = match self.write.take() {
             Some(write) => write,
@@ -182,6 +193,7 @@ impl Register {
                 Request::Read
             }
         };
+
         self.calls += 1;
         let call = Call { number: self.calls, request };
         self.next_turn_at = now + CALL_TIMEOUT;
@@ -218,19 +230,24 @@ impl Register {
         self.next_turn_at
     }
 
+    /// Records the content of the anchor, after a read or a successful write.
     fn observe(&mut self, text: Option<String>, is_own_write: bool, now: Duration) {
         // An operator may clear the record by emptying it.
         let content = text.as_deref().filter(|text| !text.trim().is_empty());
         let record = match content.map(|text| Record::parse(text, &self.cluster)).transpose() {
             Ok(record) => record,
             Err(error) => {
+                // Without a reading, this instance cannot overwrite a text that is not its own.
                 self.reading = None;
                 self.read_error = Some(error.to_string());
                 return;
             }
         };
+        if let Some(record) = &record {
+            self.highest_zxid = self.highest_zxid.max(record.zxid);
+        }
+
         let renewal = record.as_ref().map(|record| record.renewal);
-        self.highest_zxid = self.highest_zxid.max(record.as_ref().map_or(0, |record| record.zxid));
         let mut reading = Reading {
             text,
             record,
@@ -248,11 +265,13 @@ impl Register {
                 }
             }
         }
+
         self.reading = Some(reading);
         self.read_error = None;
         self.may_write = !is_own_write;
     }
 
+    /// Records that a call has failed or timed out.
     fn fail(&mut self, request: &Request, why: String) {
         // The message comes from a server, and ends up in logs and in files of one line per field.
         let why: String = why.chars().take(ERROR_CHARS_MAX).collect();
@@ -274,9 +293,12 @@ impl Register {
     }
 }
 
-/// The libraries for Kubernetes and PostgreSQL set no limit on a response.
+/// The time after which a call is given up. The libraries for Kubernetes and PostgreSQL set no
+/// limit of their own.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shortest time between a read and one that [`Register::read_soon`] asks for.
 const READ_GAP_MIN: Duration = Duration::from_millis(200);
+/// After a write that has lost a race, the next read waits for 1 to `RETRY_SLOTS` times this long.
 const RETRY_SLOT: Duration = Duration::from_millis(100);
 const RETRY_SLOTS: u64 = 8;
 const ERROR_CHARS_MAX: usize = 1000;

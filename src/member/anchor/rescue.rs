@@ -14,100 +14,86 @@ use super::{
 use crate::{
     config::ANCHORED_TTL_MAX,
     id::Lineage,
-    member::rescue::{PROBING, REQUESTERS_MAX, Requester, RescueError},
+    member::{
+        rescue::{PROBING_TIME, RescueError},
+        rescue_request::RescueRequest,
+    },
     mutant::Mutant,
 };
 
+/// A rescue in progress, on the instance that has received the request.
 #[derive(Debug)]
 pub(super) struct Rescue {
-    allows_empty: bool,
-    /// Whether the instances found no empty cluster by themselves.
+    /// The argument of the request is whether the new cluster may start with an empty tree.
+    pub(super) request: RescueRequest<bool>,
+    /// Whether `never_found` is set, so that even a blank or closed record needs a rescue.
     never_found: bool,
-    requesters: Vec<Requester>,
     requested_at: Duration,
-    /// The first record that this request has seen.
-    first: Option<Record>,
-    /// Whether the record has been seen with the mark of a rescue.
+    /// The record when this rescue first read it. Renewals early in the rescue update `renewal`.
+    first_record: Option<Record>,
+    /// Whether the record has been seen in the state `Rescuing`, or with the next cluster.
     is_marked: bool,
 }
 
 impl Rescue {
-    pub(super) fn new(
-        allows_empty: bool,
-        never_found: bool,
-        requester: Requester,
-        now: Duration,
-    ) -> Self {
-        Self {
-            allows_empty,
-            never_found,
-            requesters: vec![requester],
-            requested_at: now,
-            first: None,
-            is_marked: false,
-        }
-    }
-
-    /// Handles a further request. A repetition gets the outcome of this rescue.
-    pub(super) fn merge(&mut self, other: Self) {
-        if other.allows_empty == self.allows_empty && self.requesters.len() < REQUESTERS_MAX {
-            self.requesters.extend(other.requesters);
-        } else {
-            other.finish(&Err(RescueError::InProgress));
-        }
-    }
-
-    pub(super) fn finish(self, outcome: &Result<(), RescueError>) {
-        for requester in self.requesters {
-            // The requester may have stopped waiting.
-            let _ = requester.try_send(outcome.clone());
-        }
+    pub(super) fn new(request: RescueRequest<bool>, never_found: bool, now: Duration) -> Self {
+        Self { request, never_found, requested_at: now, first_record: None, is_marked: false }
     }
 
     /// Advances the rescue. Returns whether a new cluster runs.
+    ///
+    /// `has_survivor` is whether this instance or a peer has data of the record's cluster.
     pub(super) fn poll(
         &mut self,
         register: &mut Register,
         has_survivor: bool,
         facts: &Facts<'_>,
     ) -> Result<bool, RescueError> {
+        let allows_empty = self.request.arguments;
         let elapsed = facts.now.saturating_sub(self.requested_at);
-        if elapsed >= if self.is_marked { TIMEOUT } else { CHECK_TIMEOUT } {
+        let timeout = if self.is_marked { TIMEOUT } else { CHECK_TIMEOUT };
+        if elapsed >= timeout {
             return Err(self.timed_out(register));
         }
+
         let Some(reading) = register.reading() else { return Ok(false) };
         let Some(record) = &reading.record else { return Ok(false) };
-        let first = self.first.get_or_insert_with(|| record.clone());
+        let first = self.first_record.get_or_insert_with(|| record.clone());
         if is_successor(record, first.lineage()) {
             self.is_marked = true;
             return Ok(record.state != State::Founding);
         }
+
         // Right after the loss, members still believe in their leader, and may renew the record.
-        if elapsed < PROBING {
+        if elapsed < PROBING_TIME {
             return Ok(false);
         }
         if let Some(leader) = facts.leader_of(record.lineage()) {
             // The report of a member that has since been killed counts for a few seconds.
-            if elapsed < 2 * PROBING {
+            if elapsed < 2 * PROBING_TIME {
                 return Ok(false);
             }
             return Err(RescueError::HasLeader { leader });
         }
+
         match record.state {
             State::Blank | State::Closed if !self.never_found => {
                 return Err(RescueError::NoCluster);
             }
             State::Blank | State::Closed => {}
-            State::Rescuing { allows_empty } => {
+            State::Rescuing { allows_empty: mark_allows_empty } => {
                 self.is_marked = true;
-                if allows_empty || has_survivor && !self.allows_empty {
+                // The existing mark is enough, unless this request newly allows an empty tree or
+                // there is no data to continue from.
+                if mark_allows_empty || (has_survivor && !allows_empty) {
                     return Ok(false);
                 }
             }
             State::Founding | State::Running if Mutant::RescuesRenewedRecord.active() => {}
             State::Founding | State::Running => {
                 if record.renewal != first.renewal {
-                    if reading.since >= self.requested_at + PROBING {
+                    // Only a renewal after the first seconds shows that the cluster is alive.
+                    if reading.since >= self.requested_at + PROBING_TIME {
                         return Err(RescueError::Renewed);
                     }
                     first.renewal = record.renewal;
@@ -117,18 +103,21 @@ impl Rescue {
                 }
             }
         }
-        if !has_survivor && !self.allows_empty {
+
+        if !has_survivor && !allows_empty {
             return Err(RescueError::NoSurvivor);
         }
-        let state = State::Rescuing { allows_empty: self.allows_empty };
+        let state = State::Rescuing { allows_empty };
         register.replace(Record { state, wait: Some(ANCHORED_TTL_MAX), ..record.clone() });
         Ok(false)
     }
 
+    /// Returns whether the rescue is still checking that the cluster is dead.
     pub(super) fn is_checking(&self) -> bool {
         !self.is_marked
     }
 
+    /// Returns the error for a rescue that has run out of time, with the likely cause.
     fn timed_out(&self, register: &Register) -> RescueError {
         let why = match register.error() {
             Some(error) => format!("the anchor cannot be used: {error}"),

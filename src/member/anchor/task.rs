@@ -1,4 +1,7 @@
 //! The future that runs the calls to an [`Anchor`] on the application's runtime.
+//!
+//! The controller's thread leaves each call in a mailbox through an [`AnchorTask`]. The future
+//! makes the call, and passes the reply to a callback. A new call cancels the one that is running.
 
 use std::{
     future::{Future, poll_fn},
@@ -18,12 +21,12 @@ use super::{Anchor, Call, Reply, Request};
 pub(in crate::member) type OnReply = Box<dyn Fn(u64, Reply) + Send + Sync>;
 
 /// An anchor whose future has not been spawned yet.
-pub(in crate::member) struct Unspawned {
-    /// The mutex only keeps the `Builder` that holds this `Sync`.
+pub(in crate::member) struct UnspawnedTask {
+    /// The mutex is never locked. It makes this type `Sync`, which the `Builder` must be.
     spawn: Mutex<Box<dyn FnOnce(OnReply) -> AnchorTask + Send>>,
 }
 
-impl Unspawned {
+impl UnspawnedTask {
     pub(in crate::member) fn new<T>(
         anchor: impl Anchor,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>) -> T + Send + 'static,
@@ -37,6 +40,7 @@ impl Unspawned {
         }
     }
 
+    /// Spawns the future with the application's function.
     pub(in crate::member) fn spawn(self, on_reply: OnReply) -> AnchorTask {
         self.spawn.into_inner()(on_reply)
     }
@@ -48,14 +52,15 @@ pub(in crate::member) struct AnchorTask {
     mailbox: Arc<Mutex<Mailbox>>,
 }
 
+/// The latest command for the future. A new command replaces one that has not been taken yet.
 #[derive(Debug, Default)]
 struct Mailbox {
-    order: Option<Order>,
+    command: Option<Command>,
     waker: Option<Waker>,
 }
 
 #[derive(Debug)]
-enum Order {
+enum Command {
     Call(Call),
     Stop,
 }
@@ -63,12 +68,12 @@ enum Order {
 impl AnchorTask {
     /// Starts `call`, and drops the previous one if that is still running.
     pub(in crate::member) fn call(&self, call: Call) {
-        self.send(Order::Call(call));
+        self.send(Command::Call(call));
     }
 
-    fn send(&self, order: Order) {
+    fn send(&self, command: Command) {
         let mut mailbox = self.mailbox.lock();
-        mailbox.order = Some(order);
+        mailbox.command = Some(command);
         let waker = mailbox.waker.take();
         // An executor may poll the future from within `wake`.
         drop(mailbox);
@@ -80,13 +85,14 @@ impl AnchorTask {
 
 impl Drop for AnchorTask {
     fn drop(&mut self) {
-        self.send(Order::Stop);
+        self.send(Command::Stop);
     }
 }
 
+/// Makes the calls that arrive in the mailbox, until it is told to stop.
 async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: OnReply) {
-    let mut order = next_order(&mailbox).await;
-    while let Order::Call(call) = order {
+    let mut command = next_command(&mailbox).await;
+    while let Command::Call(call) = command {
         let request = async {
             match &call.request {
                 Request::Read => anchor.read().await.map(Reply::Read),
@@ -98,9 +104,10 @@ async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: On
         let work = async {
             let result = without_panic(request).await;
             on_reply(call.number, result.unwrap_or_else(|error| Reply::Failed(error.to_string())));
+            // Only the next command ends the wait below, whether or not the call has finished.
             std::future::pending().await
         };
-        order = or(next_order(&mailbox), work).await;
+        command = or(next_command(&mailbox), work).await;
     }
 }
 
@@ -115,11 +122,14 @@ async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Res
     .await
 }
 
-async fn next_order(mailbox: &Mutex<Mailbox>) -> Order {
+async fn next_command(mailbox: &Mutex<Mailbox>) -> Command {
     poll_fn(|context| {
         let mut mailbox = mailbox.lock();
         mailbox.waker = Some(context.waker().clone());
-        mailbox.order.take().map_or(Poll::Pending, Poll::Ready)
+        match mailbox.command.take() {
+            Some(command) => Poll::Ready(command),
+            None => Poll::Pending,
+        }
     })
     .await
 }

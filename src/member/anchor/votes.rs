@@ -1,7 +1,8 @@
 //! The membership changes by which votes follow the healthy instances (docs/design/anchor.md,
 //! "Votes").
 //!
-//! These rules only choose a change. The node refuses any change that would cost the quorum.
+//! These rules only choose a change. The node refuses any change that would cost the quorum. A
+//! cluster with founders uses the rules of `reconcile.rs` instead.
 
 use std::time::Duration;
 
@@ -9,34 +10,36 @@ use crate::{config::ANCHORED_TTL_MAX, id::NodeId, member::reconcile::Change, mut
 
 /// The leader's view of its cluster.
 #[derive(Clone, Debug)]
-pub(in crate::member) struct Electorate {
+pub(in crate::member) struct ClusterView {
     pub(in crate::member) leader: NodeId,
-    pub(in crate::member) seats: Vec<Seat>,
+    pub(in crate::member) members: Vec<MemberView>,
     /// The instances that ask to be added, and are not members yet.
     pub(in crate::member) applicants: Vec<NodeId>,
 }
 
 /// The leader's view of one member.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::member) struct Seat {
+pub(in crate::member) struct MemberView {
     pub(in crate::member) id: NodeId,
     pub(in crate::member) is_voter: bool,
-    /// Whether it is responsive and has caught up.
+    /// Whether the member is responsive and has caught up.
     pub(in crate::member) is_healthy: bool,
     /// The time for which a voter has not been healthy, or a learner has not been heard at all.
     pub(in crate::member) absent_for: Duration,
+    /// Whether the member has asked to be removed.
     pub(in crate::member) leaves: bool,
-    /// Identifies the machine on which it runs, if that is known.
+    /// Identifies the machine on which the member runs, if that is known.
     pub(in crate::member) machine: Option<u64>,
 }
 
-impl Seat {
+impl MemberView {
+    /// Returns whether the member is healthy, and stays in the cluster.
     fn is_available(&self) -> bool {
         self.is_healthy && !self.leaves
     }
 }
 
-impl Electorate {
+impl ClusterView {
     /// Returns the changes that the cluster needs now, the most urgent first.
     pub(in crate::member) fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::new();
@@ -44,7 +47,7 @@ impl Electorate {
         changes.extend(self.promote());
         changes.extend(self.release_leaving_voter());
         changes.extend(self.demote_surplus_voter());
-        for learner in self.seats.iter().filter(|seat| !seat.is_voter) {
+        for learner in self.members.iter().filter(|member| !member.is_voter) {
             if learner.leaves || learner.absent_for >= LEARNER_ABSENCE_MAX {
                 changes.push(Change::Remove(learner.id));
             }
@@ -86,6 +89,7 @@ impl Electorate {
     /// Removes a voter that leaves, even if no other instance takes its vote.
     fn release_leaving_voter(&self) -> Option<Change> {
         let leaving = self.voters().filter(|voter| voter.leaves);
+        // Unhealthy voters go first, and the leader goes last.
         let voter = leaving.min_by_key(|voter| (voter.id == self.leader, voter.is_healthy))?;
         if voter.id != self.leader {
             return Some(Change::Remove(voter.id));
@@ -94,6 +98,7 @@ impl Electorate {
         Some(Change::HandOver(successor.id))
     }
 
+    /// Demotes a follower if there are too many voters, preferably one that shares its machine.
     fn demote_surplus_voter(&self) -> Option<Change> {
         if self.voters().filter(|voter| voter.is_available()).count() <= VOTERS {
             return None;
@@ -102,30 +107,33 @@ impl Electorate {
         followers.max_by_key(|voter| self.neighbors(voter)).map(|voter| Change::Demote(voter.id))
     }
 
-    /// Returns the learner that gets the next vote.
-    fn candidate(&self) -> Option<&Seat> {
-        let learners = self.seats.iter().filter(|seat| !seat.is_voter && seat.is_available());
+    /// Returns the learner that gets the next vote: the one with the fewest voters on its machine.
+    fn candidate(&self) -> Option<&MemberView> {
+        let learners =
+            self.members.iter().filter(|member| !member.is_voter && member.is_available());
         learners.min_by_key(|learner| (self.neighbors(learner), learner.machine.is_none()))
     }
 
-    /// Returns the number of other voters that stay, and run on the machine of `seat`.
-    fn neighbors(&self, seat: &Seat) -> usize {
-        if seat.machine.is_none() {
+    /// Returns the number of other voters that stay, and run on the machine of `member`.
+    fn neighbors(&self, member: &MemberView) -> usize {
+        if member.machine.is_none() {
             return 0;
         }
-        let others = self.voters().filter(|voter| voter.id != seat.id && !voter.leaves);
-        others.filter(|voter| voter.machine == seat.machine).count()
+        let others = self.voters().filter(|voter| voter.id != member.id && !voter.leaves);
+        others.filter(|voter| voter.machine == member.machine).count()
     }
 
-    fn voters(&self) -> impl Iterator<Item = &Seat> {
-        self.seats.iter().filter(|seat| seat.is_voter)
+    fn voters(&self) -> impl Iterator<Item = &MemberView> {
+        self.members.iter().filter(|member| member.is_voter)
     }
 }
 
 /// The number of voters, if there are that many instances.
 pub(crate) const VOTERS: usize = 3;
+/// The absence after which a voter is demoted, if it can be replaced.
 const VOTER_ABSENCE_MAX: Duration = Duration::from_secs(5);
-/// By then its sessions have expired, so a learner that returns loses nothing by joining anew.
+/// The absence after which a learner is removed. By then its sessions have expired, so a learner
+/// that returns loses nothing by joining anew.
 const LEARNER_ABSENCE_MAX: Duration = ANCHORED_TTL_MAX;
 
 #[cfg(test)]
@@ -136,9 +144,9 @@ mod tests {
 
     /// Returns one of the 18 kinds of member: voter or learner; healthy, leaving or dead; and on
     /// one of three machines.
-    fn seat(number: u64, kind: u64) -> Seat {
+    fn member(number: u64, kind: u64) -> MemberView {
         let is_dead = kind / 2 % 3 == 2;
-        Seat {
+        MemberView {
             id: NodeId::new(number).unwrap(),
             is_voter: kind % 2 == 0,
             is_healthy: !is_dead,
@@ -148,19 +156,20 @@ mod tests {
         }
     }
 
-    fn has_quorum(cluster: &Electorate) -> bool {
+    fn has_quorum(cluster: &ClusterView) -> bool {
         cluster.voters().filter(|voter| voter.is_healthy).count() * 2 > cluster.voters().count()
     }
 
-    fn settle(mut cluster: Electorate) -> Electorate {
+    fn settle(mut cluster: ClusterView) -> ClusterView {
         for _ in 0..20 {
             let Some(&change) = cluster.changes().first() else { return cluster };
             assert_ne!(change.member(), cluster.leader, "{cluster:?}");
-            let at = cluster.seats.iter().position(|seat| seat.id == change.member()).unwrap();
+            let at =
+                cluster.members.iter().position(|member| member.id == change.member()).unwrap();
             match change {
                 Change::HandOver(id) => cluster.leader = id,
-                Change::Remove(_) => drop(cluster.seats.remove(at)),
-                _ => cluster.seats[at].is_voter = matches!(change, Change::Promote(_)),
+                Change::Remove(_) => drop(cluster.members.remove(at)),
+                _ => cluster.members[at].is_voter = matches!(change, Change::Promote(_)),
             }
             assert!(has_quorum(&cluster) && cluster.voters().count() <= 4, "{cluster:?}");
             if matches!(change, Change::Promote(_)) {
@@ -177,36 +186,37 @@ mod tests {
             if !kinds.is_sorted() {
                 continue;
             }
-            let mut seats = vec![seat(1, code % 2 * 2)];
-            seats.extend((2..).zip(kinds).map(|(number, kind)| seat(number, kind)));
-            let start = Electorate { leader: seats[0].id, seats, applicants: Vec::new() };
+            let mut members = vec![member(1, code % 2 * 2)];
+            members.extend((2..).zip(kinds).map(|(number, kind)| member(number, kind)));
+            let start = ClusterView { leader: members[0].id, members, applicants: Vec::new() };
             if !has_quorum(&start) || start.voters().count() > 4 {
                 continue;
             }
             let end = settle(start.clone());
-            let staying: Vec<_> = start.seats.iter().filter(|it| it.is_available()).collect();
+            let staying: Vec<_> = start.members.iter().filter(|it| it.is_available()).collect();
             if staying.is_empty() {
-                assert_eq!(end.seats.len(), 1, "{start:?}");
+                assert_eq!(end.members.len(), 1, "{start:?}");
                 continue;
             }
             let voters: Vec<_> = end.voters().filter(|it| it.is_healthy).collect();
-            let machines = |all: &[&Seat]| BTreeSet::from_iter(all.iter().map(|it| it.machine));
+            let machines =
+                |all: &[&MemberView]| BTreeSet::from_iter(all.iter().map(|it| it.machine));
             assert_eq!(voters.len(), staying.len().min(VOTERS), "{start:?}");
             assert_eq!(machines(&voters), machines(&staying), "{start:?}");
             assert!(end.voters().count() <= VOTERS, "{start:?}");
-            let is_needed = |it: &Seat| !it.leaves && (it.is_healthy || it.is_voter);
-            assert!(end.seats.iter().all(is_needed), "{start:?}");
+            let is_needed = |it: &MemberView| !it.leaves && (it.is_healthy || it.is_voter);
+            assert!(end.members.iter().all(is_needed), "{start:?}");
         }
     }
 
     #[test]
     fn a_short_absence_and_an_unknown_machine_move_no_vote() {
         let changes = |third, fourth| {
-            let seats = vec![seat(1, 0), seat(2, 0), third, fourth];
-            Electorate { leader: seats[0].id, seats, applicants: Vec::new() }.changes()
+            let members = vec![member(1, 0), member(2, 0), third, fourth];
+            ClusterView { leader: members[0].id, members, applicants: Vec::new() }.changes()
         };
-        let restarting = Seat { absent_for: VOTER_ABSENCE_MAX / 2, ..seat(3, 4) };
-        assert_eq!(changes(restarting, seat(4, 7)), []);
-        assert_eq!(changes(seat(3, 0), Seat { machine: None, ..seat(4, 7) }), []);
+        let restarting = MemberView { absent_for: VOTER_ABSENCE_MAX / 2, ..member(3, 4) };
+        assert_eq!(changes(restarting, member(4, 7)), []);
+        assert_eq!(changes(member(3, 0), MemberView { machine: None, ..member(4, 7) }), []);
     }
 }

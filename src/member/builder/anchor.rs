@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::Builder;
 use crate::{
     config::ANCHORED_TTL_MAX,
-    member::{Anchor, MemberError, anchor::Unspawned, settings::AnchorSettings},
+    member::{Anchor, MemberError, anchor::UnspawnedTask, settings::AnchorSettings},
     platform::system::boot_id,
 };
 
@@ -62,7 +62,7 @@ impl Builder {
         anchor: impl Anchor,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>) -> T + Send + 'static,
     ) -> Self {
-        self.anchor = Some(Unspawned::new(anchor, spawn));
+        self.anchor = Some(UnspawnedTask::new(anchor, spawn));
         self
     }
 }
@@ -80,6 +80,7 @@ impl Builder {
         Ok(())
     }
 
+    /// Finds the IP address and the machine of this instance, or returns `None` without an anchor.
     pub(super) fn anchor_settings(
         &self,
         listen: SocketAddr,
@@ -101,11 +102,16 @@ impl Builder {
 
 /// Returns the source address of the default route, in a family that `listen` accepts.
 fn default_source(listen: IpAddr) -> Option<IpAddr> {
-    let ipv6 = if listen.is_ipv6() { source_towards(listen, REMOTE_IPV6.into()) } else { None };
-    ipv6.or_else(|| source_towards(Ipv4Addr::UNSPECIFIED.into(), REMOTE_IPV4.into()))
+    if listen.is_ipv6() {
+        if let Some(source) = source_towards(listen, REMOTE_IPV6.into()) {
+            return Some(source);
+        }
+    }
+    source_towards(Ipv4Addr::UNSPECIFIED.into(), REMOTE_IPV4.into())
 }
 
-/// Connecting a UDP socket only selects a route. It sends nothing.
+/// Returns the source address of the route to `remote`. Connecting a UDP socket only selects that
+/// route, and sends nothing.
 fn source_towards(unspecified: IpAddr, remote: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((unspecified, 0)).ok()?;
     socket.connect((remote, 9)).ok()?;

@@ -10,7 +10,7 @@ use slog::Logger;
 
 use super::{
     Member, MemberError, Running,
-    anchor::{OnReply, PATIENCE, Unspawned},
+    anchor::{OnReply, PATIENCE, UnspawnedTask},
     controller::Controller,
     data_dir::DataDir,
     directory::LOCATIONS_MAX,
@@ -22,11 +22,11 @@ use super::{
 use crate::{
     config::{Config, ConfigBuilder, default_logger},
     driver::{Driver, Host, HostContext, HostError, Inbox, PlaceholderEndpoint, SystemClock},
-    id::ClusterId,
+    id::{ClusterId, NodeId},
     service::Service,
     tcp::{
-        ANY_NODE, ClusterSecret, DiscoveryHandler, Streams, TcpHandle, TcpOptions, TcpTransport,
-        is_address,
+        ANY_NODE, ClusterSecret, DiscoveryHandler, Streams, TcpError, TcpHandle, TcpOptions,
+        TcpTransport, is_address,
     },
     wal::{Fs, MemoryFs, OsFs},
 };
@@ -88,19 +88,21 @@ pub struct Builder {
     /// Whether `fs` is the real file system.
     is_on_disk: bool,
     data: PathBuf,
-    /// Replaces the addresses below, which must then be unset.
+    /// Set for a standalone member and in a test cluster. It replaces the addresses below, which
+    /// must then be unset.
     in_process: Option<InProcess>,
     listen: String,
     advertise: Option<String>,
     founders: BTreeSet<String>,
     seeds: BTreeSet<String>,
-    anchor: Option<Unspawned>,
+    anchor: Option<UnspawnedTask>,
     found_at_once: bool,
     never_found: bool,
     session_ttl: Duration,
     fast_takeover: Option<Duration>,
     reclaims_session: bool,
-    leaves: Option<Duration>,
+    /// The time that `stop` allows for leaving the cluster, or `None` to remain a member.
+    leave_timeout: Option<Duration>,
     transport: TcpOptions,
     /// Changes the configuration of the node from its defaults.
     configure: Arc<dyn Fn(ConfigBuilder) -> ConfigBuilder + Send + Sync>,
@@ -133,7 +135,7 @@ impl Builder {
             session_ttl: Service::TTL,
             fast_takeover: None,
             reclaims_session: false,
-            leaves: None,
+            leave_timeout: None,
             transport: TcpOptions::default(),
             configure: Arc::new(|config| config),
             logger: default_logger(),
@@ -199,36 +201,17 @@ impl Builder {
     /// Fails if an option is invalid, or the port or the data directory cannot be used. A damaged
     /// store is an error only if there is no other member to replace it from.
     pub fn start(mut self) -> Result<Member, MemberError> {
-        if let Some(InProcess { address, founders, streams }) = self.in_process.clone() {
-            self.check_no_address()?;
-            self = self.advertise(address).founders(founders).streams(streams);
-        }
-        if self.transport.streams.is_some() && self.advertise.is_some() && self.listen.is_empty() {
-            self.listen = "0.0.0.0:0".to_owned();
-        }
-        if let Some(ttl) = self.fast_takeover {
-            let configure = Arc::clone(&self.configure);
-            self.configure = Arc::new(move |config| configure(config).fast_takeover(ttl));
-        }
+        self = self.with_implied_options()?;
         self.check()?;
+
         let cluster = ClusterId::named(&self.cluster);
         let nonce = u64::from_le_bytes(random()?[..8].try_into().expect("it has 16 bytes"));
         // The transport needs an id before the instance has one.
         let temporary_id = node_id(&random()?);
         let inbox = Inbox::new();
-        let mut options = self.transport.clone();
-        options.logger = self.logger.clone();
-        // Former members are still dialed for a while, and must not keep new ones out.
-        options.peers_max = options.peers_max.max(LOCATIONS_MAX);
-        let socket = TcpTransport::bind_answering(
-            temporary_id,
-            cluster,
-            &*self.listen,
-            inbox.clone(),
-            options,
-            ANY_NODE,
-        )?;
+        let socket = self.bind(temporary_id, cluster, &inbox)?;
         let transport = socket.handle();
+
         let host_context = HostContext::new(inbox);
         let clock = host_context.clock;
         let client = host_context.client();
@@ -236,12 +219,13 @@ impl Builder {
         let controller = Arc::clone(&instance.controller);
         let (signals, received) = crossbeam_channel::bounded(1);
         transport.receive(discovery_handler(&controller, clock, signals.clone()));
-        let first = instance.start(clock.now().mono)?;
+        let first_host = instance.start(clock.now().mono)?;
 
+        // While there is no node, a placeholder with this configuration serves the handles.
         let mut joining = (self.configure)(Config::joining(cluster, temporary_id));
         if self.anchor.is_some() {
             joining = joining.anchored_ttls();
-            self.leaves.get_or_insert(PATIENCE);
+            self.leave_timeout.get_or_insert(PATIENCE);
         }
         let joining = joining.build()?;
         // There may be no host yet, which would set these.
@@ -255,19 +239,22 @@ impl Builder {
         let placeholder = placeholder.map_err(HostError::from)?;
         let (driver, hosts) = Driver::spawn_without_host(&host_context, &self.cluster, placeholder)
             .map_err(MemberError::Thread)?;
-        if let Some(host) = first {
+        if let Some(host) = first_host {
             hosts.put(host).map_err(MemberError::Thread)?;
         }
         transport.move_to(hosts.sockets()).map_err(MemberError::Thread)?;
-        let anchor = self.anchor.take();
-        let anchor =
-            anchor.map(|anchor| anchor.spawn(anchor_handler(&controller, clock, &signals)));
+
+        let mut anchor = None;
+        if let Some(task) = self.anchor.take() {
+            anchor = Some(task.spawn(anchor_handler(&controller, clock, &signals)));
+        }
         let runtime = Runtime { instance, hosts, transport: transport.clone(), anchor, clock };
         let wake = signals.clone();
         let thread = thread::Builder::new()
             .name(format!("quorate-{}-controller", self.cluster))
             .spawn(move || runtime.run(&received, wake))
             .map_err(MemberError::Thread)?;
+
         let member = Member {
             service,
             client,
@@ -275,7 +262,7 @@ impl Builder {
             controller,
             transport,
             signals,
-            leaves: self.leaves,
+            leave_timeout: self.leave_timeout,
             probes: Arc::new(super::health::Probes::new(Arc::clone(&host_context.permission))),
             running: Arc::new(Mutex::new(Some(Running { thread, driver, socket }))),
         };
@@ -339,7 +326,7 @@ impl Builder {
     /// founders**: if they all leave and return empty, they can cause
     /// [split brain](crate::manual::split_brain).
     pub fn leave_on_stop(mut self, patience: Duration) -> Self {
-        self.leaves = Some(patience);
+        self.leave_timeout = Some(patience);
         self
     }
 }
@@ -498,6 +485,38 @@ impl Builder {
 }
 
 impl Builder {
+    /// Sets the options that follow from others.
+    fn with_implied_options(mut self) -> Result<Self, MemberError> {
+        if let Some(InProcess { address, founders, streams }) = self.in_process.clone() {
+            self.check_no_address()?;
+            self = self.advertise(address).founders(founders).streams(streams);
+        }
+        // With the application's streams and an advertised address, `listen` is optional.
+        if self.transport.streams.is_some() && self.advertise.is_some() && self.listen.is_empty() {
+            self.listen = "0.0.0.0:0".to_owned();
+        }
+        if let Some(ttl) = self.fast_takeover {
+            let configure = Arc::clone(&self.configure);
+            self.configure = Arc::new(move |config| configure(config).fast_takeover(ttl));
+        }
+        Ok(self)
+    }
+
+    /// Creates the transport, which uses `id` until the first node starts.
+    fn bind(
+        &self,
+        id: NodeId,
+        cluster: ClusterId,
+        inbox: &Inbox,
+    ) -> Result<TcpTransport, TcpError> {
+        let mut options = self.transport.clone();
+        options.logger = self.logger.clone();
+        // Former members are still dialed for a while, and must not keep new ones out.
+        options.peers_max = options.peers_max.max(LOCATIONS_MAX);
+        TcpTransport::bind_answering(id, cluster, &*self.listen, inbox.clone(), options, ANY_NODE)
+    }
+
+    /// Creates the instance and its controller. The data directory is not read yet.
     fn instance(
         &self,
         nonce: u64,
@@ -505,18 +524,15 @@ impl Builder {
         host_context: &HostContext,
     ) -> Result<Instance, MemberError> {
         let listen = transport.local_addr();
-        let with_port = |address: &String| match host_without_port(address) {
-            Some(host) => format!("{host}:{}", listen.port()),
-            None => address.clone(),
-        };
+        let port = listen.port();
         let settings = Settings {
             cluster: self.cluster.clone(),
-            founders: self.founders.iter().map(with_port).collect(),
+            founders: self.founders.iter().map(|address| replace_port_0(address, port)).collect(),
             seeds: self.seeds.clone(),
             found_at_once: self.found_at_once,
             never_found: self.never_found,
             is_in_process: self.in_process.is_some(),
-            advertise: self.advertise.as_ref().map(with_port),
+            advertise: self.advertise.as_ref().map(|address| replace_port_0(address, port)),
             listen,
             session_ttl: self.session_ttl.max(self.fast_takeover.unwrap_or_default()),
             nonce,
@@ -528,6 +544,7 @@ impl Builder {
             cluster: ClusterId::named(&self.cluster),
             random: Box::new(|| random().map_err(|error| error.to_string())),
         };
+
         let change = Arc::clone(&self.configure);
         let logger = self.logger.clone();
         let configure =
@@ -538,6 +555,7 @@ impl Builder {
             transport.set_id(config.id());
             Host::with_context(config, log, restored, transport.shared_transport(), &shared)
         });
+
         let controller = Controller::new(settings);
         Ok(Instance::new(
             controller,
@@ -549,6 +567,7 @@ impl Builder {
         ))
     }
 
+    /// Fails if an option of the network is set, which a member without a network cannot use.
     fn check_no_address(&self) -> Result<(), MemberError> {
         let options = [
             ("listen", !self.listen.is_empty()),
@@ -558,10 +577,15 @@ impl Builder {
             ("anchor", self.anchor.is_some()),
             ("streams", self.transport.streams.is_some()),
         ];
-        let given = options.into_iter().find(|(_, is_set)| *is_set);
-        given.map_or(Ok(()), |(option, _)| Err(MemberError::InProcess { option }))
+        for (option, is_set) in options {
+            if is_set {
+                return Err(MemberError::InProcess { option });
+            }
+        }
+        Ok(())
     }
 
+    /// Fails if an option is invalid, or a required one is missing.
     fn check(&self) -> Result<(), MemberError> {
         let given = self.founders.iter().chain(&self.seeds).chain(&self.advertise);
         if let Some(text) = given.chain([&self.listen]).find(|address| !is_address(address)) {
@@ -573,16 +597,21 @@ impl Builder {
         if self.anchor.is_some() {
             return self.check_anchor();
         }
-        let without_port =
-            self.founders.iter().find(|founder| host_without_port(founder).is_some());
-        match (self.founders.len(), without_port) {
-            (0, _) if self.seeds.is_empty() => Err(MemberError::NobodyNamed),
-            (actual, _) if actual > FOUNDERS_MAX => {
-                Err(MemberError::TooManyFounders { actual, max: FOUNDERS_MAX })
-            }
-            (2.., Some(address)) => Err(MemberError::FounderPort { address: address.clone() }),
-            _ => Ok(()),
+
+        let count = self.founders.len();
+        if count == 0 && self.seeds.is_empty() {
+            return Err(MemberError::NobodyNamed);
         }
+        if count > FOUNDERS_MAX {
+            return Err(MemberError::TooManyFounders { actual: count, max: FOUNDERS_MAX });
+        }
+        // The other founders could never connect to one with port 0.
+        for address in &self.founders {
+            if count > 1 && host_without_port(address).is_some() {
+                return Err(MemberError::FounderPort { address: address.clone() });
+            }
+        }
+        Ok(())
     }
 }
 
@@ -605,7 +634,16 @@ pub(super) fn normalize(address: &impl ToString) -> String {
 
 /// Returns the host of an address whose port is 0.
 fn host_without_port(address: &str) -> Option<&str> {
-    address.rsplit_once(':').filter(|(_, port)| port.parse() == Ok(0_u16)).map(|(host, _)| host)
+    let (host, port) = address.rsplit_once(':')?;
+    if port.parse() == Ok(0_u16) { Some(host) } else { None }
+}
+
+/// Returns `address`, with `port` in place of its own port if that is 0.
+fn replace_port_0(address: &str, port: u16) -> String {
+    match host_without_port(address) {
+        Some(host) => format!("{host}:{port}"),
+        None => address.to_owned(),
+    }
 }
 
 /// Passes probes and their results to the controller, on the thread that serves the sockets.
@@ -648,5 +686,6 @@ fn random() -> Result<[u8; 16], MemberError> {
     crate::random::bytes().map_err(|why| MemberError::NoRandomness { why })
 }
 
-/// More voters slow down every write, and add little safety.
+/// The number of founders that may be listed. More voters slow down every write, and add little
+/// safety.
 pub(super) const FOUNDERS_MAX: usize = 7;

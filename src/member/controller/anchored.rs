@@ -24,6 +24,7 @@ impl Controller {
         let Some(anchor) = &mut self.anchor else { return };
         let had_applied = anchor.lists_applicant(nonce);
         anchor.receive(number, reply, now);
+        // The members look for this process in their anchor when a probe says that it has applied.
         if anchor.lists_applicant(nonce) && !had_applied {
             self.peers.refresh();
         }
@@ -43,19 +44,9 @@ impl Controller {
         let Some(mut anchor) = self.anchor.take() else { return };
         let decision = anchor.turn(&self.facts(now));
         self.anchor = Some(anchor);
-        match decision.step {
-            None => {}
-            Some(Step::Resume) => actions.push(Action::Resume),
-            Some(Step::Retire) if self.is_verifying() => actions.push(Action::KeepData),
-            Some(Step::Retire) => self.transition(Event::Superseded),
-            Some(Step::Stop) => self.stopped(super::HAS_LEFT.to_owned(), true),
-            Some(Step::DiscardData) => actions.push(Action::DiscardData),
-            Some(Step::SaveIntent(lineage)) => actions.push(Action::SaveIntent(lineage)),
-            Some(Step::Found(record)) => actions.push(Action::Found(record)),
-            Some(Step::Join(lineage)) => {
-                let cluster = Cluster { lineage: Some(lineage), members: BTreeSet::new() };
-                actions.push(Action::Join(cluster));
-            }
+
+        if let Some(step) = decision.step {
+            self.take_anchor_step(step, actions);
         }
         if let Some(call) = decision.call {
             actions.push(Action::Transport(TransportAction::CallAnchor(call)));
@@ -71,21 +62,41 @@ impl Controller {
         }
     }
 
+    /// Carries out a step of the protocol, or turns it into an action for the instance.
+    fn take_anchor_step(&mut self, step: Step, actions: &mut Vec<Action>) {
+        match step {
+            Step::Resume => actions.push(Action::Resume),
+            // The node has not started, so there is none to stop first.
+            Step::Retire if self.is_verifying() => actions.push(Action::KeepData),
+            Step::Retire => self.transition(Event::Superseded),
+            Step::Stop => self.stopped(super::HAS_LEFT.to_owned(), true),
+            Step::DiscardData => actions.push(Action::DiscardData),
+            Step::SaveIntent(lineage) => actions.push(Action::SaveIntent(lineage)),
+            Step::Found(record) => actions.push(Action::Found(record)),
+            Step::Join(lineage) => {
+                let cluster = Cluster { lineage: Some(lineage), members: BTreeSet::new() };
+                actions.push(Action::Join(cluster));
+            }
+        }
+    }
+
     /// Returns whether this instance is a new learner that the leader is going to promote.
     pub(super) fn is_due_to_vote(&self, status: &Status) -> bool {
         // Otherwise the death of one voter would make all learners unready at once.
         if self.node.as_ref().is_some_and(|node| node.has_had_role) {
             return false;
         }
+
         let leader = status.leader.and_then(|leader| self.contact(leader));
         let mut lasting_voters = 0;
         for id in voters(status) {
             if id == status.id {
                 return false;
             }
-            let mut reported = leader.iter().flat_map(|leader| &leader.peers);
-            let is_alive = self.links.connected.contains(&id)
-                || reported.any(|entry| entry.id == id && entry.is_synced);
+            let is_synced = leader.is_some_and(|leader| {
+                leader.peers.iter().any(|entry| entry.id == id && entry.is_synced)
+            });
+            let is_alive = self.links.connected.contains(&id) || is_synced;
             if is_alive && self.directory.get(id).is_some_and(|location| !location.leaves) {
                 lasting_voters += 1;
             }
@@ -109,14 +120,16 @@ impl Controller {
 
     /// Tells a caller whether this member has found it among the applicants in its anchor.
     pub(super) fn answer_applicant(&mut self, caller: &Introduction, response: &mut Introduction) {
-        let is_leader = self.status().is_some_and(|status| status.role == Role::Leader);
+        let is_leader = self.leads();
         let (Some(anchor), Some(answer)) = (&mut self.anchor, &mut response.anchored) else {
             return;
         };
         answer.lists_caller = anchor.lists_applicant(caller.nonce);
-        // One extra read for each caller, which may be of another environment and call forever.
-        let mut known = self.peers.contacts().map(|contact| &contact.introduction);
-        let has_asked = known.any(|peer| peer.nonce == caller.nonce && peer.has_applied());
+
+        // The leader's copy of the record may predate the application. Each caller causes only one
+        // extra read, because it may be of another environment and call forever.
+        let has_asked =
+            self.peers.introductions().any(|peer| peer.nonce == caller.nonce && peer.has_applied());
         if caller.has_applied() && !answer.lists_caller && !has_asked && is_leader {
             anchor.read_soon();
         }
@@ -125,10 +138,9 @@ impl Controller {
     /// Notes whether a response proves that the responder's cluster has this instance's anchor.
     pub(super) fn note_proof(&mut self, response: &Introduction) {
         let (Some(anchor), Some(answer)) = (&mut self.anchor, &response.anchored) else { return };
-        if let (Some(lineage), true) = (response.lineage, answer.lists_caller) {
-            if answer.leader.is_some() {
-                anchor.set_proven(lineage);
-            }
+        let Some(lineage) = response.lineage else { return };
+        if answer.lists_caller && answer.leader.is_some() {
+            anchor.set_proven(lineage);
         }
     }
 
@@ -150,6 +162,7 @@ impl Controller {
         self.status().filter(|status| status.lineage != Lineage::NONE)
     }
 
+    /// Collects the inputs of the protocol's turn.
     fn facts(&self, now: Duration) -> Facts<'_> {
         let standing = match (&self.lifecycle, self.member_status()) {
             (_, Some(status)) => Standing::Member(self.member_facts(status, now)),
@@ -179,6 +192,7 @@ impl Controller {
     fn member_facts<'a>(&self, status: &'a Status, now: Duration) -> MemberFacts<'a> {
         let node = self.node.as_ref().expect("a status belongs to a node");
         let mut members: Vec<_> = status.members.iter().collect();
+        // The record lists the voters first.
         members.sort_by_key(|(_, entry)| !entry.voter);
         let locations = members.iter().filter_map(|(id, _)| self.directory.get(**id));
         let mut recent = self.peers.heard_since(now.saturating_sub(RECENT));

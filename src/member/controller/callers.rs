@@ -13,6 +13,7 @@ use crate::{
     mutant::Mutant,
 };
 
+/// What an instance without data has learned about the clusters that it has met.
 #[derive(Debug, Default)]
 pub(super) struct Callers {
     /// The clusters to which the configuration has led. `None` stands for the members that name no
@@ -25,7 +26,8 @@ pub(super) struct Callers {
 }
 
 impl Controller {
-    /// Notes the response of `peer` at `address`.
+    /// Handles the response of `peer` to a probe of `address`. If that is a founder address or a
+    /// seed, this instance may join the peer's cluster.
     pub(super) fn note_response(&mut self, address: &str, peer: &Introduction) {
         self.note_proof(peer);
         if self.settings.addresses().any(|configured| configured == address) {
@@ -36,31 +38,39 @@ impl Controller {
         }
     }
 
-    /// Notes a request that has come from `source`.
+    /// Handles a probe that `peer` has sent from `source`. The peer's cluster either becomes one
+    /// that this instance may join, or is remembered as a stranger for the operator.
     pub(super) fn note_request(&mut self, source: IpAddr, peer: &Introduction) {
-        // The name of a founder may have moved here, while all the others are empty or down.
-        let is_called_as = |founder: &String| {
-            let is_meant = match &peer.vacancy {
-                Some(vacancy) => vacancy == founder,
-                None => peer.founders.contains(founder),
-            };
-            is_meant && self.peers.includes_itself(founder)
-        };
         // A member of 0.2 names no lineage, but lists the later members of its cluster.
-        let is_listed = self.peers.contacts().any(|contact| {
-            let known = &contact.introduction;
+        let is_listed = self.peers.introductions().any(|known| {
             known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
         });
-        if is_listed || self.settings.founders.iter().any(is_called_as) {
+        // The name of a founder may have moved here, while all the others are empty or down.
+        if is_listed || self.is_called_as_founder(peer) {
             self.allow_cluster_of(peer);
         }
+
         if self.is_stranger(peer) && self.callers.stranger.is_none() {
-            // Its name may lead to another instance in this environment.
-            self.callers.stranger = Some(match peer.location.name() {
-                name if name.is_empty() => source.to_string(),
-                name => format!("{name} (from {source})"),
+            // The caller's name may lead to another instance in this environment.
+            let name = peer.location.name();
+            self.callers.stranger = Some(if name.is_empty() {
+                source.to_string()
+            } else {
+                format!("{name} (from {source})")
             });
         }
+    }
+
+    /// Returns whether `caller` has sent its probe to a founder address of this instance.
+    fn is_called_as_founder(&self, caller: &Introduction) -> bool {
+        self.settings.founders.iter().any(|founder| {
+            let is_addressed = match &caller.vacancy {
+                Some(vacancy) => vacancy == founder,
+                // Releases before 0.6 do not say which address they have probed.
+                None => caller.founders.contains(founder),
+            };
+            is_addressed && self.peers.includes_itself(founder)
+        })
     }
 
     /// Returns whether this instance has no data, and `peer` is of a cluster that it may not join.
@@ -71,7 +81,9 @@ impl Controller {
         if peer.stage != Stage::Member || self.lifecycle.is_member() || self.is_verifying() {
             return false;
         }
-        // An instance that has set its store aside returns to its cluster, or to its rescue.
+
+        // An instance that has set its store aside returns to its cluster, or to the cluster that
+        // has replaced that one in a rescue.
         let is_former = self
             .directory
             .lineage()
@@ -89,6 +101,7 @@ impl Controller {
                  one: set `anchor` in place of `founders`"
             ));
         }
+
         let caller = self.callers.stranger.as_ref()?;
         if !self.callers.configured.is_empty() || self.directory.lineage().is_some() {
             return None;
@@ -114,6 +127,7 @@ impl Controller {
         if self.founders().contains(address) && !is_held { address.clone() } else { String::new() }
     }
 
+    /// Permits this instance to join the cluster of `peer`, if that is a member without an anchor.
     fn allow_cluster_of(&mut self, peer: &Introduction) {
         if peer.stage == Stage::Member
             && peer.anchored.is_none()

@@ -1,4 +1,8 @@
 //! Detection of other clusters with the same name, and of disagreements about the founders.
+//!
+//! Each turn starts a new [`Report`] from the latest introductions. Its warnings are for the
+//! operator. Its conflict goes to the node, where it makes a sole voter refuse clients
+//! (docs/design/identity.md, "Configured peers").
 
 use std::time::Duration;
 
@@ -20,62 +24,75 @@ pub(super) fn successor<'a>(
     now: Duration,
 ) -> Option<&'a Introduction> {
     let status = status?;
-    // Under 0.2, a client could enter a cluster as its own predecessor.
-    let is_outsider = |peer: &Introduction| match peer.lineage {
-        Some(lineage) => lineage != status.lineage,
-        None => peer.id.is_some_and(|id| !status.members.contains_key(&id)),
-    };
-    peers
-        .recent(Stage::Member, now)
-        .find(|peer| peer.succeeded.contains(&status.lineage) && is_outsider(peer))
+    peers.recent(Stage::Member, now).find(|peer| {
+        // Under 0.2, a client could enter a cluster as its own predecessor.
+        let is_outsider = match peer.lineage {
+            Some(lineage) => lineage != status.lineage,
+            None => peer.id.is_some_and(|id| !status.members.contains_key(&id)),
+        };
+        peer.succeeded.contains(&status.lineage) && is_outsider
+    })
 }
 
 impl Controller {
     /// Returns a report with the warnings and the conflict that follow from the latest probes.
     pub(super) fn conflict_report(&self, now: Duration) -> Report {
         let mut report = Report::default();
-        let Some(status) = self.status().filter(|_| self.lifecycle.is_member()) else {
+        let Some(status) = self.status() else { return report };
+        if !self.lifecycle.is_member() {
             return report;
-        };
+        }
         // With an anchor, other clusters at reused addresses are expected. The record shows whether
         // one of them is a rival.
         if self.anchor.is_some() {
             report.warnings = self.copy_warnings(now);
             return report;
         }
-        let recent = self.peers.recent(Stage::Member, now);
-        for peer in recent.filter(|peer| self.is_foreign(peer, status)) {
-            let is_predecessor = self.is_predecessor(peer, status);
-            let configured = self.configured_address(peer);
-            let address = configured.unwrap_or(peer.location.name());
-            // The survivors of a predecessor are expected, unless they have a quorum.
-            if !is_predecessor || peer.is_serving {
-                report.warnings.push(format!(
-                    "possible split brain: the instance at {address} belongs to another cluster \
-                     with this name; stop one of the two clusters, and restart its instances with \
-                     empty directories"
-                ));
-            }
-            // Without founders, a restored store has no voters to wait for.
-            let is_unguarded = peer.is_serving && self.settings.founders.is_empty();
-            if (!is_predecessor || is_unguarded) && configured.is_some() {
-                report.conflict =
-                    Some(Conflict { address: address.clone(), lineage: peer.lineage });
+
+        for peer in self.peers.recent(Stage::Member, now) {
+            if self.is_foreign(peer, status) {
+                self.report_foreign_peer(peer, status, &mut report);
             }
         }
+
         report.voters_differ = self.voters_warning(status);
         report.warnings.extend(report.voters_differ.clone());
         report.warnings.extend(self.founder_warnings());
         report.warnings.extend(self.sole_voter_warning(status));
         report.warnings.extend(self.copy_warnings(now));
-        // A balancer is probed rarely, and may lead to one instance several times in a row.
-        let shared = self.check.shared_names(now, DNS_CACHE_MAX);
+        // A load balancer is probed rarely, and may lead to one instance several times in a row.
+        let shared = self.bootstrap_check.shared_names(now, DNS_CACHE_MAX);
         report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
+
         report.warnings.sort();
         report.warnings.dedup();
         report
     }
 
+    /// Adds the warning and the conflict that follow from `peer`, a member of another cluster.
+    fn report_foreign_peer(&self, peer: &Introduction, status: &Status, report: &mut Report) {
+        let is_predecessor = self.is_predecessor(peer, status);
+        let configured = self.configured_address(peer);
+        let address = configured.unwrap_or(peer.location.name());
+
+        // The survivors of a predecessor are expected, unless they have a quorum.
+        if !is_predecessor || peer.is_serving {
+            report.warnings.push(format!(
+                "possible split brain: the instance at {address} belongs to another cluster \
+                 with this name; stop one of the two clusters, and restart its instances with \
+                 empty directories"
+            ));
+        }
+
+        // Without founders, a restored store has no voters to wait for, so only the conflict keeps
+        // it from serving beside its predecessor.
+        let is_unguarded = peer.is_serving && self.settings.founders.is_empty();
+        if (!is_predecessor || is_unguarded) && configured.is_some() {
+            report.conflict = Some(Conflict { address: address.clone(), lineage: peer.lineage });
+        }
+    }
+
+    /// Returns whether `peer` is a member of another cluster than this instance.
     fn is_foreign(&self, peer: &Introduction, status: &Status) -> bool {
         match peer.lineage {
             Some(_) => !peer.may_share(self.lineage()),
@@ -87,10 +104,13 @@ impl Controller {
         }
     }
 
+    /// Returns whether `peer` may belong to a cluster that this one was restored or rescued from.
     fn is_predecessor(&self, peer: &Introduction, status: &Status) -> bool {
-        let succeeded = self.node.iter().flat_map(|node| &node.succeeded);
-        let mut predecessors = status.predecessors.iter().chain(succeeded);
-        predecessors.any(|lineage| peer.may_share(Some(*lineage)))
+        if status.predecessors.iter().any(|lineage| peer.may_share(Some(*lineage))) {
+            return true;
+        }
+        let Some(node) = &self.node else { return false };
+        node.succeeded.iter().any(|lineage| peer.may_share(Some(*lineage)))
     }
 
     /// Returns the founder address or seed that belongs to `peer`.
@@ -106,14 +126,15 @@ impl Controller {
         let founders = &self.settings.founders;
         let voters = status.members.iter().filter(|(_, member)| member.voter);
         let voters = voters.map(|(id, _)| self.directory.name(&[*id])).collect();
-        (!founders.is_empty() && voters != *founders).then(|| {
-            format!(
-                "the voters ({}) differ from the configured founders ({}): if this persists, start \
-                 an instance at each founder address, and list each instance once",
-                list(&voters),
-                list(founders)
-            )
-        })
+        if founders.is_empty() || voters == *founders {
+            return None;
+        }
+        Some(format!(
+            "the voters ({}) differ from the configured founders ({}): if this persists, start \
+             an instance at each founder address, and list each instance once",
+            list(&voters),
+            list(founders)
+        ))
     }
 
     /// Describes a cluster of several instances that is configured to have only one voter.
@@ -137,11 +158,13 @@ impl Controller {
         if founders.is_empty() {
             return warnings;
         }
-        let contacts = self.peers.contacts().map(|contact| &contact.introduction);
-        let members =
-            contacts.filter(|peer| peer.stage == Stage::Member && peer.may_share(self.lineage()));
-        let members = members.filter(|peer| !peer.location.name().is_empty());
-        for peer in members.filter(|peer| !peer.founders.is_empty() && peer.founders != *founders) {
+        for peer in self.peers.introductions() {
+            let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
+            // A member that has only seeds lists no founders.
+            let has_other_founders = !peer.founders.is_empty() && peer.founders != *founders;
+            if !is_member || !has_other_founders || peer.location.name().is_empty() {
+                continue;
+            }
             warnings.push(format!(
                 "the member at {} lists different founders ({}) than this instance: start all \
                  instances with the same list",

@@ -12,6 +12,7 @@ use crate::{
     node::bootstrap_check::RECENT,
 };
 
+/// What this instance knows about copies of its peers, and about being a copy itself.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// The callers that are ignored because of their member id, by the nonce of the process.
@@ -22,6 +23,7 @@ pub(super) struct Copies {
     has_had_leader: bool,
 }
 
+/// A process that has sent a probe with the id of a member that may still run elsewhere.
 #[derive(Debug)]
 struct Suspect {
     id: NodeId,
@@ -48,6 +50,7 @@ impl Copies {
         self.suspects.values().map(|suspect| suspect.id)
     }
 
+    /// Records a member's report that this instance's original runs at `address`.
     pub(super) fn note_original(&mut self, address: String, now: Duration) {
         self.original = Some((address, now));
     }
@@ -55,7 +58,7 @@ impl Copies {
 
 impl Controller {
     /// Returns whether `peer` uses the id of a member that may still run in another process.
-    /// `asked` is the address at which it has responded.
+    /// If `peer` is a response, `asked` is the address that was probed.
     pub(super) fn may_be_copy(&self, peer: &Introduction, asked: Option<&str>) -> bool {
         let is_of_cluster = self.lifecycle.is_member() && peer.may_share(self.lineage());
         let Some(id) = peer.id.filter(|id| Some(*id) != self.id()) else { return false };
@@ -64,6 +67,8 @@ impl Controller {
         if !is_of_cluster || asked == Some(address) || Mutant::CopyRedirects.active() {
             return false;
         }
+
+        // The caller is the process that this instance already knows under that id.
         let holder = self.contact(id);
         if holder.is_some_and(|holder| holder.nonce == peer.nonce) {
             return false;
@@ -72,11 +77,11 @@ impl Controller {
         // alone shows that the member has stopped.
         self.peers.result(address).is_none()
             || self.peers.leads_to(address, id)
-            || holder.is_some() && self.links.connected.contains(&id)
+            || (holder.is_some() && self.links.connected.contains(&id))
     }
 
-    /// Has the known address of a suspected copy's id probed. Returns that address once it is
-    /// certain that the original runs there.
+    /// Records `peer` as a suspected copy, and makes a probe of the known address of its id due.
+    /// Returns that address once it is certain that the original runs there.
     pub(super) fn check_suspect(
         &mut self,
         peer: &Introduction,
@@ -97,7 +102,7 @@ impl Controller {
         // The answer to an earlier probe may be the last one of a member that has since restarted
         // as the caller, however late that answer is handled.
         let has_answered_since = self.peers.result(&address).is_some_and(|result| {
-            result.asked_at >= first_call && result.at >= first_call + LAST_WORDS_MAX
+            result.asked_at >= first_call && result.at >= first_call + LATE_ANSWER_MARGIN
         });
         let is_copy = self.peers.leads_to(&address, id) && has_answered_since;
         let introduction = peer.clone();
@@ -119,6 +124,7 @@ impl Controller {
                 self.copies.suspects.insert(nonce, suspect);
                 continue;
             }
+
             // The member may have been heard again since, or have restarted once more.
             let known_boot = self.directory.get(suspect.id).map_or(0, |known| known.boot);
             if suspect.introduction.location.boot > known_boot {
@@ -138,12 +144,12 @@ impl Controller {
         if must_stop { Some(address) } else { None }
     }
 
+    /// Returns a warning for each known copy of a peer, and one for a copy of this instance.
     pub(super) fn copy_warnings(&self, now: Duration) -> Vec<String> {
         let mut warnings = Vec::new();
         for suspect in self.copies.suspects.values() {
-            let is_accepted = self.peers.contacts().any(|contact| {
-                self.copies.suspects.contains_key(&contact.introduction.nonce)
-                    && contact.introduction.id == Some(suspect.id)
+            let is_accepted = self.peers.introductions().any(|peer| {
+                self.copies.suspects.contains_key(&peer.nonce) && peer.id == Some(suspect.id)
             });
             if suspect.is_copy && !is_accepted && now < suspect.last_call + SUSPECT_RETENTION {
                 warnings.push(format!(
@@ -168,6 +174,7 @@ impl Controller {
 
 /// A margin for names with several socket addresses. The next probe of such a name starts after the
 /// first result, so the answer at another socket address can belong to the previous probe.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
-/// Longer than the slowest probe interval.
+const LATE_ANSWER_MARGIN: Duration = Duration::from_secs(1);
+/// The time for which a suspect is remembered after its last call. It is longer than the slowest
+/// probe interval.
 const SUSPECT_RETENTION: Duration = Duration::from_secs(15);

@@ -1,4 +1,7 @@
-//! Probes: building this instance's introduction, and learning from those of others.
+//! The exchange of introductions in probes (docs/design/instances.md, "Probes").
+//!
+//! A probe carries the [`Introduction`] of its sender, and the response that of its receiver. This
+//! file builds the introduction of this instance, and learns addresses from those of its peers.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +21,6 @@ use crate::{
         rescue,
     },
     mutant::Mutant,
-    node::Status,
     tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
@@ -29,6 +31,7 @@ impl Controller {
         if matches!(self.lifecycle, Lifecycle::Starting) {
             return Vec::new();
         }
+
         let mut response = Introduction { seen: source.to_string(), ..self.introduction() };
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             // A copy that starts at the same time must recognize this instance as its original.
@@ -36,29 +39,50 @@ impl Controller {
             response.lineage = self.directory.lineage();
             return response.encode();
         }
-        let request = Introduction::decode(request);
-        if let Some(mut request) = request.filter(|request| request.nonce != self.settings.nonce) {
-            let port =
-                request.location.address.strip_prefix(':').and_then(|port| port.parse().ok());
-            if let Some(port) = port.filter(|_| !source.is_unspecified()) {
-                request.location.address = SocketAddr::new(source, port).to_string();
+
+        if let Some(request) = Introduction::decode(request) {
+            // An instance also probes its own addresses, and learns nothing from those requests.
+            if request.nonce != self.settings.nonce {
+                self.handle_request(source, request, &mut response, now);
             }
-            if self.may_be_copy(&request, None) {
-                response.original = self.check_suspect(&request, source, now);
-                return response.encode();
-            }
-            // The quorum of a restored cluster that is not in service proves nothing.
-            let is_serving = self.is_serving();
-            if let Some(node) = self.node.as_mut().filter(|_| is_serving) {
-                response.confirmed =
-                    request.challenge.filter(|challenge| node.challenges.receive(*challenge, now));
-            }
-            discovery::report(&mut self.check, &self.settings, None, &request, now);
-            self.note_request(source, &request);
-            self.answer_applicant(&request, &mut response);
-            self.learn(request, now);
         }
         response.encode()
+    }
+
+    /// Learns from the request of another process, and completes the `response` to it.
+    fn handle_request(
+        &mut self,
+        source: IpAddr,
+        mut request: Introduction,
+        response: &mut Introduction,
+        now: Duration,
+    ) {
+        // A caller that does not know its own IP address announces only a port.
+        if let Some(port) = bare_port(&request.location.address) {
+            if !source.is_unspecified() {
+                request.location.address = SocketAddr::new(source, port).to_string();
+            }
+        }
+
+        // Learning the address of a copy would redirect the frames for its original.
+        if self.may_be_copy(&request, None) {
+            response.original = self.check_suspect(&request, source, now);
+            return;
+        }
+
+        // The quorum of a restored cluster that is not in service proves nothing.
+        if self.is_serving() {
+            if let (Some(node), Some(challenge)) = (&mut self.node, request.challenge) {
+                if node.challenges.receive(challenge, now) {
+                    response.confirmed = Some(challenge);
+                }
+            }
+        }
+
+        discovery::report(&mut self.bootstrap_check, &self.settings, None, &request, now);
+        self.note_request(source, &request);
+        self.answer_applicant(&request, response);
+        self.learn(request, now);
     }
 
     /// Handles the result of a probe of one socket address of `address`.
@@ -69,27 +93,25 @@ impl Controller {
         }
         // The name may have moved while the request was in flight.
         if !sockets.contains(&outcome.socket) {
-            return self.peers.end_probe(address);
+            self.peers.end_probe(address);
+            return;
         }
+
         let result = outcome.result.and_then(decode);
         if let Ok((response, _)) = &result {
-            discovery::report(&mut self.check, &self.settings, Some(address), response, now);
+            discovery::report(
+                &mut self.bootstrap_check,
+                &self.settings,
+                Some(address),
+                response,
+                now,
+            );
         }
         let responder = match result {
             Ok((response, _)) if response.nonce == self.settings.nonce => Responder::Itself,
-            Ok((response, local)) => {
-                self.address.observe(address, response.seen.parse().ok(), local);
-                if let Lifecycle::Damaged(repair) = &mut self.lifecycle {
-                    repair.receive(&response, self.directory.lineage());
-                }
-                if let Some(original) = response.original.clone() {
-                    self.copies.note_original(original, now);
-                }
-                self.note_response(address, &response);
+            Ok((response, local_ip)) => {
                 let nonce = response.nonce;
-                if !self.may_be_copy(&response, Some(address)) {
-                    self.learn(response, now);
-                }
+                self.handle_response(address, response, local_ip, now);
                 Responder::Peer(nonce)
             }
             Err(unanswered) => {
@@ -104,9 +126,31 @@ impl Controller {
         self.report.is_idle = false;
     }
 
+    /// Learns from the response of another process at `address`. `local_ip` is this instance's end
+    /// of the connection.
+    fn handle_response(
+        &mut self,
+        address: &str,
+        response: Introduction,
+        local_ip: Option<IpAddr>,
+        now: Duration,
+    ) {
+        self.own_address.observe(address, response.seen.parse().ok(), local_ip);
+        if let Lifecycle::Damaged(repair) = &mut self.lifecycle {
+            repair.receive(&response, self.directory.lineage());
+        }
+        if let Some(original) = response.original.clone() {
+            self.copies.note_original(original, now);
+        }
+        self.note_response(address, &response);
+        if !self.may_be_copy(&response, Some(address)) {
+            self.learn(response, now);
+        }
+    }
+
     /// Re-evaluates this instance's own addresses, and enters them in the directory.
     pub(super) fn update_own_location(&mut self, now: Duration) {
-        self.address.update(&self.settings, &self.peers, self.id(), now);
+        self.own_address.update(&self.settings, &self.peers, self.id(), now);
         if let Some(id) = self.id() {
             self.directory.set(id, self.location());
         }
@@ -114,9 +158,10 @@ impl Controller {
 
     /// Returns the instances that ask this cluster to add them.
     pub(super) fn applicants(&self, now: Duration) -> impl Iterator<Item = NodeId> {
-        let joining = self.peers.recent(Stage::Joining, now);
-        let joining = joining.filter(|peer| self.is_of_own_cluster(peer) && !peer.location.leaves);
-        joining.filter_map(|peer| peer.id)
+        self.peers
+            .recent(Stage::Joining, now)
+            .filter(|peer| self.is_of_own_cluster(peer) && !peer.location.leaves)
+            .filter_map(|peer| peer.id)
     }
 
     /// Returns whether `peer` may be a member of this instance's cluster, or an applicant to it.
@@ -128,49 +173,42 @@ impl Controller {
         }
     }
 
+    /// Returns the introduction of this instance, without the fields that depend on the recipient.
     pub(super) fn introduction(&self) -> Introduction {
         if self.is_verifying() {
             // The cluster of the original must learn nothing from a copy.
             let nonce = self.settings.nonce;
             return Introduction { nonce, stage: Stage::Joining, ..Introduction::default() };
         }
+
         let status = self.status();
-        let members = status.map(|current| &current.members).filter(|all| !all.is_empty());
-        let entry = |(id, location): (NodeId, &Location)| PeerEntry {
-            id,
-            location: location.clone(),
-            is_member: members.is_some_and(|all| all.contains_key(&id)),
-            is_synced: status.is_some_and(|current| current.synced.contains(&id)),
-            is_unreachable: self.leads()
-                && Some(id) != self.id()
-                && !self.links.connected.contains(&id),
+        let id = match self.lifecycle {
+            Lifecycle::Retiring | Lifecycle::Stopped { .. } => None,
+            _ => self.id(),
         };
-        // Former members are left out, or peers would keep reminding each other of them.
-        let entries =
-            self.directory.iter().filter(|(id, _)| members.is_none_or(|all| all.contains_key(id)));
-        let node = self.node.as_ref().filter(|_| self.lifecycle.is_member());
-        let log_end = status.map(LogPosition::end_of);
+        let predecessors = match status {
+            Some(status) => status.predecessors.iter().copied().collect(),
+            None => BTreeSet::new(),
+        };
+        let succeeded = match &self.node {
+            Some(node) if self.lifecycle.is_member() => node.succeeded.clone(),
+            _ => BTreeSet::new(),
+        };
         Introduction {
             nonce: self.settings.nonce,
             stage: self.stage(),
-            id: self.id().filter(|_| {
-                !matches!(self.lifecycle, Lifecycle::Retiring | Lifecycle::Stopped { .. })
-            }),
+            id,
             location: self.location(),
             founders: self.settings.founders.clone(),
             seen: String::new(),
             lineage: self.lineage(),
-            predecessors: status
-                .iter()
-                .flat_map(|current| &current.predecessors)
-                .copied()
-                .collect(),
-            succeeded: node.map(|node| node.succeeded.clone()).unwrap_or_default(),
+            predecessors,
+            succeeded,
             is_serving: self.is_serving(),
             cannot_vote: status.is_some_and(rescue::cannot_vote),
             stopping: status.and_then(|status| status.stopping),
-            log_end: log_end.unwrap_or_default(),
-            peers: entries.map(entry).collect(),
+            log_end: status.map(LogPosition::end_of).unwrap_or_default(),
+            peers: self.peer_entries(),
             challenge: match &self.lifecycle {
                 Lifecycle::Damaged(repair) => Some(repair.challenge()),
                 _ => None,
@@ -182,17 +220,45 @@ impl Controller {
         }
     }
 
+    /// Returns the entries of the directory that this instance passes on to its peers.
+    fn peer_entries(&self) -> Vec<PeerEntry> {
+        let status = self.status();
+        // A joining node does not know the members yet.
+        let knows_members = status.is_some_and(|status| !status.members.is_empty());
+
+        let mut entries = Vec::new();
+        for (id, location) in self.directory.iter() {
+            let is_member = status.is_some_and(|status| status.members.contains_key(&id));
+            // Former members are left out, or peers would keep reminding each other of them.
+            if knows_members && !is_member {
+                continue;
+            }
+            entries.push(PeerEntry {
+                id,
+                location: location.clone(),
+                is_member,
+                is_synced: status.is_some_and(|status| status.synced.contains(&id)),
+                is_unreachable: self.leads()
+                    && Some(id) != self.id()
+                    && !self.links.connected.contains(&id),
+            });
+        }
+        entries
+    }
+
+    /// Returns the location that this instance announces for itself.
     pub(super) fn location(&self) -> Location {
         Location {
             boot: self.node.as_ref().map_or(0, |node| node.boot),
             leaves: self.is_leaving,
-            ..self.address.location(&self.settings, &self.peers)
+            ..self.own_address.location(&self.settings, &self.peers)
         }
     }
 
+    /// Returns whether this instance is a member that has a leader and serves clients.
     fn is_serving(&self) -> bool {
-        let is_serving = |status: &Status| status.leader.is_some() && status.waiting.is_none();
-        self.lifecycle.is_member() && self.status().is_some_and(is_serving)
+        let Some(status) = self.status() else { return false };
+        self.lifecycle.is_member() && status.leader.is_some() && status.waiting.is_none()
     }
 
     /// Returns the configured founders or, without any, those of the other members.
@@ -206,8 +272,9 @@ impl Controller {
 
     fn stage(&self) -> Stage {
         // An instance that is not a founder must not keep the founders from their first start.
-        let is_forbidden = self.settings.never_found && self.address.founder().is_some();
-        let may_bootstrap = self.anchor.is_none() && !is_forbidden && !self.check.has_met_cluster();
+        let is_forbidden = self.settings.never_found && self.own_address.founder().is_some();
+        let may_bootstrap =
+            self.anchor.is_none() && !is_forbidden && !self.bootstrap_check.has_met_cluster();
         match self.lifecycle {
             Lifecycle::Discovering(_) if may_bootstrap => Stage::Empty,
             Lifecycle::Bootstrapping => Stage::Bootstrapping,
@@ -216,41 +283,64 @@ impl Controller {
         }
     }
 
+    /// Records the introduction of a peer and, if the peer is of this cluster, its addresses.
     pub(super) fn learn(&mut self, introduction: Introduction, now: Duration) {
         self.report.is_idle = false;
-        // Its addresses would lead this instance, and then the other founders, to that cluster.
+        // The addresses of a stranger would lead this instance, and then the other founders, to the
+        // stranger's cluster.
         if self.is_stranger(&introduction) {
             return;
         }
-        // An instance without data may belong to another environment, and so may its addresses.
-        let is_member = introduction.stage == Stage::Member;
+
         // Another cluster with the same founders has the same member ids, at other addresses.
         if self.is_of_own_cluster(&introduction) && !self.is_verifying() {
-            if !introduction.founders.is_empty() && is_member {
-                self.learned_founders.clone_from(&introduction.founders);
-            }
-            let lineage = self.lineage();
-            let contacts = self.peers.contacts().map(|contact| &contact.introduction);
-            let in_contact = contacts
-                .filter(|peer| peer.may_share(lineage) && !peer.location.address.is_empty());
-            let first_hand: BTreeSet<_> =
-                in_contact.filter_map(|peer| peer.id).chain(self.id()).collect();
-            let sender = self.status().zip(introduction.id);
-            let is_listed = sender.is_some_and(|(status, id)| status.members.contains_key(&id));
-            for peer in &introduction.peers {
-                // A parked peer does not speak for itself, so a member that only a cluster of
-                // copies has added could replace its address with that of its copy.
-                let is_trusted = is_listed || !self.parked.contains_key(&peer.id);
-                if is_member && is_trusted && !first_hand.contains(&peer.id) {
-                    self.directory.merge(peer.id, peer.location.clone());
+            // An instance without data may belong to another environment, and so may the addresses
+            // that it passes on.
+            if introduction.stage == Stage::Member {
+                if !introduction.founders.is_empty() {
+                    self.learned_founders.clone_from(&introduction.founders);
                 }
+                self.learn_second_hand_locations(&introduction);
             }
-            if let Some(id) = introduction.id.filter(|id| Some(*id) != self.id()) {
-                self.directory.set(id, introduction.location.clone());
+            if let Some(id) = introduction.id {
+                if Some(id) != self.id() {
+                    self.directory.set(id, introduction.location.clone());
+                }
             }
         }
         self.peers.record_contact(introduction, now);
     }
+
+    /// Merges the locations that `sender` reports for other instances into the directory. An
+    /// instance's own report takes precedence over these.
+    fn learn_second_hand_locations(&mut self, sender: &Introduction) {
+        let lineage = self.lineage();
+        let first_hand: BTreeSet<NodeId> = self
+            .peers
+            .introductions()
+            .filter(|peer| peer.may_share(lineage) && !peer.location.address.is_empty())
+            .filter_map(|peer| peer.id)
+            .chain(self.id())
+            .collect();
+        let is_sender_in_log = match (self.status(), sender.id) {
+            (Some(status), Some(id)) => status.members.contains_key(&id),
+            _ => false,
+        };
+
+        for peer in &sender.peers {
+            // A parked peer does not report its own address. A member that only a cluster of copies
+            // has added could therefore replace that address with the address of the peer's copy.
+            let is_trusted = is_sender_in_log || !self.parked.contains_key(&peer.id);
+            if is_trusted && !first_hand.contains(&peer.id) {
+                self.directory.merge(peer.id, peer.location.clone());
+            }
+        }
+    }
+}
+
+/// Returns the port of an address without a host, such as `:7001`.
+fn bare_port(address: &str) -> Option<u16> {
+    address.strip_prefix(':')?.parse().ok()
 }
 
 /// Returns the introduction in a response, and the local address of its connection.

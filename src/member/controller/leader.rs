@@ -1,21 +1,29 @@
-//! The leader's side of the controller: observing the members, and pacing membership changes.
+//! The leader's side of the controller (docs/design/instances.md, "Reconciling the voters").
+//!
+//! This file observes the members, and makes sure that one membership change is in flight at a
+//! time. The rules that choose the change are in `reconcile.rs` for a cluster with founders, and in
+//! `anchor/votes.rs` for one with an anchor.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{Controller, NodeStart};
 use crate::{
     driver::probes::stopping::voters,
     id::NodeId,
     member::{
-        anchor::{Electorate, Seat},
+        anchor::{ClusterView, MemberView},
         directory::Location,
         introduction::{Introduction, Stage},
         reconcile::{Change, MemberState, Membership},
     },
-    node::{MemberEntry, Role, Status, Waiting},
+    node::{Role, Status, Waiting},
     release::Release,
 };
 
+/// The state that the controller keeps in order to change the membership while its node leads.
 #[derive(Debug, Default)]
 pub(super) struct LeaderState {
     /// The term of the current leadership, or 0.
@@ -42,6 +50,7 @@ impl LeaderState {
         self.last_seen.get(&id).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
+    /// Returns whether no change is in progress or delayed, and all members are synced.
     pub(super) fn is_idle(&self) -> bool {
         self.barrier.is_none()
             && self.pending.is_none()
@@ -57,6 +66,7 @@ impl Controller {
         Some(change.member())
     }
 
+    /// Handles the result of the change in flight.
     pub(in crate::member) fn change_finished(&mut self, has_succeeded: bool, now: Duration) {
         let Some(leader) = self.node.as_mut().map(|node| &mut node.leader) else { return };
         let Some((change, _)) = leader.pending.take() else { return };
@@ -77,8 +87,9 @@ impl Controller {
         if !leader.knows_membership() {
             return None;
         }
+
         let changes = if self.anchor.is_some() {
-            self.electorate(status, leader, now).changes()
+            self.anchored_cluster_view(status, leader, now).changes()
         } else {
             self.membership(status, leader, now).changes()
         };
@@ -89,57 +100,73 @@ impl Controller {
 
     /// Returns whether this instance is a learner that the leader is going to promote by itself.
     ///
-    /// It applies the leader's rules to its own view, in which every member that it hears from has
-    /// caught up, and every other one is gone for good.
+    /// Such a learner is not ready yet, so that a rolling update waits for its vote.
     pub(in crate::member) fn awaits_promotion(&self, status: &Status) -> bool {
         let is_learner = status.members.get(&status.id).is_some_and(|member| !member.voter);
-        let Some(leader) = status.leader.filter(|_| is_learner && !self.is_leaving) else {
+        if !is_learner || self.is_leaving {
             return false;
-        };
+        }
+        let Some(leader) = status.leader else { return false };
         if self.anchor.is_some() {
             return self.is_due_to_vote(status);
         }
-        let is_undecided = |address: &String| self.peers.result(address).is_none();
+        if self.may_be_unverified_founder() {
+            return true;
+        }
+
+        let own_location = self.location();
+        let membership = self.membership_seen_by_learner(status, leader, &own_location);
+        let is_founder = membership
+            .members
+            .iter()
+            .any(|member| member.id == status.id && member.claim.is_some());
+        is_founder && membership.will_promote(status.id)
+    }
+
+    /// Returns whether a probe that has no result yet may show that this instance is a founder.
+    fn may_be_unverified_founder(&self) -> bool {
         // After a restart, the directory tells whether the instance is a founder.
         let is_new =
             self.node.as_ref().is_some_and(|node| matches!(node.start, NodeStart::Join(_)));
-        if is_new
-            && self.address.founder().is_none()
-            && self.settings.founders.iter().any(is_undecided)
-        {
-            return true;
-        }
-        let founders = self.contact(leader).map(|contact| &contact.founders);
-        let founders = founders.filter(|founders| !founders.is_empty()).unwrap_or(self.founders());
-        let own = self.location();
-        let member = |(&id, entry): (&NodeId, &MemberEntry)| {
-            let location = if id == status.id { Some(&own) } else { self.directory.get(id) };
+        is_new
+            && self.own_address.founder().is_none()
+            && self.settings.founders.iter().any(|address| self.peers.result(address).is_none())
+    }
+
+    /// Returns a learner's estimate of the leader's view. In it, every member that the learner
+    /// hears from has caught up, and every other member is gone for good.
+    fn membership_seen_by_learner<'a>(
+        &'a self,
+        status: &Status,
+        leader: NodeId,
+        own_location: &'a Location,
+    ) -> Membership<'a> {
+        let founders = self.founders_of_leader(leader);
+        let mut members = Vec::new();
+        for (&id, entry) in &status.members {
+            let is_own = id == status.id;
+            let location = if is_own { Some(own_location) } else { self.directory.get(id) };
             let claim = location.map(Location::name).filter(|name| founders.contains(*name));
-            let is_alive = id == status.id || id == leader || self.contact(id).is_some();
-            MemberState {
+            let is_alive = is_own || id == leader || self.contact(id).is_some();
+            let is_verified = is_alive && claim.is_some();
+            members.push(MemberState {
                 id,
                 is_voter: entry.voter,
                 is_synced: is_alive,
                 silent_for: if is_alive { Duration::ZERO } else { Duration::MAX },
-                leaves: location.is_some_and(|known| known.leaves),
-                address: location.map(|known| known.address.as_str()),
+                leaves: location.is_some_and(|location| location.leaves),
+                address: location.map(|location| location.address.as_str()),
                 claim: claim.map(String::as_str),
-                verified_for: if is_alive && claim.is_some() {
-                    Duration::MAX
-                } else {
-                    Duration::ZERO
-                },
-            }
-        };
-        let members: Vec<MemberState<'_>> = status.members.iter().map(member).collect();
-        let is_founder =
-            members.iter().any(|member| member.id == status.id && member.claim.is_some());
-        let mut voters = members.iter().filter(|member| member.is_voter);
-        let voters_agree = voters.all(|voter| {
-            let listed = self.contact(voter.id).map(|contact| &contact.founders);
-            listed.is_none_or(|listed| listed.is_empty() || listed == founders)
-        });
-        let membership = Membership {
+                verified_for: if is_verified { Duration::MAX } else { Duration::ZERO },
+            });
+        }
+
+        let voters_agree = members
+            .iter()
+            .filter(|member| member.is_voter)
+            .filter_map(|voter| self.contact(voter.id))
+            .all(|voter| voter.founders.is_empty() || voter.founders == *founders);
+        Membership {
             leader,
             members,
             applicants: Vec::new(),
@@ -147,22 +174,32 @@ impl Controller {
             may_demote: voters_agree && status.release >= Release::V0_3,
             needs_voters: false,
             lacks_stand_in: false,
-        };
-        is_founder && membership.will_promote(status.id)
+        }
     }
 
+    /// Returns the founders that the leader lists or, if it lists none, those of this instance.
+    fn founders_of_leader(&self, leader: NodeId) -> &BTreeSet<String> {
+        match self.contact(leader) {
+            Some(leader) if !leader.founders.is_empty() => &leader.founders,
+            _ => self.founders(),
+        }
+    }
+
+    /// Brings the [`LeaderState`] up to date with the time, the status and the latest probes.
     fn observe_members(&mut self, now: Duration) {
         let lineage = self.lineage();
         let Some(node) = &mut self.node else { return };
         let leader = &mut node.leader;
         leader.pending.take_if(|(_, deadline)| now >= *deadline);
         leader.delayed.retain(|_, until| now < *until);
-        let Some((status, _)) =
-            node.status.as_ref().filter(|(status, _)| status.role == Role::Leader)
-        else {
-            leader.barrier = None;
-            leader.last_seen.clear();
-            return;
+
+        let status = match &node.status {
+            Some((status, _)) if status.role == Role::Leader => status,
+            _ => {
+                leader.barrier = None;
+                leader.last_seen.clear();
+                return;
+            }
         };
         if leader.term != status.term {
             leader.term = status.term;
@@ -171,12 +208,18 @@ impl Controller {
         }
         leader.barrier.take_if(|index| status.applied >= *index);
 
-        let unsynced =
-            status.members.keys().filter(|id| **id != status.id && !status.synced.contains(id));
-        let last_seen = unsynced.map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)));
-        leader.last_seen = last_seen.collect();
-        let contacts = self.peers.contacts();
-        for contact in contacts.filter(|contact| contact.introduction.may_share(lineage)) {
+        // The absence of a member counts from the first status in which it is not synced.
+        leader.last_seen = status
+            .members
+            .keys()
+            .filter(|id| **id != status.id && !status.synced.contains(id))
+            .map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)))
+            .collect();
+
+        for contact in self.peers.contacts() {
+            if !contact.introduction.may_share(lineage) {
+                continue;
+            }
             let Some(id) = contact.introduction.id else { continue };
             // With an anchor, a voter that answers probes but does not keep up is replaced as well.
             if self.anchor.is_some() && status.members.get(&id).is_some_and(|entry| entry.voter) {
@@ -199,6 +242,7 @@ impl Controller {
                 && name.is_none_or(|name| !self.founders().contains(name))
         });
         let previous_count = voters(previous).count().min(self.founders().len());
+
         let Some(node) = &mut self.node else { return };
         if has_lost_stand_in {
             node.voters_with_stand_in = node.voters_with_stand_in.max(Some(previous_count));
@@ -206,8 +250,14 @@ impl Controller {
         node.voters_with_stand_in.take_if(|wanted| count >= *wanted);
     }
 
-    fn electorate(&self, status: &Status, leader: &LeaderState, now: Duration) -> Electorate {
-        let mut seats = Vec::new();
+    /// Returns the leader's view of a cluster with an anchor.
+    fn anchored_cluster_view(
+        &self,
+        status: &Status,
+        leader: &LeaderState,
+        now: Duration,
+    ) -> ClusterView {
+        let mut members = Vec::new();
         for (&id, entry) in &status.members {
             let contact = self.contact(id);
             // An instance that does not know of its admission yet may stop without leaving.
@@ -218,49 +268,52 @@ impl Controller {
             } else {
                 contact.and_then(|peer| peer.anchored.as_ref()?.machine)
             };
-            seats.push(Seat {
+            members.push(MemberView {
                 id,
                 is_voter: entry.voter,
-                is_healthy: id == status.id || is_admitted && status.synced.contains(&id),
+                is_healthy: id == status.id || (is_admitted && status.synced.contains(&id)),
                 absent_for: leader.absent_for(id, now),
                 leaves: self.directory.get(id).is_some_and(|location| location.leaves),
                 machine,
             });
         }
         let applicants = self.applicants(now).filter(|id| !status.members.contains_key(id));
-        Electorate { leader: status.id, seats, applicants: applicants.collect() }
+        ClusterView { leader: status.id, members, applicants: applicants.collect() }
     }
 
+    /// Returns the leader's view of a cluster with founders.
     fn membership<'a>(
         &'a self,
         status: &Status,
         leader: &LeaderState,
         now: Duration,
     ) -> Membership<'a> {
-        let member = |(&id, is_voter): (&NodeId, bool)| {
+        let mut members = Vec::new();
+        for (&id, entry) in &status.members {
             let location = self.directory.get(id);
-            let claim =
-                location.map(|known| known.name()).filter(|name| self.founders().contains(*name));
-            MemberState {
+            let claim = location.map(Location::name).filter(|name| self.founders().contains(*name));
+            members.push(MemberState {
                 id,
-                is_voter,
+                is_voter: entry.voter,
                 is_synced: id == status.id || status.synced.contains(&id),
                 silent_for: leader.absent_for(id, now),
                 leaves: location.is_some_and(|location| location.leaves),
                 address: location.map(|location| location.address.as_str()),
                 claim: claim.map(String::as_str),
-                verified_for: claim
-                    .map_or(Duration::ZERO, |address| self.verified_for(address, id)),
-            }
-        };
-        let members: Vec<_> =
-            status.members.iter().map(|(id, state)| member((id, state.voter))).collect();
-        let mut reachable =
-            members.iter().filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id);
-        let voters_agree = reachable.all(|voter| {
-            let founders = self.contact(voter.id).map(|peer| &peer.founders);
-            founders.is_some_and(|founders| founders.is_empty() || founders == self.founders())
-        });
+                verified_for: match claim {
+                    Some(address) => self.verified_for(address, id),
+                    None => Duration::ZERO,
+                },
+            });
+        }
+
+        let voters_agree = members
+            .iter()
+            .filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id)
+            .all(|voter| match self.contact(voter.id) {
+                Some(peer) => peer.founders.is_empty() || peer.founders == *self.founders(),
+                None => false,
+            });
         Membership {
             leader: status.id,
             members,
@@ -285,16 +338,22 @@ impl Controller {
         } else {
             self.peers.leads_to(address, id)
         };
-        let result = self.peers.result(address).filter(|_| is_reached);
-        result.map_or(Duration::ZERO, |result| result.at.saturating_sub(result.since))
+        match self.peers.result(address) {
+            Some(result) if is_reached => result.at.saturating_sub(result.since),
+            _ => Duration::ZERO,
+        }
     }
 
+    /// Returns the latest introduction of member `id` of this cluster.
     pub(super) fn contact(&self, id: NodeId) -> Option<&Introduction> {
-        let mut contacts = self.peers.contacts().map(|contact| &contact.introduction);
-        contacts.find(|peer| peer.id == Some(id) && peer.may_share(self.lineage()))
+        self.peers
+            .introductions()
+            .find(|peer| peer.id == Some(id) && peer.may_share(self.lineage()))
     }
 }
 
-/// Longer than the request timeout, after which the node reports every change.
+/// The time after which a change in flight is given up. It is longer than the request timeout,
+/// within which the node reports the result of every change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for which a change is skipped after it was refused.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

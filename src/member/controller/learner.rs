@@ -1,5 +1,8 @@
-//! The peers that a learner does without, and the news that the leader sends it in their place
-//! (docs/design/instances.md, "Connections").
+//! The choice of the peers that a learner connects to (docs/design/instances.md, "Connections").
+//!
+//! A learner dials the voters and parks the other learners: it keeps their addresses, but sends
+//! them nothing. This keeps the number of connections linear in the number of learners. The
+//! leader's probes tell each learner of new and unreachable members instead.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,16 +17,19 @@ use crate::{
 impl Controller {
     /// Returns the peers that this instance must dial and probe, or `None` if it needs all.
     pub(super) fn needed_peers(&self, now: Duration) -> Option<BTreeSet<NodeId>> {
-        let status = self.status().filter(|status| self.is_settled_learner(status, now))?;
+        let status = self.status()?;
+        if !self.is_settled_learner(status, now) {
+            return None;
+        }
+
         let mut needed: BTreeSet<NodeId> = voters(status).chain(status.leader).collect();
         // Only a probe of the known address tells a copy from a member that has moved.
         needed.extend(self.copies.contested_ids());
-        for contact in self.peers.contacts() {
-            let peer = &contact.introduction;
+        for peer in self.peers.introductions() {
             if peer.stage != Stage::Member || !peer.may_share(self.lineage()) {
                 continue;
             }
-            // It may need this member's state, or the news that it was removed.
+            // The peer may need this member's state, or may have to learn that it was removed.
             if !peer.is_serving {
                 needed.extend(peer.id);
             }
@@ -38,16 +44,22 @@ impl Controller {
 
     /// Makes all probes due if the peers may lack something that this instance has learned.
     pub(super) fn announce_changes(&mut self) {
+        // Learners find out only from the leader's probes that a parked peer is unreachable.
         if self.leads() && !self.previously_connected.is_subset(&self.links.connected) {
             self.peers.refresh();
         }
-        if self.announced == self.directory.version() {
+
+        if self.announced_version == self.directory.version() {
             return;
         }
-        self.announced = self.directory.version();
-        let entries = self.directory.iter().filter(|(id, _)| !self.parked.contains_key(id));
-        let entries: Vec<_> = entries.map(|(id, location)| (id, location.clone())).collect();
-        // The voters hear from a parked peer themselves.
+        self.announced_version = self.directory.version();
+        // A parked peer reports its own changes to the voters, so those are left out.
+        let entries: Vec<_> = self
+            .directory
+            .iter()
+            .filter(|(id, _)| !self.parked.contains_key(id))
+            .map(|(id, location)| (id, location.clone()))
+            .collect();
         let has_news = entries.iter().any(|entry| !self.announced_entries.contains(entry));
         if has_news || self.parked.is_empty() {
             self.peers.refresh();
@@ -64,10 +76,12 @@ impl Controller {
         }
     }
 
+    /// Returns whether this instance's node is the Raft leader.
     pub(super) fn leads(&self) -> bool {
         self.status().is_some_and(|status| status.role == Role::Leader)
     }
 
+    /// Returns whether this instance is a learner that needs no connection to other learners.
     fn is_settled_learner(&self, status: &Status, now: Duration) -> bool {
         let leaderless_since = self.node.as_ref().and_then(|node| node.leaderless_since);
         // The log may be outdated, and any peer may lead by now.
@@ -83,6 +97,6 @@ impl Controller {
     }
 }
 
-/// The time without a leader after which a learner turns to all peers. Most elections take less,
+/// The time without a leader after which a learner dials all peers. Most elections take less,
 /// and the probes still end before the first check of a rescue.
 const ELECTION_MAX: Duration = Duration::from_secs(2);

@@ -1,4 +1,8 @@
-//! The addresses that an instance probes and dials.
+//! The choice of the addresses that an instance probes and dials, and of the probe intervals
+//! (docs/design/instances.md, "Probes").
+//!
+//! A probe is one exchange of introductions. A dialed address has a lasting connection, which
+//! carries the frames of the node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Action, Controller, LocalNode, NodeStart};
+use super::{Action, Controller, NodeStart};
 use crate::{
     id::NodeId,
     member::{
@@ -47,12 +51,14 @@ impl Controller {
     /// Returns the reason why this member cannot send requests to the leader that it hears from.
     pub(super) fn unreachable_leader(&self) -> Option<String> {
         let status = self.status()?;
+        let leader = status.leader?;
         // The status is a turn older than the links, so it may name a leader that has just stopped.
-        let is_connected = |id: &NodeId| {
-            self.links.connected.contains(id) || self.previously_connected.contains(id)
-        };
-        let is_unreachable = |id: &NodeId| *id != status.id && !is_connected(id);
-        let leader = status.leader.filter(is_unreachable)?;
+        let is_connected =
+            self.links.connected.contains(&leader) || self.previously_connected.contains(&leader);
+        if leader == status.id || is_connected {
+            return None;
+        }
+
         let address = self.dialed.get(&leader).map_or("an unknown address", String::as_str);
         Some(format!(
             "cannot connect to the leader at {address}: check that this instance can resolve that \
@@ -67,6 +73,7 @@ impl Controller {
         }
         actions.extend(self.update_dials(now).into_iter().map(Action::Transport));
         self.announce_changes();
+
         let intervals = self.probe_intervals();
         let due = self.peers.start_probes(&intervals, now);
         self.next_probe_at = self.peers.next_due(&intervals);
@@ -77,18 +84,20 @@ impl Controller {
                 actions.push(Action::Transport(TransportAction::Probe(address, request.encode())));
             }
         }
-        intervals.values().any(|interval| *interval <= SEARCH)
+        intervals.values().any(|interval| *interval <= SEARCH_INTERVAL)
     }
 
     /// Returns the dials that are due.
     pub(in crate::member) fn update_dials(&mut self, now: Duration) -> Vec<TransportAction> {
         let mut actions = Vec::new();
+        let Some(node) = &self.node else { return actions };
         // A restarted node hears from its leader before its first status arrives. Without a
         // connection of its own, each of its replies would wait for up to a second.
-        let is_known = |node: &&LocalNode| node.status.is_some() || node.start == NodeStart::Resume;
-        let Some(own) = self.node.as_ref().filter(is_known).map(|node| node.id) else {
+        if node.status.is_none() && node.start != NodeStart::Resume {
             return actions;
-        };
+        }
+        let own = node.id;
+
         // A joining node does not know the members yet, and accepts any of them.
         let status = self.status().filter(|status| !status.members.is_empty());
         let wanted = status.map(|status| self.possible_members(status, now));
@@ -105,6 +114,7 @@ impl Controller {
                 self.parked.insert(id, location.address.clone());
                 continue;
             }
+
             // A former member is followed to a new address, so that it learns of its removal.
             let is_wanted = wanted.as_ref().is_none_or(|ids| ids.contains(&id));
             if !is_wanted && !self.dialed.contains_key(&id) && !were_parked.contains_key(&id) {
@@ -117,11 +127,15 @@ impl Controller {
                 actions.push(TransportAction::Dial(id, address.clone()));
             }
         }
+
+        // The transport forgets the peers that are neither parked nor dialed any longer.
         were_parked.retain(|id, _| !self.dialed.contains_key(id));
         actions.extend(were_parked.into_keys().map(TransportAction::Disconnect));
         self.dialed.retain(|id, _| {
             let is_known = self.directory.get(*id).is_some();
-            actions.extend((!is_known).then_some(TransportAction::Disconnect(*id)));
+            if !is_known {
+                actions.push(TransportAction::Disconnect(*id));
+            }
             is_known
         });
         actions
@@ -130,14 +144,18 @@ impl Controller {
     /// Returns the ids that are or may soon be members. The node's own list is not enough: after
     /// an absence it lacks the members that have joined since, and one of those may lead.
     fn possible_members(&self, status: &Status, now: Duration) -> BTreeSet<NodeId> {
-        let contacts = self.peers.contacts().map(|contact| &contact.introduction);
-        let entries =
-            contacts.filter(|peer| peer.may_share(self.lineage())).flat_map(|peer| &peer.peers);
-        let reported = entries.filter(|entry| entry.is_member).map(|entry| entry.id);
+        let reported = self
+            .peers
+            .introductions()
+            .filter(|peer| peer.may_share(self.lineage()))
+            .flat_map(|peer| &peer.peers)
+            .filter(|entry| entry.is_member)
+            .map(|entry| entry.id);
         let known = status.members.keys().copied().chain([status.id]);
         known.chain(self.applicants(now)).chain(reported).collect()
     }
 
+    /// Returns every address that this instance probes, with its interval.
     fn probe_intervals(&self) -> BTreeMap<String, Duration> {
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             let mut addresses = check.addresses.clone();
@@ -145,14 +163,17 @@ impl Controller {
                 // A peer with a leader lets the member resume while the anchor is down.
                 addresses.extend(self.directory.iter().map(|(_, known)| known.address.clone()));
             }
-            return addresses.into_iter().map(|address| (address, SEARCH)).collect();
+            return addresses.into_iter().map(|address| (address, SEARCH_INTERVAL)).collect();
         }
-        let others = self.directory.iter().filter(|(id, _)| Some(*id) != self.id());
-        let others = others.filter(|(id, _)| !self.parked.contains_key(id));
-        let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
-        let addresses = addresses.chain(self.recorded_addresses());
-        let addresses: BTreeSet<&String> =
-            self.founders().iter().chain(&self.settings.seeds).chain(addresses).collect();
+
+        let mut addresses: BTreeSet<&String> = self.founders().iter().collect();
+        addresses.extend(&self.settings.seeds);
+        for (id, location) in self.directory.iter() {
+            if Some(id) != self.id() && !self.parked.contains_key(&id) {
+                addresses.extend(self.addresses_to_try(id, location));
+            }
+        }
+        addresses.extend(self.recorded_addresses());
         addresses
             .into_iter()
             .map(|address| (address.clone(), self.probe_interval(address)))
@@ -171,48 +192,75 @@ impl Controller {
         location.addresses().take(if has_failed { usize::MAX } else { 1 })
     }
 
+    /// Returns the probe interval of `address`. If the address leads to several processes, the
+    /// shortest of their intervals applies.
     fn probe_interval(&self, address: &String) -> Duration {
-        // An instance that has not heard of any founders must assume that its seeds are.
-        let founders = Some(self.founders()).filter(|founders| !founders.is_empty());
-        let is_founder =
-            self.anchor.is_none() && founders.unwrap_or(&self.settings.seeds).contains(address);
-        let status = self.status().filter(|_| matches!(self.lifecycle, Lifecycle::Active));
-        let Some(status) = status else {
-            return if is_founder { FOUNDER_SEARCH } else { SEARCH };
+        let is_founder = self.may_be_founder_address(address);
+        let status = match self.status() {
+            Some(status) if matches!(self.lifecycle, Lifecycle::Active) => status,
+            _ => return if is_founder { FOUNDER_SEARCH_INTERVAL } else { SEARCH_INTERVAL },
         };
+
         // A connection outlives a change of its name, so an empty founder that has taken the name
         // over hears of this cluster only through a probe.
         let searches = is_founder && !self.settings.found_at_once;
         let settled = if searches && status.leader.is_none_or(|leader| leader == status.id) {
             search_interval(self.founders().len())
         } else {
-            SETTLED
+            SETTLED_INTERVAL
         };
         // An empty founder may start there at any time, and must hear from this member before it
         // bootstraps a second cluster.
-        let vacant = if is_founder { FOUNDER_SEARCH } else { RETRY };
-        let interval = |peer: &Introduction| {
-            let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
-            let is_up =
-                |id: &NodeId| self.links.connected.contains(id) || self.parked.contains_key(id);
-            let member = peer.id.filter(|id| is_member && is_up(id));
-            let Some(member) = member.filter(|_| status.leader.is_some()) else { return vacant };
-            let is_voter = status.members.get(&member).is_some_and(|entry| entry.voter);
-            let may_change = !status.synced.contains(&member) || (is_founder && !is_voter);
-            if status.role == Role::Leader && may_change { RETRY } else { settled }
-        };
+        let vacant = if is_founder { FOUNDER_SEARCH_INTERVAL } else { RETRY_INTERVAL };
+
+        let shortest = self
+            .peers
+            .responders(address)
+            .map(|peer| match self.running_member_id(peer) {
+                Some(id) if status.leader.is_some() => {
+                    let is_voter = status.members.get(&id).is_some_and(|entry| entry.voter);
+                    let may_change = !status.synced.contains(&id) || (is_founder && !is_voter);
+                    if status.role == Role::Leader && may_change { RETRY_INTERVAL } else { settled }
+                }
+                _ => vacant,
+            })
+            .min();
         let is_own = self.peers.includes_itself(address)
             || self.settings.advertise.as_ref() == Some(address);
-        let intervals = self.peers.responders(address).map(interval);
-        intervals.chain(is_own.then_some(settled)).min().unwrap_or(vacant)
+        match shortest {
+            Some(interval) if is_own => interval.min(settled),
+            Some(interval) => interval,
+            None if is_own => settled,
+            None => vacant,
+        }
+    }
+
+    /// Returns whether an empty founder could start at `address`.
+    fn may_be_founder_address(&self, address: &str) -> bool {
+        if self.anchor.is_some() {
+            return false;
+        }
+        // An instance that has not heard of any founders must assume that its seeds are founders.
+        if self.founders().is_empty() {
+            return self.settings.seeds.contains(address);
+        }
+        self.founders().contains(address)
+    }
+
+    /// Returns the id of `peer`, if it is a member of this cluster that is connected or parked.
+    fn running_member_id(&self, peer: &Introduction) -> Option<NodeId> {
+        let id = peer.id?;
+        let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
+        let is_up = self.links.connected.contains(&id) || self.parked.contains_key(&id);
+        if is_member && is_up { Some(id) } else { None }
     }
 }
 
 /// The probe interval for a founder address that may have no live member.
-const FOUNDER_SEARCH: Duration = Duration::from_millis(300);
+const FOUNDER_SEARCH_INTERVAL: Duration = Duration::from_millis(300);
 /// The probe interval for other addresses while this instance joins, rescues or repairs.
-const SEARCH: Duration = Duration::from_millis(500);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// The probe interval for other addresses without a healthy member.
-const RETRY: Duration = Duration::from_millis(1_500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The probe interval for the address of a healthy member.
-const SETTLED: Duration = Duration::from_secs(10);
+const SETTLED_INTERVAL: Duration = Duration::from_secs(10);

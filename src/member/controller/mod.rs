@@ -1,5 +1,11 @@
-//! The membership controller: all decisions of an instance, without I/O, so that the simulator runs
-//! them unchanged. See docs/design/instances.md.
+//! The membership controller, which makes all decisions of an instance (docs/design/instances.md).
+//!
+//! The controller does no I/O, so the simulator runs it unchanged. Its owner, the `Instance`, calls
+//! [`Controller::turn`] with the status of the node and the state of the connections, and carries
+//! out the returned [`Action`]s. Probes and their responses arrive between turns.
+//!
+//! This file has the controller's state, its inputs and the order of a turn. The submodules have
+//! the steps of a turn.
 
 mod anchored;
 mod callers;
@@ -10,6 +16,7 @@ mod leader;
 mod learner;
 mod links;
 mod quorum;
+mod states;
 #[cfg(test)]
 mod tests;
 
@@ -23,16 +30,16 @@ pub(crate) use self::quorum::stop_request;
 use self::{callers::Callers, copies::Copies, leader::LeaderState};
 use super::{
     anchor::{Protocol, Record},
-    copy_check::{CopyCheck, Verdict},
+    copy_check::CopyCheck,
     directory::{Directory, Location},
-    discovery::{self, Cluster, Decision, Discovery, find_cluster},
-    introduction::Stage,
+    discovery::{self, Cluster},
     lifecycle::{Event, Lifecycle},
     own_address::OwnAddress,
     peers::Peers,
     reconcile::Change,
     repair::{Challenges, Repair},
-    rescue::{ALLOW_EMPTY, Requester, Rescue, RescueError, Survivor},
+    rescue::{ALLOW_EMPTY, Rescue, RescueError},
+    rescue_request::Requester,
     settings::Settings,
 };
 use crate::{
@@ -40,13 +47,14 @@ use crate::{
     mutant::Mutant,
     node::{
         Conflict, Status, Waiting,
-        bootstrap_check::{self, BootstrapCheck, Permit, Wait},
+        bootstrap_check::{BootstrapCheck, Permit},
     },
 };
 
 /// A step that the owner of the controller must carry out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Action {
+    /// Pass this request to the transport.
     Transport(TransportAction),
     /// Start a node that bootstraps the cluster under this id.
     Bootstrap(NodeId, Permit),
@@ -81,15 +89,18 @@ pub(super) enum Action {
 /// The purpose for which a node was started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NodeStart {
+    /// The node bootstraps a new cluster.
     Bootstrap,
-    /// It joins the cluster with this lineage. No other one may add it.
+    /// The node joins the cluster with this lineage. No other cluster may add it.
     Join(Option<Lineage>),
-    /// Its store has the data of a member.
+    /// The node continues with a store that has the data of a member.
     Resume,
-    /// It is the first member of a rescued cluster.
+    /// The node is the first member of a rescued cluster.
     Rescue,
 }
 
+/// The state machine that decides when an instance starts or stops its node, which peers it probes
+/// and dials, and, on the leader, how the membership changes.
 #[derive(Debug)]
 pub(crate) struct Controller {
     settings: Settings,
@@ -97,20 +108,20 @@ pub(crate) struct Controller {
     node: Option<LocalNode>,
     peers: Peers,
     directory: Directory,
-    /// The version of the directory that all peers have been told of.
-    announced: u64,
-    /// The entries of that version that were not parked.
+    /// The version of the directory that was last announced to the peers.
+    announced_version: u64,
+    /// The entries of that version, without those of parked peers.
     announced_entries: Vec<(NodeId, Location)>,
-    address: OwnAddress,
+    own_address: OwnAddress,
     links: Links,
-    /// The connected members of the previous turn.
+    /// The members that were connected in the previous turn.
     previously_connected: BTreeSet<NodeId>,
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
-    /// The address of each peer that this learner neither dials nor probes.
+    /// The address of each parked peer, which is one that this learner neither dials nor probes.
     parked: BTreeMap<NodeId, String>,
-    check: BootstrapCheck,
-    /// If the instance has an anchor, this decides in place of `check` and `callers`.
+    bootstrap_check: BootstrapCheck,
+    /// If the instance has an anchor, this decides in place of `bootstrap_check` and `callers`.
     anchor: Option<Protocol>,
     callers: Callers,
     copies: Copies,
@@ -119,7 +130,7 @@ pub(crate) struct Controller {
     /// The time at which the next probe is due.
     next_probe_at: Duration,
     is_leaving: bool,
-    /// The founders that another member has last listed.
+    /// The founders that another member has last listed. An instance with only seeds uses these.
     learned_founders: BTreeSet<String>,
     /// The conclusions of the latest turn.
     report: Report,
@@ -129,6 +140,7 @@ pub(crate) struct Controller {
 #[derive(Debug)]
 struct LocalNode {
     id: NodeId,
+    /// The boot counter of the node's store.
     boot: u64,
     start: NodeStart,
     /// The latest status, and the time at which it arrived.
@@ -139,22 +151,27 @@ struct LocalNode {
     isolated_since: Option<Duration>,
     /// The time since which the node has known no leader.
     leaderless_since: Option<Duration>,
-    /// With an anchor, whether the node has been a voter, or a learner beside enough voters.
+    /// With an anchor, whether the node has been a voter, or a learner in a cluster that had enough
+    /// voters. From then on, its readiness no longer waits for a promotion.
     has_had_role: bool,
-    /// While the vote of a former stand-in is vacant, the number of voters that there were with it.
+    /// The number of voters before a stand-in was removed, until the cluster has that many again.
+    /// A stand-in is a voter without a founder address.
     voters_with_stand_in: Option<usize>,
     leader: LeaderState,
     challenges: Challenges,
+    /// The reason why the last rescue was refused. It is reported until the node has a leader.
     refused_rescue: Option<RescueError>,
 }
 
+/// The conclusions of a turn, which the instance logs and passes to its handles and its node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Report {
     /// The reason why the instance cannot serve, with the remedy.
     pub(super) waiting: Option<String>,
     /// Problems that need an operator, but do not stop this instance.
     pub(super) warnings: Vec<String>,
-    /// The one of them that also applies while the cluster changes its voters, as after a restore.
+    /// The warning that voters and founders differ, which is also in `warnings`. It is logged only
+    /// if it lasts, because they also differ while the cluster changes its voters.
     pub(super) voters_differ: Option<String>,
     /// A configured peer whose history is unrelated to this cluster's.
     pub(super) conflict: Option<Conflict>,
@@ -171,16 +188,16 @@ impl Controller {
             directory.set(settings.founder_id(address), Location::at(address));
         }
         Self {
-            check: discovery::new_check(&settings),
+            bootstrap_check: discovery::new_check(&settings),
             anchor: settings.anchor.map(|_| Protocol::new(&settings)),
             settings,
             lifecycle: Lifecycle::Starting,
             node: None,
             peers: Peers::default(),
             directory,
-            announced: 0,
+            announced_version: 0,
             announced_entries: Vec::new(),
-            address: OwnAddress::default(),
+            own_address: OwnAddress::default(),
             links: Links::default(),
             previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
@@ -237,22 +254,29 @@ impl Controller {
         self.directory.name(&[id])
     }
 
-    /// Returns whether turns can be skipped, as long as the node has this status.
+    /// Returns whether turns can be skipped. If the node's `current` status is given, it must also
+    /// match the status of the last turn.
     pub(super) fn is_idle(&self, current: Option<&Status>) -> bool {
-        let is_unchanged = |current: &Status| {
-            self.status().is_some_and(|known| {
-                (known.term, known.leader, known.release)
-                    == (current.term, current.leader, current.release)
-                    && (&known.waiting, &known.peers) == (&current.waiting, &current.peers)
-                    && (&known.members, &known.synced) == (&current.members, &current.synced)
-            })
-        };
-        self.report.is_idle && current.is_none_or(is_unchanged)
+        if !self.report.is_idle {
+            return false;
+        }
+        let Some(current) = current else { return true };
+        let Some(known) = self.status() else { return false };
+        known.term == current.term
+            && known.leader == current.leader
+            && known.release == current.release
+            && known.waiting == current.waiting
+            && known.peers == current.peers
+            && known.members == current.members
+            && known.synced == current.synced
     }
 
     /// Returns the time at which an idle controller needs a turn.
     pub(super) fn next_probe_at(&self) -> Duration {
-        self.next_probe_at.min(self.anchor.as_ref().map_or(Duration::MAX, Protocol::next_turn_at))
+        match &self.anchor {
+            Some(anchor) => self.next_probe_at.min(anchor.next_turn_at()),
+            None => self.next_probe_at,
+        }
     }
 
     /// Returns whether the instance has a member's data, and has not started its node yet.
@@ -271,16 +295,18 @@ impl Controller {
 
     /// Records that the instance has no store. It looks for its cluster from `since` on.
     pub(super) fn store_absent(&mut self, has_met_cluster: bool, since: Duration) {
-        self.check = discovery::new_check(&self.settings);
+        self.bootstrap_check = discovery::new_check(&self.settings);
         self.remembers_cluster = has_met_cluster;
+        // The cluster exists even if no member is reachable, so a bootstrap would start a second.
         if has_met_cluster && !Mutant::FoundsAgain.active() {
-            self.check.remember_cluster();
+            self.bootstrap_check.remember_cluster();
         }
         self.node = None;
-        self.address.remember(None, since);
+        self.own_address.remember(None, since);
         self.transition(Event::StoreAbsent(since));
     }
 
+    /// Records that the store is unusable. The instance then asks for permission to replace it.
     pub(super) fn store_damaged(&mut self, cause: String, now: Duration) {
         self.node = None;
         self.transition(Event::DamageFound(Repair::new(cause, self.settings.nonce, now)));
@@ -291,20 +317,29 @@ impl Controller {
         if let Some(status) = self.status().filter(|status| status.belongs) {
             return status.members.iter().any(|(id, member)| member.voter && *id != status.id);
         }
-        let is_other = |address: &String| {
-            !self.peers.is_itself(address) && Some(self.settings.founder_id(address)) != id
-        };
-        let mut others = self.directory.iter().filter(|(other, _)| Some(*other) != id);
-        self.settings.addresses().any(is_other)
-            || others.any(|(_, location)| is_other(&location.address))
+
+        if self.settings.addresses().any(|address| self.may_lead_to_peer(address, id)) {
+            return true;
+        }
+        self.directory.iter().any(|(other, location)| {
+            Some(other) != id && self.may_lead_to_peer(&location.address, id)
+        })
     }
 
+    /// Returns `false` if `address` is known to be that of this instance, whose id is `own_id`.
+    fn may_lead_to_peer(&self, address: &str, own_id: Option<NodeId>) -> bool {
+        !self.peers.is_itself(address) && Some(self.settings.founder_id(address)) != own_id
+    }
+
+    /// Records that the instance has started a node. `boot` is the boot counter of its store.
     pub(super) fn node_started(&mut self, id: NodeId, boot: u64, start: NodeStart, now: Duration) {
         if start == NodeStart::Resume {
+            // DNS caches may still have the old IP address, so the earlier claim is kept for now.
             let name = self.directory.get(id).map(Location::name);
             let founder = name.filter(|address| self.settings.founders.contains(*address));
-            self.address.remember(founder.cloned(), now);
+            self.own_address.remember(founder.cloned(), now);
         }
+
         self.node = Some(LocalNode {
             id,
             boot,
@@ -322,6 +357,7 @@ impl Controller {
         // The transport drops its connections when the member id changes.
         self.dialed.clear();
         self.parked.clear();
+
         self.transition(match start {
             NodeStart::Bootstrap => Event::BootstrapStarted,
             NodeStart::Join(lineage) => Event::JoinStarted(lineage),
@@ -338,9 +374,13 @@ impl Controller {
         self.transition(Event::Stopped { reason, has_left });
     }
 
-    /// Like [`leave`](Self::leave), for an instance that stops after `patience` in any case.
+    /// Begins to leave the cluster, with or without an anchor. The process stops after `patience`,
+    /// whether or not it has left by then.
     pub(crate) fn leave_within(&mut self, patience: Duration, now: Duration) {
-        let Some(anchor) = &mut self.anchor else { return self.leave() };
+        let Some(anchor) = &mut self.anchor else {
+            self.leave();
+            return;
+        };
         anchor.leave(patience, now);
         self.is_leaving = true;
         self.refresh();
@@ -349,6 +389,7 @@ impl Controller {
     /// Asks the leader to remove this instance, which has no anchor.
     pub(crate) fn leave(&mut self) {
         self.is_leaving = true;
+        // An instance without a node has no membership to give up.
         if matches!(self.lifecycle, Lifecycle::Discovering(_)) {
             self.stopped(HAS_LEFT.to_owned(), true);
         }
@@ -395,6 +436,7 @@ impl Controller {
         matches!(self.lifecycle, Lifecycle::Replacing(_))
     }
 
+    /// Handles the result of [`Action::MeasureLeases`]: the longest TTL that the node knows of.
     pub(super) fn set_longest_ttl(&mut self, ttl: Duration) {
         let limit = self.status().map_or(Duration::ZERO, |status| status.limits.session_ttl_max);
         if let Lifecycle::Rescuing(rescue) = &mut self.lifecycle {
@@ -403,13 +445,16 @@ impl Controller {
         }
     }
 
+    /// Sets the lineages of the clusters that this one has replaced in a rescue.
     pub(super) fn set_succeeded(&mut self, lineages: BTreeSet<Lineage>) {
-        if let Some(node) = self.node.as_mut().filter(|node| node.succeeded != lineages) {
+        let Some(node) = &mut self.node else { return };
+        if node.succeeded != lineages {
             node.succeeded = lineages;
             self.refresh();
         }
     }
 
+    /// Handles the result of [`Action::ConfirmQuorum`].
     pub(super) fn read_finished(&mut self, has_succeeded: bool, now: Duration) {
         if let Some(node) = &mut self.node {
             node.challenges.finish_read(has_succeeded, now);
@@ -430,46 +475,63 @@ impl Controller {
         now: Duration,
     ) -> Vec<Action> {
         self.previously_connected = std::mem::replace(&mut self.links, links).connected;
-        let has_new_status = status.is_some_and(|status| self.update_status(status, now));
+        let has_new_status = match status {
+            Some(status) => self.update_status(status, now),
+            None => false,
+        };
         self.clear_suspects(now);
         self.update_own_location(now);
-        self.advance(now);
+        self.advance_lifecycle(now);
 
         let mut actions = Vec::new();
         self.report = self.conflict_report(now);
-        self.update_check(&mut actions, now);
-        self.report.waiting = self.act(&mut actions, now);
+        self.update_bootstrap_check(&mut actions, now);
+        self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
         self.consult_anchor(&mut actions, now);
         if let Some(node) = &mut self.node {
-            actions.extend(node.challenges.start_read(now).then_some(Action::ConfirmQuorum));
+            if node.challenges.start_read(now) {
+                actions.push(Action::ConfirmQuorum);
+            }
         }
+        // A decision on an old status could overlook the previous change of the membership.
         if has_new_status && matches!(self.lifecycle, Lifecycle::Active) {
-            actions.extend(self.reconcile(now).map(Action::Change));
+            if let Some(change) = self.reconcile(now) {
+                actions.push(Action::Change(change));
+            }
         }
+
         let is_probing_often = self.update_links(&mut actions, now);
-        self.report.is_idle = matches!(self.lifecycle, Lifecycle::Active)
-            && self.report.waiting.is_none()
-            && self.previously_connected == self.links.connected
-            && !(self.is_leaving || is_probing_often)
-            && self.applicants(now).next().is_none()
-            && self
-                .node
-                .as_ref()
-                .is_some_and(|node| node.challenges.is_empty() && node.leader.is_idle());
+        self.report.is_idle = !is_probing_often && self.is_settled(now);
         actions
     }
 
+    /// Returns whether the instance is a serving member with no work in progress.
+    fn is_settled(&self, now: Duration) -> bool {
+        let Some(node) = &self.node else { return false };
+        matches!(self.lifecycle, Lifecycle::Active)
+            && self.report.waiting.is_none()
+            && self.previously_connected == self.links.connected
+            && !self.is_leaving
+            && self.applicants(now).next().is_none()
+            && node.challenges.is_empty()
+            && node.leader.is_idle()
+    }
+
+    /// Applies `event` to the lifecycle, and makes all probes due so that peers learn of it.
     fn transition(&mut self, event: Event) {
         self.lifecycle.apply(event);
         self.refresh();
     }
 
+    /// Returns the member id of the running node.
     fn id(&self) -> Option<NodeId> {
         self.node.as_ref().map(|node| node.id)
     }
 
+    /// Returns the latest status of the running node.
     fn status(&self) -> Option<&Status> {
-        Some(&self.node.as_ref()?.status.as_ref()?.0)
+        let (status, _) = self.node.as_ref()?.status.as_ref()?;
+        Some(status)
     }
 
     /// Returns the lineage of this instance's cluster, or of the one that it is joining.
@@ -483,25 +545,33 @@ impl Controller {
         }
     }
 
-    /// Returns `false` if the status is that of an earlier node.
+    /// Records a new status of the node. Returns `false` if it is that of an earlier node.
     fn update_status(&mut self, status: Status, now: Duration) -> bool {
-        let Some(node) = self.node.as_mut().filter(|node| node.id == status.id) else {
+        let Some(node) = &mut self.node else { return false };
+        if node.id != status.id {
             return false;
-        };
+        }
+
         let is_isolated = match status.waiting {
             Some(Waiting::Voters(_)) => true,
             // These take precedence over missing voters in the status.
             Some(Waiting::CutTail | Waiting::GoodState) => status.leader.is_none(),
             _ => false,
         };
-        node.isolated_since = node.isolated_since.or(Some(now)).filter(|_| is_isolated);
-        node.refused_rescue.take_if(|_| status.leader.is_some());
+        if is_isolated {
+            node.isolated_since.get_or_insert(now);
+        } else {
+            node.isolated_since = None;
+        }
+
         if status.leader.is_some() {
+            node.refused_rescue = None;
             self.copies.note_leader();
             node.leaderless_since = None;
         } else {
             node.leaderless_since.get_or_insert(now);
         }
+
         if status.belongs && status.lineage != Lineage::NONE {
             self.directory.set_lineage(status.lineage);
         }
@@ -510,171 +580,6 @@ impl Controller {
             self.announce_new_members(&previous);
         }
         true
-    }
-
-    /// Applies the transitions that follow from the node's status and the latest probes.
-    fn advance(&mut self, now: Duration) {
-        let belongs = self.status().is_some_and(|status| status.belongs);
-        match &self.lifecycle {
-            Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
-                self.transition(Event::Admitted);
-            }
-            // The anchor decides which cluster is the right one, whatever peers say.
-            _ if self.anchor.is_some() => {}
-            Lifecycle::Bootstrapping => {
-                let mut members = self.peers.recent(Stage::Member, now);
-                if members.any(|peer| peer.lineage.is_some() && !peer.lists(self.id())) {
-                    drop(members);
-                    self.transition(Event::Superseded);
-                }
-            }
-            Lifecycle::Joining(target) => {
-                let cluster = find_cluster(&self.settings, &self.peers, now);
-                match (*target, cluster.map(|cluster| cluster?.lineage)) {
-                    (None, Ok(found @ Some(_))) => self.transition(Event::ClusterFound(found)),
-                    // Both clusters would add an instance that names no lineage.
-                    (None, Err(_)) => self.transition(Event::Superseded),
-                    // The first cluster may have added this id, so the second needs another.
-                    (Some(first), Ok(Some(second))) if first != second => {
-                        self.transition(Event::Superseded);
-                    }
-                    _ => {}
-                }
-            }
-            Lifecycle::Active => {
-                // A cluster that still has a quorum is never given up, whatever others claim.
-                let isolated_since = self.node.as_ref().and_then(|node| node.isolated_since);
-                let is_isolated = isolated_since.is_some_and(|at| now >= at + ISOLATION_MAX);
-                if is_isolated && conflicts::successor(&self.peers, self.status(), now).is_some() {
-                    self.transition(Event::Superseded);
-                }
-            }
-            Lifecycle::Rescuing(_) => self.advance_rescue(now),
-            _ => {}
-        }
-    }
-
-    fn advance_rescue(&mut self, now: Duration) {
-        let Lifecycle::Rescuing(rescue) = &mut self.lifecycle else { return };
-        let Some(node) = &mut self.node else { return };
-        let Some((status, _)) = &node.status else { return };
-        let successor = conflicts::successor(&self.peers, Some(status), now);
-        let survivor =
-            Survivor { status, directory: &self.directory, peers: &self.peers, successor };
-        match rescue.poll(&survivor, now) {
-            Ok(false) => {}
-            Ok(true) => self.transition(Event::RescueApproved),
-            Err(error) => {
-                node.refused_rescue = Some(error.clone());
-                self.transition(Event::RescueRefused(error));
-            }
-        }
-    }
-
-    /// Gives the bootstrap check the facts that do not come with an introduction.
-    fn update_check(&mut self, actions: &mut Vec<Action>, now: Duration) {
-        let may_found =
-            matches!(self.lifecycle, Lifecycle::Discovering(_) | Lifecycle::Bootstrapping);
-        if !may_found || self.anchor.is_some() {
-            return;
-        }
-        discovery::report_silence(&mut self.check, &self.settings, &self.peers);
-        // With several founders, such connections are a normal part of the bootstrap. So are they
-        // once a sole founder has started its node.
-        let is_alone = self.settings.founders.len() == 1 && self.node.is_none();
-        if is_alone {
-            // The caller has proved nothing, so it objects only while it keeps calling.
-            if let Some(source) = self.links.misdirected_from {
-                let name = discovery::name(&format!("this address from {source}"));
-                self.check.contacted(&name, bootstrap_check::Report::Unknown, now);
-            }
-        }
-        if self.check.has_met_cluster() && !std::mem::replace(&mut self.remembers_cluster, true) {
-            actions.push(Action::RememberCluster);
-        }
-        // The node's own handshake waits for a silent founder.
-        let is_withdrawn = |wait: Wait| !matches!(wait, Wait::SilentFounders(_));
-        self.report.suspends_bootstrap =
-            self.node.is_some() && self.check.decide(now).is_err_and(is_withdrawn);
-    }
-
-    /// Adds the actions of the current state. Returns the reason why the instance cannot serve.
-    fn act(&self, actions: &mut Vec<Action>, now: Duration) -> Option<String> {
-        match &self.lifecycle {
-            Lifecycle::Starting => Some(STARTING.to_owned()),
-            Lifecycle::Verifying(check) => {
-                actions.extend(match check.verdict(&self.peers, &self.directory, now) {
-                    Verdict::Undecided => None,
-                    // The anchor must show first that the cluster has not been replaced.
-                    Verdict::Start if self.anchor.is_some() => None,
-                    Verdict::Start => Some(Action::Resume),
-                    Verdict::Copy(address) => Some(Action::RejectCopy(address)),
-                });
-                Some(STARTING.to_owned())
-            }
-            Lifecycle::Discovering(since) if now < *since => {
-                Some("waiting before rejoining the cluster with an empty store".to_owned())
-            }
-            Lifecycle::Discovering(_) | Lifecycle::Bootstrapping | Lifecycle::Joining(_)
-                if self.anchor.is_some() =>
-            {
-                self.node_waiting()
-            }
-            Lifecycle::Discovering(_) => {
-                actions.push(match self.discovery(now).decide() {
-                    Decision::Wait(reason) => return self.waits_for_stranger().or(Some(reason)),
-                    Decision::Bootstrap(id, permit) => Action::Bootstrap(id, permit),
-                    Decision::Join(cluster) => Action::Join(cluster),
-                });
-                Some(STARTING.to_owned())
-            }
-            Lifecycle::Bootstrapping => match self.check.decide(now) {
-                // The cluster that it has met is usually the one that it is bootstrapping.
-                Err(Wait::HasMet(_)) => self.waits_for_stranger().or_else(|| self.node_waiting()),
-                Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(),
-                Err(wait) => Some(self.discovery(now).explain(&wait)),
-            },
-            Lifecycle::Joining(_) => match find_cluster(&self.settings, &self.peers, now) {
-                Ok(_) => self.node_waiting(),
-                Err(ambiguity) => self.node_waiting().map(|_| ambiguity.to_string()),
-            },
-            Lifecycle::Active => {
-                actions.extend(self.running_original(now).cloned().map(Action::RejectCopy));
-                self.node_waiting()
-            }
-            Lifecycle::Rescuing(rescue) => {
-                actions.extend(rescue.needs_longest_ttl().then_some(Action::MeasureLeases));
-                // A request that is going to be refused must not make a healthy member unready.
-                self.node_waiting().map(|_| rescue.describe())
-            }
-            Lifecycle::Replacing(_) | Lifecycle::Retiring => {
-                actions.extend(self.id().map(Action::StopNode));
-                let purpose = if self.is_leaving { "leave the" } else { "move to a new" };
-                Some(format!("stopping the node to {purpose} cluster"))
-            }
-            Lifecycle::Damaged(repair) => {
-                let is_confirmed = repair.is_confirmed() || Mutant::RepairsUnasked.active();
-                actions.extend(is_confirmed.then_some(Action::ReplaceStore));
-                Some(repair.describe())
-            }
-            Lifecycle::Stopped { reason, .. } => Some(reason.clone()),
-        }
-    }
-
-    fn discovery(&self, now: Duration) -> Discovery<'_> {
-        Discovery { settings: &self.settings, peers: &self.peers, check: &self.check, now }
-    }
-
-    fn node_waiting(&self) -> Option<String> {
-        let Some(status) = self.status() else { return Some(STARTING.to_owned()) };
-        let reason = match &status.waiting {
-            Some(waiting) => self.describe(waiting),
-            None => self.unreachable_leader()?,
-        };
-        match self.node.as_ref().and_then(|node| node.refused_rescue.as_ref()) {
-            Some(error) => Some(format!("{reason}. No rescue: {error}")),
-            None => Some(reason),
-        }
     }
 }
 

@@ -1,4 +1,8 @@
-//! The decision whether the cluster keeps its quorum without this instance.
+//! The decision whether the cluster keeps its quorum without this instance
+//! (docs/design/instances.md, "Permission to stop").
+//!
+//! [`StopRequest`] runs the steps of `Member::may_stop`. This file tells it which of the other
+//! voters are up, from the controller's probes and connections.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -44,7 +48,7 @@ impl<W: Fn()> Voters for ProbedVoters<W> {
 }
 
 impl Controller {
-    /// Judges the other voters.
+    /// Returns whether the other voters are a quorum without this instance.
     ///
     /// A voter is up if the leader has reported it as synced since `reported_since`, and it is
     /// connected: a closed connection shows a crash an election timeout before the leader does. It
@@ -69,9 +73,15 @@ impl Controller {
 
     /// Makes the probes of the voters due.
     pub(in crate::member) fn probe_voters(&mut self) {
-        let voters: Vec<NodeId> = self.status().into_iter().flat_map(voters).collect();
-        for location in voters.into_iter().filter_map(|id| self.directory.get(id)) {
-            location.addresses().for_each(|address| self.peers.refresh_address(address));
+        let voters: Vec<NodeId> = match self.status() {
+            Some(status) => voters(status).collect(),
+            None => Vec::new(),
+        };
+        for id in voters {
+            let Some(location) = self.directory.get(id) else { continue };
+            for address in location.addresses() {
+                self.peers.refresh_address(address);
+            }
         }
         self.report.is_idle = false;
     }
@@ -83,6 +93,8 @@ impl Controller {
         if knows_leader && status.role == Role::Leader {
             return Some(status.synced.clone());
         }
+
+        // Only a leader marks entries as synced, so its introduction can be found without its id.
         let mut heard = self.peers.heard_since(since).filter(|peer| peer.may_share(self.lineage()));
         let report = if knows_leader {
             heard.find(|peer| peer.id == status.leader)?
@@ -90,10 +102,18 @@ impl Controller {
             heard.find(|peer| peer.is_serving && peer.peers.iter().any(|entry| entry.is_synced))?
         };
         let leader = report.id?;
-        let synced = report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id);
-        // Such a member cannot ask for the permission, so it must not count on the holder.
-        let stays = |id: &NodeId| knows_leader || report.stopping != Some(*id);
-        Some(synced.chain([leader]).filter(stays).collect())
+        let mut synced: BTreeSet<NodeId> =
+            report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id).collect();
+        synced.insert(leader);
+
+        // A member whose disk hangs cannot ask for the permission to stop, so it must not count on
+        // the voter that holds the permission.
+        if !knows_leader {
+            if let Some(holder) = report.stopping {
+                synced.remove(&holder);
+            }
+        }
+        Some(synced)
     }
 
     /// Returns whether a probe since `since` has missed the member, and no address leads to it.

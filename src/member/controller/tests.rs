@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     config::Config,
     id::{Boot, ClusterId, StoreId},
-    member::introduction::{Introduction, LogPosition, PeerEntry},
+    member::introduction::{Introduction, LogPosition, PeerEntry, Stage},
     node::{MemberEntry, Node, Restored},
     tcp::{Answer, ProbeOutcome},
 };

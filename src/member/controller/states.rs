@@ -1,0 +1,229 @@
+//! The work of a turn that depends on the [`Lifecycle`] state: the transitions that follow from the
+//! status and the probes, and the actions of each state (docs/design/instances.md, "Lifecycle").
+
+use std::time::Duration;
+
+use super::{Action, Controller, ISOLATION_MAX, STARTING, conflicts};
+use crate::{
+    id::Lineage,
+    member::{
+        copy_check::Verdict,
+        discovery::{self, Decision, Discovery, find_cluster},
+        introduction::Stage,
+        lifecycle::{Event, Lifecycle},
+        rescue::Survivor,
+    },
+    mutant::Mutant,
+    node::bootstrap_check::{self, Wait},
+};
+
+impl Controller {
+    /// Applies the transitions that follow from the node's status and the latest probes.
+    pub(super) fn advance_lifecycle(&mut self, now: Duration) {
+        let belongs = self.status().is_some_and(|status| status.belongs);
+        match &self.lifecycle {
+            Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
+                self.transition(Event::Admitted);
+            }
+            // The anchor decides which cluster is the right one, whatever peers say.
+            _ if self.anchor.is_some() => {}
+            Lifecycle::Bootstrapping => self.advance_bootstrap(now),
+            Lifecycle::Joining(target) => self.advance_join(*target, now),
+            Lifecycle::Active => self.retire_if_replaced(now),
+            Lifecycle::Rescuing(_) => self.advance_rescue(now),
+            _ => {}
+        }
+    }
+
+    /// Gives up the bootstrap if a cluster exists that does not list this node.
+    fn advance_bootstrap(&mut self, now: Duration) {
+        let has_other_cluster = self
+            .peers
+            .recent(Stage::Member, now)
+            .any(|peer| peer.lineage.is_some() && !peer.lists(self.id()));
+        if has_other_cluster {
+            self.transition(Event::Superseded);
+        }
+    }
+
+    /// Makes sure that a joining node applies to only one cluster, whose lineage is `target`.
+    fn advance_join(&mut self, target: Option<Lineage>, now: Duration) {
+        let found = find_cluster(&self.settings, &self.peers, now).map(|cluster| cluster?.lineage);
+        match (target, found) {
+            (None, Ok(Some(lineage))) => self.transition(Event::ClusterFound(Some(lineage))),
+            // There are two clusters, and both would add an instance that names no lineage.
+            (None, Err(_)) => self.transition(Event::Superseded),
+            // The first cluster may have added this id, so the second needs another.
+            (Some(first), Ok(Some(second))) if first != second => {
+                self.transition(Event::Superseded);
+            }
+            _ => {}
+        }
+    }
+
+    /// Gives up the node's store if another survivor has rescued the cluster.
+    fn retire_if_replaced(&mut self, now: Duration) {
+        // A cluster that still has a quorum is never given up, whatever others claim.
+        let isolated_since = self.node.as_ref().and_then(|node| node.isolated_since);
+        let is_isolated = isolated_since.is_some_and(|at| now >= at + ISOLATION_MAX);
+        if is_isolated && conflicts::successor(&self.peers, self.status(), now).is_some() {
+            self.transition(Event::Superseded);
+        }
+    }
+
+    /// Polls the rescue in progress, and applies its outcome.
+    fn advance_rescue(&mut self, now: Duration) {
+        let Lifecycle::Rescuing(rescue) = &mut self.lifecycle else { return };
+        let Some(node) = &mut self.node else { return };
+        let Some((status, _)) = &node.status else { return };
+
+        let successor = conflicts::successor(&self.peers, Some(status), now);
+        let survivor =
+            Survivor { status, directory: &self.directory, peers: &self.peers, successor };
+        match rescue.poll(&survivor, now) {
+            Ok(false) => {}
+            Ok(true) => self.transition(Event::RescueApproved),
+            Err(error) => {
+                node.refused_rescue = Some(error.clone());
+                self.transition(Event::RescueRefused(error));
+            }
+        }
+    }
+
+    /// Gives the bootstrap check the facts that do not come with an introduction, and acts on an
+    /// objection that it has found.
+    pub(super) fn update_bootstrap_check(&mut self, actions: &mut Vec<Action>, now: Duration) {
+        let may_found =
+            matches!(self.lifecycle, Lifecycle::Discovering(_) | Lifecycle::Bootstrapping);
+        if !may_found || self.anchor.is_some() {
+            return;
+        }
+        discovery::report_silence(&mut self.bootstrap_check, &self.settings, &self.peers);
+
+        // A connection that was meant for another member suggests that a cluster exists. But such
+        // connections are a normal part of a bootstrap with several founders, and also occur once a
+        // sole founder has started its node.
+        let is_alone = self.settings.founders.len() == 1 && self.node.is_none();
+        if is_alone {
+            // The caller has proved nothing, so it objects only while it keeps calling.
+            if let Some(source) = self.links.misdirected_from {
+                let name = discovery::name(&format!("this address from {source}"));
+                self.bootstrap_check.contacted(&name, bootstrap_check::Report::Unknown, now);
+            }
+        }
+
+        // After a restart, the instance must not bootstrap either.
+        if self.bootstrap_check.has_met_cluster() && !self.remembers_cluster {
+            self.remembers_cluster = true;
+            actions.push(Action::RememberCluster);
+        }
+
+        self.report.suspends_bootstrap = self.node.is_some()
+            && match self.bootstrap_check.decide(now) {
+                // The node's own handshake waits for a silent founder.
+                Ok(_) | Err(Wait::SilentFounders(_)) => false,
+                Err(_) => true,
+            };
+    }
+
+    /// Adds the actions of the current state. Returns the reason why the instance cannot serve.
+    pub(super) fn add_lifecycle_actions(
+        &self,
+        actions: &mut Vec<Action>,
+        now: Duration,
+    ) -> Option<String> {
+        match &self.lifecycle {
+            Lifecycle::Starting => Some(STARTING.to_owned()),
+            Lifecycle::Verifying(check) => {
+                match check.verdict(&self.peers, &self.directory, now) {
+                    Verdict::Undecided => {}
+                    // The anchor must show first that the cluster has not been replaced.
+                    Verdict::Start if self.anchor.is_some() => {}
+                    Verdict::Start => actions.push(Action::Resume),
+                    Verdict::Copy(address) => actions.push(Action::RejectCopy(address)),
+                }
+                Some(STARTING.to_owned())
+            }
+            Lifecycle::Discovering(since) if now < *since => {
+                Some("waiting before rejoining the cluster with an empty store".to_owned())
+            }
+            // With an anchor, `consult_anchor` adds the actions of these states.
+            Lifecycle::Discovering(_) | Lifecycle::Bootstrapping | Lifecycle::Joining(_)
+                if self.anchor.is_some() =>
+            {
+                self.node_waiting()
+            }
+            Lifecycle::Discovering(_) => {
+                match self.discovery(now).decide() {
+                    Decision::Wait(reason) => return self.waits_for_stranger().or(Some(reason)),
+                    Decision::Bootstrap(id, permit) => actions.push(Action::Bootstrap(id, permit)),
+                    Decision::Join(cluster) => actions.push(Action::Join(cluster)),
+                }
+                Some(STARTING.to_owned())
+            }
+            Lifecycle::Bootstrapping => match self.bootstrap_check.decide(now) {
+                // The cluster that was met is usually the one that is being bootstrapped.
+                Err(Wait::HasMet(_)) => self.waits_for_stranger().or_else(|| self.node_waiting()),
+                Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(),
+                Err(wait) => Some(self.discovery(now).explain(&wait)),
+            },
+            Lifecycle::Joining(_) => {
+                let node_reason = self.node_waiting()?;
+                match find_cluster(&self.settings, &self.peers, now) {
+                    Ok(_) => Some(node_reason),
+                    Err(ambiguity) => Some(ambiguity.to_string()),
+                }
+            }
+            Lifecycle::Active => {
+                if let Some(address) = self.running_original(now) {
+                    actions.push(Action::RejectCopy(address.clone()));
+                }
+                self.node_waiting()
+            }
+            Lifecycle::Rescuing(rescue) => {
+                if rescue.needs_longest_ttl() {
+                    actions.push(Action::MeasureLeases);
+                }
+                // A request that is going to be refused must not make a healthy member unready.
+                if self.node_waiting().is_some() { Some(rescue.describe()) } else { None }
+            }
+            Lifecycle::Replacing(_) | Lifecycle::Retiring => {
+                if let Some(id) = self.id() {
+                    actions.push(Action::StopNode(id));
+                }
+                let purpose = if self.is_leaving { "leave the" } else { "move to a new" };
+                Some(format!("stopping the node to {purpose} cluster"))
+            }
+            Lifecycle::Damaged(repair) => {
+                // Without a confirmed quorum, the store may hold writes that the cluster needs.
+                if repair.is_confirmed() || Mutant::RepairsUnasked.active() {
+                    actions.push(Action::ReplaceStore);
+                }
+                Some(repair.describe())
+            }
+            Lifecycle::Stopped { reason, .. } => Some(reason.clone()),
+        }
+    }
+
+    fn discovery(&self, now: Duration) -> Discovery<'_> {
+        Discovery {
+            settings: &self.settings,
+            peers: &self.peers,
+            check: &self.bootstrap_check,
+            now,
+        }
+    }
+
+    /// Returns the reason why the node cannot serve, and why the last rescue was refused.
+    fn node_waiting(&self) -> Option<String> {
+        let Some(status) = self.status() else { return Some(STARTING.to_owned()) };
+        let reason = match &status.waiting {
+            Some(waiting) => self.describe(waiting),
+            None => self.unreachable_leader()?,
+        };
+        match self.node.as_ref().and_then(|node| node.refused_rescue.as_ref()) {
+            Some(error) => Some(format!("{reason}. No rescue: {error}")),
+            None => Some(reason),
+        }
+    }
+}

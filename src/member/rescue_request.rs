@@ -1,0 +1,47 @@
+//! A request for a rescue, and the callers that wait for its outcome.
+//!
+//! Both kinds of rescue use it: that of a cluster with founders (`rescue.rs`), and that of a
+//! cluster with an anchor (`anchor/rescue.rs`).
+
+use crossbeam_channel::Sender;
+
+use super::rescue::RescueError;
+
+/// The channel on which a requester receives the outcome of a rescue.
+pub(crate) type Requester = Sender<Result<(), RescueError>>;
+
+/// The arguments of a rescue, and all callers that have requested it with those arguments.
+#[derive(Debug)]
+pub(super) struct RescueRequest<T> {
+    pub(super) arguments: T,
+    requesters: Vec<Requester>,
+}
+
+impl<T: PartialEq> RescueRequest<T> {
+    pub(super) fn new(arguments: T, requester: Requester) -> Self {
+        Self { arguments, requesters: vec![requester] }
+    }
+
+    /// Handles a request that arrives while this one is in progress.
+    ///
+    /// A request with the same arguments gets the outcome of this one. A request with other
+    /// arguments, or one that exceeds [`REQUESTERS_MAX`], is refused at once.
+    pub(super) fn merge(&mut self, other: Self) {
+        if other.arguments == self.arguments && self.requesters.len() < REQUESTERS_MAX {
+            self.requesters.extend(other.requesters);
+        } else {
+            other.finish(&Err(RescueError::InProgress));
+        }
+    }
+
+    /// Sends the outcome to all requesters.
+    pub(super) fn finish(self, outcome: &Result<(), RescueError>) {
+        for requester in self.requesters {
+            // The requester may have stopped waiting.
+            let _ = requester.try_send(outcome.clone());
+        }
+    }
+}
+
+/// The number of callers that can wait for one rescue.
+const REQUESTERS_MAX: usize = 64;
