@@ -1,7 +1,8 @@
 //! The check that a store is not a copy of a running member's (docs/design/instances.md, "Copies").
 //!
-//! Before its node starts, an instance probes the addresses that it has recorded for itself. It
-//! tells nobody its id or its addresses meanwhile. Silence permits the start, because disks move.
+//! Before its node starts, an instance probes the addresses that it has recorded for itself. These
+//! probes carry neither its id nor its addresses, so the original's cluster learns nothing from a
+//! copy. If no process answers with that id, the node starts, because the disk may have moved.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,21 +19,25 @@ use crate::{
     remote::STAGGER,
 };
 
+/// The check of a store whose node has not started yet.
 #[derive(Debug)]
 pub(super) struct CopyCheck {
     pub(super) id: NodeId,
     /// The lineage in the store's snapshot.
     pub(super) lineage: Lineage,
+    /// The addresses at which the original would run.
     pub(super) addresses: BTreeSet<String>,
     /// The time after which an address counts as silent, even if its lookup hangs.
     deadline: Duration,
-    /// A request that waits for the node.
+    /// A rescue that was requested during the check. It begins when the node has started.
     pub(super) rescue: Option<Rescue>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
+    /// Some probes have no result yet.
     Undecided,
+    /// No original has answered, so the node may start.
     Start,
     /// The original runs at this address.
     Copy(String),
@@ -48,37 +53,43 @@ impl CopyCheck {
         directory: &Directory,
         now: Duration,
     ) -> Option<Self> {
-        let location = directory.get(id).into_iter();
-        let recorded = location.flat_map(|own| [&own.address].into_iter().chain(&own.founder));
-        let addresses: BTreeSet<String> =
-            recorded.filter(|address| !settings.is_bound_to(address)).cloned().collect();
-        let deadline = now + listening_period(2);
+        let mut addresses = BTreeSet::new();
+        if let Some(location) = directory.get(id) {
+            addresses.insert(location.address.clone());
+            addresses.extend(location.founder.clone());
+        }
+        // A restart in place waits for no probe.
+        addresses.retain(|address| !settings.is_bound_to(address));
         if addresses.is_empty() && settings.anchor.is_none() {
             return None;
         }
+
+        // The original gets as long to answer as a cluster gets from several empty founders.
+        let deadline = now + listening_period(2);
         Some(Self { id, lineage, addresses, deadline, rescue: None })
     }
 
+    /// Decides from the probes so far whether the store is a copy.
     pub(super) fn verdict(&self, peers: &Peers, directory: &Directory, now: Duration) -> Verdict {
-        let has_original = |address: &&String| {
-            let mut others = peers.responders(address);
-            others.any(|peer| peer.id == Some(self.id) && peer.may_share(directory.lineage()))
-        };
-        let original = self.addresses.iter().find(has_original);
-        if let Some(address) = original.filter(|_| !Mutant::CopyStarts.active()) {
-            return Verdict::Copy(address.clone());
+        for address in &self.addresses {
+            let has_original = peers
+                .responders(address)
+                .any(|peer| peer.id == Some(self.id) && peer.may_share(directory.lineage()));
+            if has_original && !Mutant::CopyStarts.active() {
+                return Verdict::Copy(address.clone());
+            }
         }
-        // The other addresses of a name that leads here are most likely unused.
-        let is_settled = |address: &String| {
-            let result = peers.result(address);
-            let is_own = result.is_some_and(|result| {
-                result.responder == Responder::Itself && now >= result.since + STAGGER
-            });
-            is_own || peers.is_complete(address)
-        };
-        if now >= self.deadline || self.addresses.iter().all(is_settled) {
-            return Verdict::Start;
-        }
-        Verdict::Undecided
+
+        let are_settled = self.addresses.iter().all(|address| is_settled(address, peers, now));
+        if are_settled || now >= self.deadline { Verdict::Start } else { Verdict::Undecided }
     }
+}
+
+/// Returns whether the check need not wait for further results of the probe of `address`.
+fn is_settled(address: &str, peers: &Peers, now: Duration) -> bool {
+    // The other socket addresses of a name that leads here are most likely unused.
+    let is_own = peers.result(address).is_some_and(|result| {
+        result.responder == Responder::Itself && now >= result.since + STAGGER
+    });
+    is_own || peers.is_complete(address)
 }

@@ -1,6 +1,9 @@
 //! The data directory of an instance: its store, and the small files beside it.
 //!
 //! The directory may be shared with other programs, so only files with known names are touched.
+//!
+//! A store that can no longer be used is **set aside**: its files move to a subdirectory
+//! `set-aside-N`, where an operator can still find them.
 
 use std::{
     fmt, io,
@@ -16,10 +19,12 @@ use crate::{
     wal::{self, Fs, FsFile, Wal, WalError, WalOptions},
 };
 
+/// A data directory, on the real file system or on that of the simulator.
 pub(crate) struct DataDir {
     pub(crate) fs: Arc<dyn Fs>,
     pub(crate) path: PathBuf,
     pub(crate) cluster: ClusterId,
+    /// The source of random bytes, for member ids and for the store.
     pub(crate) random: Box<dyn FnMut() -> Result<[u8; 16], String> + Send>,
 }
 
@@ -32,7 +37,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Returns whether it has begun as a founder's store, or `None` if no node has used it.
+    /// Returns whether the store has begun as a founder's, or `None` if no node has used it.
     pub(super) fn is_founders(&self) -> Option<bool> {
         self.restored.is_founders()
     }
@@ -83,8 +88,12 @@ impl DataDir {
     pub(super) fn set_aside(&self) -> Result<PathBuf, WalError> {
         let _lock = self.lock()?;
         // The marker makes the next start complete the move, into the same subdirectory.
-        let number = self.interrupted_move()?.map_or_else(|| self.free_number(), Ok)?;
+        let number = match self.interrupted_move()? {
+            Some(number) => number,
+            None => self.free_number()?,
+        };
         self.write(MOVING, number.to_string().as_bytes())?;
+
         let target = self.aside(number);
         self.fs.create_dir(&target).map_err(|error| WalError::io("create", &target, error))?;
         for name in self.store_files()? {
@@ -93,6 +102,7 @@ impl DataDir {
                 .rename(&file, &target.join(&name))
                 .map_err(|error| WalError::io("move", &file, error))?;
         }
+
         self.sync(&target)?;
         self.sync(&self.path)?;
         self.remove(MOVING)?;
@@ -103,19 +113,10 @@ impl DataDir {
     /// the previous such store, because an instance may leave its cluster at every stop.
     pub(super) fn set_aside_removed(&self) -> Result<PathBuf, WalError> {
         let previous = self.read_text(REMOVED)?.and_then(|text| text.parse().ok());
-        if let Some(previous) = previous.map(|number| self.aside(number)) {
-            let _lock = self.lock()?;
-            // An operator may have deleted that store, and the name may now be that of another.
-            let names = self.fs.list(&previous).unwrap_or_default();
-            if names.iter().any(|name| name == REMOVED) {
-                let store =
-                    names.iter().map(String::as_str).filter(|name| wal::is_store_file(name));
-                for file in store.chain([REMOVED]).map(|name| previous.join(name)) {
-                    self.fs.remove(&file).map_err(|error| WalError::io("remove", &file, error))?;
-                }
-                self.sync(&previous)?;
-            }
+        if let Some(number) = previous {
+            self.delete_removed_store(&self.aside(number))?;
         }
+
         let number = self.free_number()?;
         self.write(REMOVED, number.to_string().as_bytes())?;
         let target = self.set_aside()?;
@@ -125,18 +126,27 @@ impl DataDir {
         Ok(target)
     }
 
+    /// Deletes the store in the subdirectory `dir`, if it is marked as that of a removed member.
+    fn delete_removed_store(&self, dir: &Path) -> Result<(), WalError> {
+        let _lock = self.lock()?;
+        // An operator may have deleted that store, and the name may now be that of another.
+        let names = self.fs.list(dir).unwrap_or_default();
+        if !names.iter().any(|name| name == REMOVED) {
+            return Ok(());
+        }
+
+        let store = names.iter().map(String::as_str).filter(|name| wal::is_store_file(name));
+        for name in store.chain([REMOVED]) {
+            let file = dir.join(name);
+            self.fs.remove(&file).map_err(|error| WalError::io("remove", &file, error))?;
+        }
+        self.sync(dir)
+    }
+
     /// Returns the first `bytes_max` bytes of a file, or `None` if it does not exist.
     pub(super) fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, WalError> {
         let path = self.path.join(name);
-        let read = || {
-            let file = self.fs.open_read(&path)?;
-            let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
-            let mut bytes = vec![0; length.min(bytes_max)];
-            let count = file.read_at(&mut bytes, 0)?;
-            bytes.truncate(count);
-            io::Result::Ok(bytes)
-        };
-        match read() {
+        match self.read_prefix(&path, bytes_max) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(WalError::io("read", &path, error)),
@@ -156,13 +166,8 @@ impl DataDir {
         self.remove(&staged)?;
         let staged = self.path.join(staged);
         let path = self.path.join(name);
-        let write = || {
-            let file = self.fs.create(&staged)?;
-            file.write_at(bytes, 0)?;
-            file.sync_data()?;
-            self.fs.rename(&staged, &path)
-        };
-        write().map_err(|error| WalError::io("write", &path, error))?;
+        self.write_and_rename(&staged, &path, bytes)
+            .map_err(|error| WalError::io("write", &path, error))?;
         self.sync(&self.path)
     }
 
@@ -176,6 +181,23 @@ impl DataDir {
         }
     }
 
+    fn read_prefix(&self, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let file = self.fs.open_read(path)?;
+        let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; length.min(bytes_max)];
+        let count = file.read_at(&mut bytes, 0)?;
+        bytes.truncate(count);
+        Ok(bytes)
+    }
+
+    fn write_and_rename(&self, staged: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.fs.create(staged)?;
+        file.write_at(bytes, 0)?;
+        file.sync_data()?;
+        self.fs.rename(staged, path)
+    }
+
+    /// Returns the number of the subdirectory to which a store was being moved at a crash.
     fn interrupted_move(&self) -> Result<Option<u64>, WalError> {
         Ok(self.read_text(MOVING)?.and_then(|text| text.parse().ok()))
     }
@@ -192,6 +214,7 @@ impl DataDir {
         (self.random)().map_err(|reason| WalError::Entropy { reason })
     }
 
+    /// Returns the names of the files in the directory that belong to the store.
     fn store_files(&self) -> Result<Vec<String>, WalError> {
         let mut names =
             self.fs.list(&self.path).map_err(|error| WalError::io("list", &self.path, error))?;
@@ -199,6 +222,7 @@ impl DataDir {
         Ok(names)
     }
 
+    /// Takes the lock that an open store holds, so that no node uses the files meanwhile.
     fn lock(&self) -> Result<Box<dyn FsFile>, WalError> {
         let path = self.path.join(wal::LOCK);
         self.fs.lock(&path).map_err(|error| match error.kind() {
@@ -211,10 +235,12 @@ impl DataDir {
         self.fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))
     }
 
+    /// Returns the path of the subdirectory with this number.
     fn aside(&self, number: u64) -> PathBuf {
         self.path.join(format!("set-aside-{number}"))
     }
 
+    /// Returns the lowest number whose subdirectory is missing or empty.
     fn free_number(&self) -> Result<u64, WalError> {
         let mut number = 1;
         loop {
@@ -265,6 +291,7 @@ const REMOVED: &str = "REMOVED";
 /// Holds the number of the subdirectory while a store is being moved there.
 const MOVING: &str = "set-aside.pending";
 const TEXT_BYTES_MAX: usize = 128 << 10;
+/// The highest number of a subdirectory for a store that is set aside.
 const ASIDE_MAX: u64 = 10_000;
 
 #[cfg(test)]

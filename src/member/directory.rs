@@ -1,4 +1,7 @@
 //! The addresses of the members, and the `MEMBERS` file that keeps them across restarts.
+//!
+//! Raft knows members only by id. The controller fills this directory from introductions, and uses
+//! it to dial the members and to name them in messages.
 
 use std::{collections::BTreeMap, fmt::Write as _, iter, time::Duration};
 
@@ -62,24 +65,30 @@ impl Directory {
     }
 
     pub(super) fn set_lineage(&mut self, lineage: Lineage) {
-        self.version += u64::from(self.lineage.replace(lineage) != Some(lineage));
+        if self.lineage != Some(lineage) {
+            self.lineage = Some(lineage);
+            self.version += 1;
+        }
     }
 
     /// Records a second-hand report, if it is newer than the known location.
     pub(super) fn merge(&mut self, id: NodeId, location: Location) {
-        let rank = |entry: &Location| (entry.boot, entry.leaves);
-        if self.locations.get(&id).is_none_or(|known| rank(known) < rank(&location)) {
+        // Within one boot, the request to leave is the later report.
+        let is_newer = match self.locations.get(&id) {
+            Some(known) => (known.boot, known.leaves) < (location.boot, location.leaves),
+            None => true,
+        };
+        if is_newer {
             self.set(id, location);
         }
     }
 
     /// Replaces the location of `id`, unless the new one has no usable address.
     pub(super) fn set(&mut self, id: NodeId, mut location: Location) {
-        let is_usable =
-            |address: &String| address.len() <= ADDRESS_BYTES_MAX && is_address(address);
-        location.alternates.retain(is_usable);
+        location.alternates.retain(|address| is_usable(address));
         location.alternates.truncate(ALTERNATES_MAX);
-        location.founder = location.founder.filter(is_usable);
+        location.founder = location.founder.filter(|address| is_usable(address));
+
         let known = self.locations.get(&id);
         let has_room = known.is_some() || self.locations.len() < LOCATIONS_MAX;
         if has_room && known != Some(&location) && is_usable(&location.address) {
@@ -99,11 +108,13 @@ impl Directory {
     /// Names members for an operator, as in `a:1, b:1 and c:1`. An id is used only if the address
     /// is unknown.
     pub(super) fn name(&self, ids: &[NodeId]) -> String {
-        let name = |id: &NodeId| match self.get(*id) {
-            Some(location) => location.name().clone(),
-            None => format!("member {id}"),
-        };
-        let mut names: Vec<String> = ids.iter().map(name).collect();
+        let mut names = Vec::new();
+        for &id in ids {
+            names.push(match self.get(id) {
+                Some(location) => location.name().clone(),
+                None => format!("member {id}"),
+            });
+        }
         names.sort();
         match names.pop() {
             None => "no member".to_owned(),
@@ -116,12 +127,18 @@ impl Directory {
     pub(super) fn expire(&mut self, is_member: impl Fn(NodeId) -> bool, now: Duration) {
         let before = self.locations.len();
         self.unlisted_since.retain(|id, _| !is_member(*id));
-        let unlisted = &mut self.unlisted_since;
         self.locations.retain(|id, _| {
-            is_member(*id) || now.saturating_sub(*unlisted.entry(*id).or_insert(now)) < RETENTION
+            if is_member(*id) {
+                return true;
+            }
+            let unlisted_since = *self.unlisted_since.entry(*id).or_insert(now);
+            now.saturating_sub(unlisted_since) < RETENTION
         });
         self.unlisted_since.retain(|id, _| self.locations.contains_key(id));
-        self.version += u64::from(self.locations.len() != before);
+
+        if self.locations.len() != before {
+            self.version += 1;
+        }
     }
 
     /// Formats the `MEMBERS` file. Release 0.2 reads the first three words of each member's line.
@@ -130,7 +147,9 @@ impl Directory {
         for (id, location) in &self.locations {
             // Release 0.2 does not probe an entry with boot 0.
             let _ = write!(text, "{id} {} {}", location.boot.max(1), location.address);
-            location.founder.iter().for_each(|founder| text.extend([" ", founder]));
+            if let Some(founder) = &location.founder {
+                text.extend([" ", founder]);
+            }
             text.push('\n');
         }
         if let Some(lineage) = self.lineage {
@@ -161,12 +180,17 @@ impl Directory {
     }
 }
 
-/// A wrong lineage would block the repair of a damaged store, so its line has a checksum.
+fn is_usable(address: &str) -> bool {
+    address.len() <= ADDRESS_BYTES_MAX && is_address(address)
+}
+
+/// Formats the line of the lineage. It has a checksum, because a wrong lineage would block the
+/// repair of a damaged store.
 fn lineage_line(lineage: Lineage) -> String {
     format!("lineage {lineage} {:08x}", crc32c::crc32c(lineage.as_bytes()))
 }
 
-/// Four times the maximum number of members.
+/// The number of entries in a directory: four times the maximum number of members.
 pub(super) const LOCATIONS_MAX: usize = 256;
 pub(super) const ALTERNATES_MAX: usize = 3;
 /// The longest DNS name, and a port.

@@ -1,4 +1,7 @@
-//! Liveness, readiness and pre-stop probes.
+//! The liveness, readiness and pre-stop probes of a [`Member`].
+//!
+//! These are the probes that an orchestrator sends, not those with which instances discover each
+//! other. Each check blocks its thread, so the async methods run it on a thread of its own.
 
 use std::{
     sync::{
@@ -111,6 +114,7 @@ impl Member {
 /// The state that the probes of an instance share.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
+    /// This voter's permission to stop, which `may_stop` obtains.
     pub(super) permission: Arc<Permission>,
     has_been_ready: AtomicBool,
     health: SharedCheck<Health>,
@@ -136,21 +140,37 @@ struct Prober {
 impl Prober {
     fn health(&self) -> Health {
         let mut warnings = Vec::new();
-        let ready = self.status().and_then(|status| {
-            warnings.clone_from(&status.certificate_warnings);
-            let peers = self.transport.status().peers;
-            let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
-            readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
-        });
-        let Probes { permission, has_been_ready, .. } = &*self.state;
-        let is_first = |_: &&NodeId| !has_been_ready.swap(true, Ordering::SeqCst);
-        if let Some(&id) = ready.as_ref().ok().filter(is_first) {
-            // The host would release it a moment later, but the caller may now ask the next voter.
-            permission.release(&self.client, id);
-            self.client.block_on_timeout(Some(RESPONSE_TIMEOUT), permission.released());
+        let ready = match self.status() {
+            Ok(status) => {
+                warnings.clone_from(&status.certificate_warnings);
+                self.check_ready(&status).map(|()| status.id)
+            }
+            Err(cause) => Err(cause),
+        };
+        if let Ok(id) = ready {
+            self.release_permission_once(id);
         }
         warnings.extend_from_slice(&self.controller.lock().report().warnings);
         Health::new(ready.err(), warnings)
+    }
+
+    fn check_ready(&self, status: &Status) -> Result<(), Unhealthy> {
+        let peers = self.transport.status().peers;
+        readiness(status, &self.controller.lock(), |id| {
+            peers.iter().any(|peer| peer.peer == id && peer.connected)
+        })
+    }
+
+    /// The first time that the member is ready, releases a permission to stop that it has obtained
+    /// before its restart. The host would release it a moment later, but the caller may ask the
+    /// next voter to stop as soon as this one is ready.
+    fn release_permission_once(&self, id: NodeId) {
+        if self.state.has_been_ready.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let permission = &self.state.permission;
+        permission.release(&self.client, id);
+        self.client.block_on_timeout(Some(RESPONSE_TIMEOUT), permission.released());
     }
 
     fn may_stop(&self) -> Result<(), String> {
@@ -161,9 +181,11 @@ impl Prober {
         if !status.members.get(&status.id).is_some_and(|member| member.voter) {
             return Ok(());
         }
-        // A full channel already has a signal.
-        let wake = || drop(self.signals.try_send(Signal::Wake));
-        let request = stop_request(&self.client, Arc::clone(&self.controller), wake);
+
+        let request = stop_request(&self.client, Arc::clone(&self.controller), || {
+            // A full channel already has a signal.
+            let _ = self.signals.try_send(Signal::Wake);
+        });
         let timeout = request.timeout();
         let decision = request.run(status.id, &self.state.permission);
         // The request keeps its own deadline, unless the node's thread hangs.
@@ -171,6 +193,7 @@ impl Prober {
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
     }
 
+    /// Returns the node's status, or the reason why the member is not alive.
     fn status(&self) -> Result<Status, Unhealthy> {
         let result =
             self.client.status().wait_timeout(RESPONSE_TIMEOUT).ok_or(Unhealthy::Unresponsive)?;
@@ -199,16 +222,21 @@ async fn run_on_thread<T: Clone + Send + Sync + 'static>(
     result.await.expect(NO_PANIC)
 }
 
-/// Applies the node's rule, and adds what only the instance knows: the addresses of the members,
-/// whether the connection to the leader is open at this moment, and whether it replaces a voter.
+/// Checks whether the member is ready.
+///
+/// This applies the node's rule, and adds what only the instance knows: the addresses of the
+/// members, whether the connection to the leader is open at this moment, and whether the member is
+/// about to become a voter.
 pub(crate) fn readiness(
     status: &Status,
     controller: &Controller,
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Result<(), Unhealthy> {
-    Unhealthy::check(status, is_connected, |cause| {
-        controller.waiting().map_or_else(|| controller.describe(cause), str::to_owned)
+    Unhealthy::check(status, is_connected, |cause| match controller.waiting() {
+        Some(reason) => reason.to_owned(),
+        None => controller.describe(cause),
     })?;
+    // Otherwise a rolling update would stop the next voter before this one has its vote.
     if controller.awaits_promotion(status) && !Mutant::ReadyBeforeVote.active() {
         return Err(Unhealthy::NotReady(NotReady::AwaitingPromotion));
     }

@@ -17,14 +17,14 @@ use crate::{
 /// The part of an instance's lifecycle that its peers see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Stage {
-    /// It has no data, and may bootstrap a cluster.
+    /// The instance has no data, and may bootstrap a cluster.
     #[default]
     Empty = 1,
-    /// It is bootstrapping a cluster with the other founders.
+    /// The instance is bootstrapping a cluster with the other founders.
     Bootstrapping = 2,
-    /// It will only join an existing cluster.
+    /// The instance will only join an existing cluster.
     Joining = 3,
-    /// It has the data of a member.
+    /// The instance has the data of a member.
     Member = 4,
 }
 
@@ -34,22 +34,24 @@ pub(super) struct Introduction {
     /// Identifies the process, so that an instance recognizes a probe of itself.
     pub(super) nonce: u64,
     pub(super) stage: Stage,
-    /// `None` while it runs no node.
+    /// The sender's member id, or `None` while it runs no node.
     pub(super) id: Option<NodeId>,
-    /// The address is empty until it is known, and has only a port until its host is.
+    /// The sender's addresses. `address` is empty until the sender knows whether it is a founder,
+    /// and is only a port, such as `:7001`, until the sender knows its IP address.
     pub(super) location: Location,
+    /// The founders in the sender's configuration.
     pub(super) founders: BTreeSet<String>,
     /// In a response, the source address of the request.
     pub(super) seen: String,
-    /// The lineage of its cluster, or of the one that it asks to join. 0.2 does not send it.
+    /// The lineage of the cluster that the sender belongs to or asks to join. 0.2 does not send it.
     pub(super) lineage: Option<Lineage>,
-    /// The clusters that its own was restored or rescued from.
+    /// The clusters from which the sender's cluster was restored or rescued.
     pub(super) predecessors: BTreeSet<Lineage>,
-    /// The clusters that its own has replaced in a rescue. Their members rejoin.
+    /// The clusters that the sender's cluster has replaced in a rescue. Their members rejoin.
     pub(super) succeeded: BTreeSet<Lineage>,
-    /// Whether it has a leader, and serves clients.
+    /// Whether the sender has a leader, and serves clients.
     pub(super) is_serving: bool,
-    /// Whether it has lost the tail of its log, and so does not vote.
+    /// Whether the sender has lost the tail of its log, and so does not vote.
     pub(super) cannot_vote: bool,
     /// The voter that has permission to stop.
     pub(super) stopping: Option<NodeId>,
@@ -73,11 +75,11 @@ pub(super) struct Introduction {
 pub(super) struct Anchored {
     /// Identifies the sender's machine.
     pub(super) machine: Option<u64>,
-    /// The leader that it follows.
+    /// The leader that the sender follows.
     pub(super) leader: Option<NodeId>,
-    /// The lineage and the end of the log of the data that it could bring to a rescue.
+    /// The lineage and the end of the log of the data that the sender could bring to a rescue.
     pub(super) data: Option<(Lineage, LogPosition)>,
-    /// Whether it has entered its nonce among the applicants in its anchor.
+    /// Whether the sender has entered its nonce among the applicants in its anchor.
     pub(super) has_applied: bool,
     /// In a response, whether the caller is among the applicants in the sender's anchor.
     pub(super) lists_caller: bool,
@@ -102,9 +104,9 @@ pub(super) struct PeerEntry {
     pub(super) id: NodeId,
     pub(super) location: Location,
     pub(super) is_member: bool,
-    /// Whether it is responsive and has caught up. Only a leader sets this.
+    /// Whether the peer is responsive and has caught up. Only a leader sets this.
     pub(super) is_synced: bool,
-    /// Whether the sender has no connection to it. Only a leader sets this.
+    /// Whether the sender has no connection to the peer. Only a leader sets this.
     pub(super) is_unreachable: bool,
 }
 
@@ -121,7 +123,10 @@ impl Introduction {
 
     /// Returns `false` if the sender is known to have another lineage.
     pub(super) fn may_share(&self, lineage: Option<Lineage>) -> bool {
-        self.lineage.zip(lineage).is_none_or(|(theirs, ours)| theirs == ours)
+        match (self.lineage, lineage) {
+            (Some(theirs), Some(ours)) => theirs == ours,
+            _ => true,
+        }
     }
 
     /// Returns whether the sender has entered itself among the applicants in its anchor.
@@ -129,6 +134,7 @@ impl Introduction {
         self.anchored.as_ref().is_some_and(|anchored| anchored.has_applied)
     }
 
+    /// Encodes the introduction. Peers and lineages are left out if they would not fit in a probe.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut places = BytesMut::new();
         for peer in &self.peers {
@@ -136,6 +142,7 @@ impl Introduction {
                 put_delimited(&mut places, &peer.to_record());
             }
         }
+
         let succeeded = self.succeeded.iter().take(LINEAGES_MAX).map(Lineage::to_string);
         let predecessors = self.predecessors.iter().take(LINEAGES_MAX);
         let record = proto::IntroductionRecord {
@@ -154,7 +161,7 @@ impl Introduction {
             last_term: self.log_end.term,
             last_index: self.log_end.index,
             succeeded: succeeded.collect::<Vec<_>>().join("\n"),
-            lineage: self.lineage.iter().flat_map(Lineage::as_bytes).copied().collect(),
+            lineage: Lineage::encode_list(self.lineage.as_slice()).into(),
             predecessors: predecessors.flat_map(Lineage::as_bytes).copied().collect(),
             serving: self.is_serving,
             cannot_vote: self.cannot_vote,
@@ -178,13 +185,14 @@ impl Introduction {
             4 => Stage::Member,
             _ => return None,
         };
+
         let mut rest = record.places;
         let mut peers = Vec::new();
         while !rest.is_empty() && peers.len() < LOCATIONS_MAX {
             let peer = proto::PlaceRecord::decode_length_delimited(&mut rest).ok()?;
             peers.push(PeerEntry::from_record(peer)?);
         }
-        let lineage = |bytes: &[u8]| bytes.try_into().ok().map(Lineage::from_bytes);
+
         Some(Self {
             nonce: record.nonce,
             stage,
@@ -198,8 +206,8 @@ impl Introduction {
             },
             founders: record.founders.lines().map(str::to_owned).collect(),
             seen: record.seen,
-            lineage: lineage(&record.lineage),
-            predecessors: record.predecessors.chunks(16).filter_map(lineage).collect(),
+            lineage: decode_lineage(&record.lineage),
+            predecessors: record.predecessors.chunks(16).filter_map(decode_lineage).collect(),
             succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect(),
             is_serving: record.serving,
             cannot_vote: record.cannot_vote,
@@ -231,7 +239,7 @@ impl Anchored {
     }
 
     fn from_record(record: proto::AnchoredRecord) -> Self {
-        let lineage = record.data_lineage[..].try_into().ok().map(Lineage::from_bytes);
+        let lineage = decode_lineage(&record.data_lineage);
         let log_end = LogPosition { term: record.data_term, index: record.data_index };
         Self {
             machine: record.machine,
@@ -277,8 +285,13 @@ impl PeerEntry {
     }
 }
 
+/// Returns `None` if the bytes do not have the length of a lineage, as in an absent field.
+fn decode_lineage(bytes: &[u8]) -> Option<Lineage> {
+    bytes.try_into().ok().map(Lineage::from_bytes)
+}
+
 const VERSION: u32 = 1;
-/// Keeps an introduction within the size limit of a probe.
+/// The number of lineages in each list. It keeps an introduction within the size limit of a probe.
 const LINEAGES_MAX: usize = 256;
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The addresses that an instance announces for itself.
+//! The addresses that an instance announces for itself (docs/design/instances.md, "Addresses").
+//!
+//! All instances have the same options, so an instance must find out which founder it is, if any.
+//! It claims a founder address while its own probes of that address reach itself. It learns its IP
+//! addresses from the connections of its probes.
 
 use std::{
     collections::BTreeMap,
@@ -13,6 +17,7 @@ use super::{
 };
 use crate::{id::NodeId, mutant::Mutant};
 
+/// What an instance has learned about its own addresses.
 #[derive(Debug, Default)]
 pub(super) struct OwnAddress {
     /// The founder address at which this instance's probes reach itself.
@@ -27,10 +32,12 @@ pub(super) struct OwnAddress {
 }
 
 impl OwnAddress {
+    /// Returns the founder address that probes have shown to be this instance's.
     pub(super) fn founder(&self) -> Option<&String> {
         self.verified.as_ref()
     }
 
+    /// Claims `founder` without proof for [`DNS_CACHE_MAX`], or drops such a claim if it is `None`.
     pub(super) fn remember(&mut self, founder: Option<String>, now: Duration) {
         self.remembered = founder.map(|address| (address, now + DNS_CACHE_MAX));
     }
@@ -52,23 +59,40 @@ impl OwnAddress {
         id: Option<NodeId>,
         now: Duration,
     ) {
-        let still_holds = |address: &String| {
-            let has_failed_briefly = peers.result(address).is_some_and(|result| {
-                matches!(result.responder, Responder::None(_)) && now < result.since + OUTAGE_MAX
-            });
-            peers.includes_itself(address) || has_failed_briefly || Mutant::KeepsVote.active()
-        };
-        let mut reached = settings.founders.iter().filter(|founder| peers.is_itself(founder));
-        let original =
-            reached.clone().find(|founder| Some(settings.founder_id(founder)) == id).cloned();
-        let current = self.verified.take().filter(still_holds);
-        self.verified = original.or(current).or_else(|| reached.next().cloned());
-        let verified = &self.verified;
-        self.remembered.take_if(|(address, end)| now >= *end || verified.as_ref() == Some(address));
-        let is_answered = |address: &String| peers.responders(address).next().is_some();
-        if self.paths.keys().any(is_answered) {
-            self.paths.retain(|address, _| is_answered(address));
+        self.verified = self.choose_founder(settings, peers, id, now);
+
+        if let Some((address, expires_at)) = &self.remembered {
+            if now >= *expires_at || self.verified.as_ref() == Some(address) {
+                self.remembered = None;
+            }
         }
+
+        // While no peer answers, the old paths are the only source of this instance's IP addresses.
+        if self.paths.keys().any(|address| peers.responders(address).next().is_some()) {
+            self.paths.retain(|address, _| peers.responders(address).next().is_some());
+        }
+    }
+
+    /// Returns the founder address to claim. If several lead here, the one from which the member's
+    /// id is derived comes first, and then the current claim.
+    fn choose_founder(
+        &self,
+        settings: &Settings,
+        peers: &Peers,
+        id: Option<NodeId>,
+        now: Duration,
+    ) -> Option<String> {
+        for founder in &settings.founders {
+            if peers.is_itself(founder) && Some(settings.founder_id(founder)) == id {
+                return Some(founder.clone());
+            }
+        }
+        if let Some(current) = &self.verified {
+            if may_still_lead_here(current, peers, now) || Mutant::KeepsVote.active() {
+                return Some(current.clone());
+            }
+        }
+        settings.founders.iter().find(|founder| peers.is_itself(founder)).cloned()
     }
 
     /// Returns the location to announce, without the fields that describe the node.
@@ -78,19 +102,24 @@ impl OwnAddress {
         if let Some(address) = &settings.advertise {
             return Location { founder, ..Location::at(address) };
         }
+
         // A 0.2 leader takes the address as the claim, so none is announced before that is known.
         let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };
         }
-        let name = self.verified.clone().filter(|_| self.remembered.is_none());
-        let mut addresses: Vec<String> = name.into_iter().collect();
+
+        let mut addresses = Vec::new();
+        if self.remembered.is_none() {
+            addresses.extend(self.verified.clone());
+        }
         for ip in self.ips(settings) {
             let address = SocketAddr::new(ip, settings.listen.port()).to_string();
             if !addresses.contains(&address) && addresses.len() <= ALTERNATES_MAX {
                 addresses.push(address);
             }
         }
+
         let mut addresses = addresses.into_iter();
         // The receiver completes a bare port with the source address of the connection.
         let address = addresses.next().unwrap_or_else(|| format!(":{}", settings.listen.port()));
@@ -102,7 +131,10 @@ impl OwnAddress {
         let mut ips: Vec<IpAddr> = self.paths.values().flatten().copied().collect();
         // A sidecar proxy connects to its application from a loopback address.
         ips.sort_by_key(IpAddr::is_loopback);
-        let own = settings.anchor.map_or(settings.listen.ip(), |anchor| anchor.ip);
+        let own = match settings.anchor {
+            Some(anchor) => anchor.ip,
+            None => settings.listen.ip(),
+        };
         if !own.is_unspecified() {
             ips.insert(0, own);
         }
@@ -110,7 +142,16 @@ impl OwnAddress {
     }
 }
 
+/// Returns whether probes of `address` reach this instance, or have been failing only briefly.
+fn may_still_lead_here(address: &str, peers: &Peers, now: Duration) -> bool {
+    let has_failed_briefly = peers.result(address).is_some_and(|result| {
+        matches!(result.responder, Responder::None(_)) && now < result.since + OUTAGE_MAX
+    });
+    peers.includes_itself(address) || has_failed_briefly
+}
+
 /// The time for which a founder address is still claimed while probes of it fail.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
-/// Twice the default cache time of CoreDNS.
+/// The time for which a name may still resolve to its old address: twice the default cache time of
+/// CoreDNS.
 pub(super) const DNS_CACHE_MAX: Duration = Duration::from_secs(60);

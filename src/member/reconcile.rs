@@ -1,14 +1,19 @@
 //! The membership changes by which the leader makes the voters converge to the founders.
 //!
 //! These rules only choose a change. The node refuses any change that would cost the quorum. See
-//! docs/design/membership.md for the reasons behind each rule.
+//! docs/design/instances.md, "Reconciling the voters".
+//!
+//! A member **claims** a founder address while its own probes of that address reach itself. A
+//! **stand-in** is a voter without such a claim, which votes in place of a missing founder.
 
 use std::time::Duration;
 
 use crate::{config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
 
+/// One change of the membership or of the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Change {
+    /// Adds this instance as a learner.
     Add(NodeId),
     Promote(NodeId),
     Demote(NodeId),
@@ -18,6 +23,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
+    /// Returns the member that the change concerns.
     pub(super) fn member(self) -> NodeId {
         let (Self::Add(id)
         | Self::Promote(id)
@@ -45,47 +51,54 @@ pub(super) struct Membership<'a> {
     pub(super) lacks_stand_in: bool,
 }
 
+/// The leader's view of one member.
 #[derive(Clone, Debug)]
 pub(super) struct MemberState<'a> {
     pub(super) id: NodeId,
     pub(super) is_voter: bool,
-    /// Whether it is responsive and has caught up.
+    /// Whether the member is responsive and has caught up.
     pub(super) is_synced: bool,
-    /// The time for which it has been neither synced nor heard in a probe.
+    /// The time for which the member has been neither synced nor heard in a probe.
     pub(super) silent_for: Duration,
+    /// Whether the member has asked to be removed.
     pub(super) leaves: bool,
     pub(super) address: Option<&'a str>,
-    /// The founder address that it last claimed.
+    /// The founder address that the member has last claimed.
     pub(super) claim: Option<&'a str>,
-    /// The time for which the leader's own probes of that address have reached it.
+    /// The time for which the leader's own probes of that address have reached the member.
     pub(super) verified_for: Duration,
 }
 
 impl MemberState<'_> {
+    /// Returns whether the member is synced, and stays in the cluster.
     fn is_available(&self) -> bool {
         self.is_synced && !self.leaves
     }
 
     /// Returns whether two different members have the same founder address or network address.
     fn overlaps(&self, other: &Self) -> bool {
-        let is_same = |one: Option<&str>, other| one.is_some() && one == other;
-        self.id != other.id
-            && (is_same(self.claim, other.claim) || is_same(self.address, other.address))
+        let has_same_claim = self.claim.is_some() && self.claim == other.claim;
+        let has_same_address = self.address.is_some() && self.address == other.address;
+        self.id != other.id && (has_same_claim || has_same_address)
     }
 }
 
 impl<'a> Membership<'a> {
     /// Returns the changes that the cluster needs now, the most urgent first.
     pub(super) fn changes(&self) -> Vec<Change> {
-        let voters = [
-            self.fill_vacancy().or_else(|| self.replace_stand_in()),
-            self.replace_dead_voter(),
-            self.release_leaving_voter(),
-        ];
-        let applicants = self.applicants.iter().map(|id| Change::Add(*id));
-        let optional = [self.demote_surplus_voter(), self.return_vote_to_founder()];
-        let changes = voters.into_iter().flatten().chain(self.dead_learners()).chain(applicants);
-        changes.chain(optional.into_iter().flatten()).collect()
+        let mut changes = Vec::new();
+        changes.extend(self.fill_vacancy().or_else(|| self.replace_stand_in()));
+        changes.extend(self.replace_dead_voter());
+        changes.extend(self.release_leaving_voter());
+        for learner in self.learners() {
+            if self.must_remove_learner(learner) {
+                changes.push(Change::Remove(learner.id));
+            }
+        }
+        changes.extend(self.applicants.iter().map(|id| Change::Add(*id)));
+        changes.extend(self.demote_surplus_voter());
+        changes.extend(self.return_vote_to_founder());
+        changes
     }
 
     /// Returns whether the changes lead to the promotion of `learner`, if nothing else happens.
@@ -98,8 +111,11 @@ impl<'a> Membership<'a> {
                 Some(Change::HandOver(id)) => self.leader = id,
                 Some(Change::Remove(id)) => self.members.retain(|member| member.id != id),
                 Some(Change::Promote(id) | Change::Demote(id)) => {
-                    let changed = self.members.iter_mut().filter(|member| member.id == id);
-                    changed.for_each(|member| member.is_voter = !member.is_voter);
+                    for member in &mut self.members {
+                        if member.id == id {
+                            member.is_voter = !member.is_voter;
+                        }
+                    }
                 }
             }
         }
@@ -125,19 +141,28 @@ impl<'a> Membership<'a> {
         self.voters().any(|voter| voter.overlaps(learner) && !(voter.leaves && voter.is_synced))
     }
 
+    /// Returns whether `learner` shares no address with a voter, apart from the voter `removed`.
+    fn has_own_address(&self, learner: &MemberState<'a>, removed: Option<NodeId>) -> bool {
+        self.voters().all(|voter| Some(voter.id) == removed || !voter.overlaps(learner))
+    }
+
     /// Promotes a founder while there are too few voters.
     fn fill_vacancy(&self) -> Option<Change> {
         let voters = self.voters().count();
+        if voters >= self.founders {
+            return None;
+        }
+
         let mut candidates =
             self.candidates().filter(|candidate| !self.duplicates_voter(candidate));
-        let first = candidates.next().filter(|_| voters < self.founders)?;
+        let first = candidates.next()?;
         // An even number of voters tolerates no more failures than one fewer, so add them in
         // pairs.
         let is_useful = voters % 2 == 0
             || candidates.next().is_some()
             || voters + 1 == self.founders
             || self.needs_voters;
-        is_useful.then_some(Change::Promote(first.id))
+        if is_useful { Some(Change::Promote(first.id)) } else { None }
     }
 
     /// Gives the vacant vote of a stand-in to any healthy learner.
@@ -154,100 +179,120 @@ impl<'a> Membership<'a> {
         if self.needs_voters {
             return None;
         }
-        self.learners().find(|learner| {
-            learner.is_available()
-                && self.voters().all(|voter| Some(voter.id) == dead || !voter.overlaps(learner))
-        })
+        self.learners()
+            .find(|learner| learner.is_available() && self.has_own_address(learner, dead))
     }
 
     /// Removes a voter that is gone, before its replacement is promoted.
     ///
     /// In the opposite order, the failure of the replacement would leave two of four voters.
     fn replace_dead_voter(&self) -> Option<Change> {
-        let is_gone = |voter: &&MemberState<'a>| {
-            let has_taken_over = |successor: &MemberState<'a>| {
-                let is_verified =
-                    successor.claim.is_none() || successor.verified_for >= VERIFIED_MIN;
-                successor.is_synced && is_verified && successor.overlaps(voter)
-            };
-            let is_replaced = voter.silent_for >= GONE && self.members.iter().any(has_taken_over);
-            let is_unlisted = voter.silent_for >= UNLISTED && voter.claim.is_none();
-            is_replaced || is_unlisted
-        };
-        let dead = self.voters().find(is_gone).filter(|_| self.founders > 0)?;
+        if self.founders == 0 {
+            return None;
+        }
+        let dead = self.voters().find(|voter| self.is_gone(voter))?;
+        // A surplus voter needs no replacement.
         if self.voters().count() > self.founders {
             return Some(Change::Remove(dead.id));
         }
-        let is_free = |candidate: &&MemberState<'a>| {
-            self.voters().all(|voter| voter.id == dead.id || !voter.overlaps(candidate))
-        };
-        let replacement = match self.candidates().find(is_free) {
+
+        // The voter is removed only once a replacement is ready.
+        let founder =
+            self.candidates().find(|candidate| self.has_own_address(candidate, Some(dead.id)));
+        let replacement = match founder {
             Some(founder) => founder,
             // A stand-in has no address at which it could return. A founder keeps its vote.
-            None if dead.claim.is_none() && dead.silent_for >= UNLISTED => {
+            None if dead.claim.is_none() && dead.silent_for >= STAND_IN_SILENCE_MAX => {
                 self.next_stand_in(Some(dead.id))?
             }
             None => return None,
         };
-        Some(if Mutant::PromotesFirst.active() {
-            Change::Promote(replacement.id)
-        } else {
-            Change::Remove(dead.id)
-        })
+        if Mutant::PromotesFirst.active() {
+            return Some(Change::Promote(replacement.id));
+        }
+        Some(Change::Remove(dead.id))
+    }
+
+    /// Returns whether `voter` is silent and is not expected back, because it is a stand-in or
+    /// another member has taken over its address.
+    fn is_gone(&self, voter: &MemberState<'a>) -> bool {
+        if voter.claim.is_none() && voter.silent_for >= STAND_IN_SILENCE_MAX {
+            return true;
+        }
+        voter.silent_for >= REPLACED_SILENCE_MAX
+            && self.members.iter().any(|successor| {
+                // One wrong DNS answer must not cost a voter its vote.
+                let is_verified =
+                    successor.claim.is_none() || successor.verified_for >= VERIFIED_MIN;
+                successor.is_synced && is_verified && successor.overlaps(voter)
+            })
     }
 
     /// Gives the vote of a leaving voter to a learner, and then removes it.
     fn release_leaving_voter(&self) -> Option<Change> {
-        let mut leaving = self.voters().filter(|voter| voter.leaves);
         if self.voters().count() > self.founders.max(1) {
-            let voter = leaving.min_by_key(|voter| voter.is_synced)?;
+            // A voter that is not synced goes first.
+            let voter =
+                self.voters().filter(|voter| voter.leaves).min_by_key(|voter| voter.is_synced)?;
             return self.unless_leader(voter, Change::Remove(voter.id));
         }
+
         // Only founders may end the wait after a restore: a second restore can find learners too.
-        leaving.find(|voter| voter.is_synced && !self.needs_voters)?;
-        let successors = self.learners().filter(|learner| learner.is_available());
-        let successors = successors.filter(|learner| !self.duplicates_voter(learner));
-        successors
-            .min_by_key(|learner| learner.claim.is_none())
-            .map(|learner| Change::Promote(learner.id))
+        if self.needs_voters || !self.voters().any(|voter| voter.leaves && voter.is_synced) {
+            return None;
+        }
+        // A learner with a founder address is preferred.
+        let successor = self
+            .learners()
+            .filter(|learner| learner.is_available() && !self.duplicates_voter(learner))
+            .min_by_key(|learner| learner.claim.is_none())?;
+        Some(Change::Promote(successor.id))
     }
 
-    /// Removes learners that leave, have been replaced, or have been silent for a long time.
-    fn dead_learners(&self) -> impl Iterator<Item = Change> {
-        let is_dead = |learner: &&MemberState<'a>| {
-            let has_taken_over =
-                |other: &MemberState<'a>| other.silent_for < GONE && other.overlaps(learner);
-            let is_replaced = learner.silent_for >= GONE && self.members.iter().any(has_taken_over);
-            let is_full = self.members.len() >= MEMBERS_MAX && !self.applicants.is_empty();
-            let silence_max = if is_full { UNLISTED } else { LEARNER_SILENCE_MAX };
-            learner.leaves || is_replaced || learner.silent_for >= silence_max
-        };
-        self.learners().filter(is_dead).map(|learner| Change::Remove(learner.id))
+    /// Returns whether `learner` leaves, has been replaced, or has been silent for a long time.
+    fn must_remove_learner(&self, learner: &MemberState<'a>) -> bool {
+        let is_replaced = learner.silent_for >= REPLACED_SILENCE_MAX
+            && self
+                .members
+                .iter()
+                .any(|other| other.silent_for < REPLACED_SILENCE_MAX && other.overlaps(learner));
+        // Dead learners must not keep an applicant out of a full cluster for long.
+        let is_full = self.members.len() >= MEMBERS_MAX && !self.applicants.is_empty();
+        let silence_max = if is_full { STAND_IN_SILENCE_MAX } else { LEARNER_SILENCE_MAX };
+        learner.leaves || is_replaced || learner.silent_for >= silence_max
     }
 
     /// Demotes a voter that is not a founder, if enough healthy voters remain.
     fn demote_surplus_voter(&self) -> Option<Change> {
         let available = self.voters().filter(|voter| voter.is_available()).count();
-        let voter = self.stand_in().filter(|_| available > self.founders)?;
+        if available <= self.founders {
+            return None;
+        }
+        let voter = self.demotable_stand_in()?;
         self.unless_leader(voter, Change::Demote(voter.id))
     }
 
     /// Promotes a founder in place of a healthy voter that is not one, which is demoted next.
     fn return_vote_to_founder(&self) -> Option<Change> {
         let is_stable = self.voters().all(MemberState::is_available);
-        self.stand_in().filter(|_| is_stable && self.voters().count() == self.founders)?;
-        let mut candidates =
-            self.candidates().filter(|candidate| !self.duplicates_voter(candidate));
-        candidates
-            .find(|candidate| candidate.verified_for >= STABLE)
-            .map(|candidate| Change::Promote(candidate.id))
+        let is_complete = self.voters().count() == self.founders;
+        if !is_stable || !is_complete || self.demotable_stand_in().is_none() {
+            return None;
+        }
+        let founder = self.candidates().find(|candidate| {
+            !self.duplicates_voter(candidate) && candidate.verified_for >= STABLE_CLAIM_MIN
+        })?;
+        Some(Change::Promote(founder.id))
     }
 
-    /// Returns a healthy voter that claims no founder address, if it may be demoted.
-    fn stand_in(&self) -> Option<&MemberState<'a>> {
-        let stand_ins = self.voters().filter(|voter| voter.is_available() && voter.claim.is_none());
-        let stand_in = stand_ins.min_by_key(|voter| voter.id == self.leader);
-        stand_in.filter(|_| self.may_demote && self.founders > 0)
+    /// Returns a healthy stand-in that may be demoted, preferably not the leader.
+    fn demotable_stand_in(&self) -> Option<&MemberState<'a>> {
+        if !self.may_demote || self.founders == 0 {
+            return None;
+        }
+        self.voters()
+            .filter(|voter| voter.is_available() && voter.claim.is_none())
+            .min_by_key(|voter| voter.id == self.leader)
     }
 
     /// Returns `change`, or a leadership transfer if it would affect the leader.
@@ -260,14 +305,16 @@ impl<'a> Membership<'a> {
     }
 }
 
-/// A founder address counts as held after several probes have confirmed it.
+/// The time for which the leader's probes must confirm a claim before it counts. That takes several
+/// probes.
 const VERIFIED_MIN: Duration = Duration::from_millis(500);
-/// The same, before a vote is taken from a healthy voter.
-const STABLE: Duration = Duration::from_secs(4);
+/// The time for which they must confirm a claim before a healthy stand-in loses its vote.
+const STABLE_CLAIM_MIN: Duration = Duration::from_secs(4);
 /// The silence after which a member whose address another member holds is removed.
-const GONE: Duration = Duration::from_secs(3);
+const REPLACED_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The silence after which a voter without a founder address is replaced by a healthy learner.
-pub(super) const UNLISTED: Duration = Duration::from_secs(30);
+/// In a full cluster, a learner is also removed after this silence.
+pub(super) const STAND_IN_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The silence after which any learner is removed, so that dead ones do not fill the member limit.
 const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(600);
 
@@ -290,7 +337,7 @@ mod tests {
             leaves: false,
             address: Some(address),
             claim,
-            verified_for: claim.map_or(Duration::ZERO, |_| STABLE),
+            verified_for: claim.map_or(Duration::ZERO, |_| STABLE_CLAIM_MIN),
         }
     }
 
@@ -321,24 +368,30 @@ mod tests {
 
     #[test]
     fn a_dead_voter_is_removed_before_its_replacement_is_promoted() {
-        let dead = silent(voter(3, "c"), GONE);
+        let dead = silent(voter(3, "c"), REPLACED_SILENCE_MAX);
         assert_eq!(changes(&[dead.clone(), learner(4, "c")]), [Remove(id(3))]);
         assert_eq!(changes(&[learner(4, "c")]), [Promote(id(4))]);
 
         let catching_up = MemberState { is_synced: false, ..learner(4, "c") };
         assert_eq!(changes(&[dead.clone(), catching_up]), []);
         assert_eq!(changes(&[dead, learner(4, "x")]), []);
-        assert_eq!(changes(&[silent(voter(3, "c"), GONE / 2), learner(4, "c")]), []);
+        assert_eq!(
+            changes(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX / 2), learner(4, "c")]),
+            []
+        );
     }
 
     #[test]
     fn a_learner_knows_whether_it_will_be_promoted() {
         let will_vote = |others: &[MemberState<'static>]| cluster(others).will_promote(id(4));
-        assert!(will_vote(&[silent(voter(3, "c"), GONE), learner(4, "c")]), "after a removal");
+        assert!(
+            will_vote(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX), learner(4, "c")]),
+            "after a removal"
+        );
         assert!(will_vote(&[learner(4, "c")]));
         assert!(will_vote(&[voter(3, "x"), learner(4, "c")]), "in place of a stand-in");
         assert!(!will_vote(&[voter(3, "c"), learner(4, "c")]), "the voter is alive");
-        assert!(!will_vote(&[silent(voter(3, "c"), GONE), learner(4, "x")]));
+        assert!(!will_vote(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX), learner(4, "x")]));
         let alone = |members| Membership { members, ..cluster(&[]) }.will_promote(id(4));
         assert!(!alone(vec![voter(1, "a"), learner(4, "c")]), "new voters come in pairs");
         assert!(alone(vec![voter(1, "a"), learner(2, "b"), learner(4, "c")]));
@@ -348,8 +401,12 @@ mod tests {
     fn a_wrong_dns_answer_takes_no_vote_away() {
         assert_eq!(changes(&[voter(3, "c"), learner(4, "c")]), [], "the voter is healthy");
         let unverified = MemberState { verified_for: Duration::ZERO, ..learner(4, "c") };
-        assert_eq!(changes(&[silent(voter(3, "c"), UNLISTED), unverified]), []);
-        assert_eq!(changes(&[silent(voter(3, "b"), UNLISTED)]), [], "there is no replacement");
+        assert_eq!(changes(&[silent(voter(3, "c"), STAND_IN_SILENCE_MAX), unverified]), []);
+        assert_eq!(
+            changes(&[silent(voter(3, "b"), STAND_IN_SILENCE_MAX)]),
+            [],
+            "there is no replacement"
+        );
         assert_eq!(changes(&[voter(3, "x")]), [], "a founder that cannot resolve its name");
     }
 
@@ -357,7 +414,7 @@ mod tests {
     fn a_vote_returns_to_a_founder() {
         assert_eq!(changes(&[voter(3, "x"), learner(4, "c")]), [Promote(id(4))]);
         assert_eq!(changes(&[voter(3, "x"), voter(4, "c")]), [Demote(id(3))]);
-        assert_eq!(changes(&[voter(3, "x"), silent(voter(4, "c"), GONE)]), []);
+        assert_eq!(changes(&[voter(3, "x"), silent(voter(4, "c"), REPLACED_SILENCE_MAX)]), []);
 
         let led_by_stand_in =
             Membership { leader: id(3), ..cluster(&[voter(3, "x"), voter(4, "c")]) };
@@ -375,7 +432,7 @@ mod tests {
         assert_eq!(changes(&both), [Promote(id(4))]);
         assert_eq!(changes(&[learner(3, "x"), leaving.clone()]), [Promote(id(3))]);
         assert_eq!(changes(&[voter(3, "x"), leaving.clone()]), [Remove(id(5))]);
-        assert_eq!(changes(&[learner(3, "x"), silent(leaving, GONE)]), []);
+        assert_eq!(changes(&[learner(3, "x"), silent(leaving, REPLACED_SILENCE_MAX)]), []);
     }
 
     #[test]
@@ -391,7 +448,10 @@ mod tests {
 
     #[test]
     fn dead_learners_make_room_in_a_full_cluster() {
-        let dead = |number| MemberState { address: None, ..silent(learner(number, "x"), UNLISTED) };
+        let dead = |number| MemberState {
+            address: None,
+            ..silent(learner(number, "x"), STAND_IN_SILENCE_MAX)
+        };
         let mut full = cluster(&Vec::from_iter((3..=MEMBERS_MAX as u64).map(dead)));
         assert_eq!(full.changes(), []);
         full.applicants.push(id(99));
@@ -400,7 +460,7 @@ mod tests {
 
     #[test]
     fn a_founder_replaces_a_dead_voter_that_is_not_listed() {
-        let dead = silent(voter(5, "old"), UNLISTED);
+        let dead = silent(voter(5, "old"), STAND_IN_SILENCE_MAX);
         assert_eq!(changes(&[learner(4, "c"), dead.clone()]), [Remove(id(5))]);
         assert_eq!(changes(&[voter(4, "c"), dead.clone()]), [Remove(id(5))]);
         assert_eq!(changes(&[dead]), []);
@@ -409,10 +469,14 @@ mod tests {
     #[test]
     fn any_healthy_learner_replaces_a_dead_stand_in_but_no_founder() {
         let dead = |address, time| [silent(voter(5, address), time), learner(4, "x")];
-        assert_eq!(changes(&dead("old", UNLISTED)), [Remove(id(5))]);
-        assert_eq!(changes(&dead("x", UNLISTED)), [Remove(id(5))], "at the same address");
-        assert_eq!(changes(&dead("x", GONE)), []);
-        assert_eq!(changes(&dead("c", UNLISTED)), []);
+        assert_eq!(changes(&dead("old", STAND_IN_SILENCE_MAX)), [Remove(id(5))]);
+        assert_eq!(
+            changes(&dead("x", STAND_IN_SILENCE_MAX)),
+            [Remove(id(5))],
+            "at the same address"
+        );
+        assert_eq!(changes(&dead("x", REPLACED_SILENCE_MAX)), []);
+        assert_eq!(changes(&dead("c", STAND_IN_SILENCE_MAX)), []);
 
         let vacant = |lacks_stand_in, needs_voters, other| {
             Membership { lacks_stand_in, needs_voters, ..cluster(&[other]) }.changes()
@@ -420,13 +484,13 @@ mod tests {
         assert_eq!(vacant(true, false, learner(4, "x")), [Promote(id(4))]);
         assert_eq!(vacant(false, false, learner(4, "x")), [], "as after a rescue");
         assert_eq!(vacant(true, true, learner(4, "x")), [], "after a restore");
-        assert_eq!(vacant(true, false, silent(learner(4, "x"), GONE)), []);
+        assert_eq!(vacant(true, false, silent(learner(4, "x"), REPLACED_SILENCE_MAX)), []);
         assert_eq!(vacant(true, false, learner(4, "b")), [], "one machine would vote twice");
     }
 
     #[test]
     fn a_silent_learner_is_removed_once_another_has_its_address() {
-        let dead = silent(learner(4, "x"), GONE);
+        let dead = silent(learner(4, "x"), REPLACED_SILENCE_MAX);
         assert_eq!(changes(&[voter(3, "c"), dead.clone()]), []);
         assert_eq!(changes(&[voter(3, "c"), dead, learner(5, "x")]), [Remove(id(4))]);
     }

@@ -12,14 +12,17 @@ use crate::id::Lineage;
 /// The state of an instance whose store is damaged.
 #[derive(Debug)]
 pub(super) struct Repair {
+    /// The description of the damage.
     cause: String,
     challenge: u64,
+    /// Whether a member has returned the challenge, which permits the replacement.
     is_confirmed: bool,
 }
 
 impl Repair {
     pub(super) fn new(cause: String, nonce: u64, now: Duration) -> Self {
-        // One process can be damaged more than once, so the nonce alone is not unique.
+        // One process can be damaged more than once, so the nonce alone is not unique. The
+        // lowest bit is set because 0 encodes the absence of a challenge.
         let challenge = (nonce ^ ((now.as_micros() as u64) << 1)) | 1;
         Self { cause, challenge, is_confirmed: false }
     }
@@ -33,7 +36,9 @@ impl Repair {
         let is_own_cluster = lineage.is_none_or(|lineage| {
             response.lineage == Some(lineage) || response.descends_from(lineage)
         });
-        self.is_confirmed |= is_own_cluster && response.confirmed == Some(self.challenge);
+        if is_own_cluster && response.confirmed == Some(self.challenge) {
+            self.is_confirmed = true;
+        }
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -55,7 +60,9 @@ pub(super) struct Challenges(BTreeMap<u64, Progress>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Progress {
+    /// The challenge waits for a read. One that has started earlier proves nothing.
     Received,
+    /// The read is in flight.
     Reading,
     /// The read has succeeded. The proof expires at this time.
     Confirmed(Duration),
@@ -77,14 +84,28 @@ impl Challenges {
         if self.0.values().any(|progress| *progress == Progress::Reading) {
             return false;
         }
-        let received = self.0.values_mut().filter(|progress| **progress == Progress::Received);
-        received.map(|progress| *progress = Progress::Reading).count() > 0
+
+        let mut needs_read = false;
+        for progress in self.0.values_mut() {
+            if *progress == Progress::Received {
+                *progress = Progress::Reading;
+                needs_read = true;
+            }
+        }
+        needs_read
     }
 
+    /// Confirms the challenges that the read was started for. If it has failed, they are forgotten
+    /// until the damaged instance repeats them.
     pub(super) fn finish_read(&mut self, has_succeeded: bool, now: Duration) {
-        self.0.retain(|_, progress| has_succeeded || *progress != Progress::Reading);
-        for progress in self.0.values_mut().filter(|progress| **progress == Progress::Reading) {
-            *progress = Progress::Confirmed(now + VALIDITY);
+        if !has_succeeded {
+            self.0.retain(|_, progress| *progress != Progress::Reading);
+            return;
+        }
+        for progress in self.0.values_mut() {
+            if *progress == Progress::Reading {
+                *progress = Progress::Confirmed(now + VALIDITY);
+            }
         }
     }
 
@@ -97,7 +118,8 @@ impl Challenges {
     }
 }
 
-/// Covers two probes of the damaged instance, each of up to five round trips of 300 ms.
+/// The time for which a confirmation is returned. It covers two probes of the damaged instance,
+/// each of up to five round trips of 300 ms.
 const VALIDITY: Duration = Duration::from_secs(4);
 const CHALLENGES_MAX: usize = 64;
 

@@ -1,5 +1,7 @@
 //! Rescue requests through the file `RESCUE`, and their outcome in `RESCUE.result`.
 //!
+//! `quorate rescue` writes the request into the data directory, and polls for the outcome.
+//!
 //! A request is removed before it is acted on, so it can never take effect at a later time.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -15,6 +17,7 @@ use super::{
 };
 use crate::wal::WalError;
 
+/// The rescues that were requested through the file, and whose outcome is not reported yet.
 #[derive(Debug, Default)]
 pub(super) struct RescueFile {
     requests: Vec<Request>,
@@ -44,6 +47,7 @@ impl RescueFile {
             };
             report(dir, state, &parse(lost), detail)?;
         }
+
         let Some(request) = read_request(dir)? else { return Ok(()) };
         dir.remove(REQUEST)?;
         let reason =
@@ -64,26 +68,27 @@ impl RescueFile {
             return Ok(());
         }
         self.next_poll = now + POLL_INTERVAL;
+
         if let Some(lost) = self.take_request(dir)? {
             let (requester, outcome) = crossbeam_channel::bounded(1);
             controller.lock().request_rescue(lost.clone(), requester, now);
             self.requests.push(Request { lost, received_at: now, outcome });
         }
+
         // One report per poll, so that a requester has time to read it.
-        let finished = self.requests.iter().position(|request| !request.outcome.is_empty());
-        if let Some(request) = finished.map(|at| self.requests.remove(at)) {
-            return match request.outcome.try_recv() {
-                Ok(Err(error)) => {
-                    warn!(logger, "refused a rescue request"; "why" => %error);
-                    report(dir, "refused", &request.lost, &error.to_string())
-                }
-                _ => {
-                    info!(logger, "rescued the cluster");
-                    let has_anchor = controller.lock().settings().anchor.is_some();
-                    report(dir, "done", &request.lost, if has_anchor { FOUNDED } else { DONE })
-                }
-            };
+        match self.requests.iter().position(|request| !request.outcome.is_empty()) {
+            Some(finished) => self.requests.remove(finished).report(dir, controller, logger),
+            None => self.report_progress(dir, controller, now),
         }
+    }
+
+    /// Reports the progress of the oldest request, if there is one.
+    fn report_progress(
+        &self,
+        dir: &DataDir,
+        controller: &Mutex<Controller>,
+        now: Duration,
+    ) -> Result<(), WalError> {
         let Some(request) = self.requests.first() else { return Ok(()) };
         let progress = match controller.lock().waiting() {
             // Until the controller's next turn, the reason still recommends a rescue.
@@ -95,16 +100,40 @@ impl RescueFile {
         report(dir, "pending", &request.lost, &format!("{progress}\n{elapsed} s elapsed"))
     }
 
+    /// Removes the file `RESCUE`, and returns the members that it declares lost.
     fn take_request(&mut self, dir: &DataDir) -> Result<Option<BTreeSet<String>>, WalError> {
-        let lost = read_request(dir)?.map(|text| parse(&text));
-        let is_empty = lost.as_ref().is_some_and(BTreeSet::is_empty);
-        let may_be_incomplete = is_empty && !self.was_empty;
-        self.was_empty = may_be_incomplete;
-        if lost.is_none() || may_be_incomplete {
+        let Some(text) = read_request(dir)? else {
+            self.was_empty = false;
+            return Ok(None);
+        };
+        let lost = parse(&text);
+        // An empty file may not have been written yet, so it is taken only at the next poll.
+        if lost.is_empty() && !self.was_empty {
+            self.was_empty = true;
             return Ok(None);
         }
+
+        self.was_empty = false;
         dir.remove(REQUEST)?;
-        Ok(lost)
+        Ok(Some(lost))
+    }
+}
+
+impl Request {
+    /// Logs and reports the outcome, which must have arrived.
+    fn report(
+        self,
+        dir: &DataDir,
+        controller: &Mutex<Controller>,
+        logger: &Logger,
+    ) -> Result<(), WalError> {
+        if let Ok(Err(error)) = self.outcome.try_recv() {
+            warn!(logger, "refused a rescue request"; "why" => %error);
+            return report(dir, "refused", &self.lost, &error.to_string());
+        }
+        info!(logger, "rescued the cluster");
+        let has_anchor = controller.lock().settings().anchor.is_some();
+        report(dir, "done", &self.lost, if has_anchor { FOUNDED } else { DONE })
     }
 }
 
@@ -117,10 +146,13 @@ fn read_request(dir: &DataDir) -> Result<Option<String>, WalError> {
     })
 }
 
+/// Splits a request into addresses or ids. Quotes and a byte order mark count as separators.
 fn parse(text: &str) -> BTreeSet<String> {
-    let is_separator =
-        |character: char| character.is_whitespace() || ",;\"'\u{feff}".contains(character);
     text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
+}
+
+fn is_separator(character: char) -> bool {
+    character.is_whitespace() || ",;\"'\u{feff}".contains(character)
 }
 
 /// Writes the state, the request and an explanation, one per line.

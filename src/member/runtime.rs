@@ -1,4 +1,8 @@
 //! The thread that runs an [`Instance`].
+//!
+//! It gives the instance its turns, and passes their output to the driver, the transport and the
+//! anchor. While the controller is idle, the thread sleeps for longer, and the node's thread wakes
+//! it when the status changes.
 
 use std::{
     sync::{
@@ -22,6 +26,7 @@ use crate::{
     tcp::TcpHandle,
 };
 
+/// A message to the thread.
 #[derive(Debug)]
 pub(super) enum Signal {
     /// Take a turn now.
@@ -29,6 +34,7 @@ pub(super) enum Signal {
     Stop,
 }
 
+/// The state that the thread owns.
 #[derive(Debug)]
 pub(super) struct Runtime {
     pub(super) instance: Instance,
@@ -51,24 +57,32 @@ impl Runtime {
             let is_idle = self.clock.now().mono >= awake_until
                 && self.instance.controller.lock().is_idle(None);
             sleeping.store(is_idle, Ordering::Relaxed);
-            match signals.recv_timeout(if is_idle { self.idle_time() } else { INTERVAL }) {
+            let timeout = if is_idle { self.idle_time() } else { INTERVAL };
+            match signals.recv_timeout(timeout) {
                 Ok(Signal::Wake) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(Signal::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
+
             if is_idle {
                 self.instance.discard_status();
                 // One turn requests a status, and the next one receives it.
                 awake_until = self.clock.now().mono + INTERVAL;
             }
             if let Err(error) = self.turn() {
-                if self.instance.controller.lock().has_left() != Some(true) {
-                    error!(self.instance.logger, "the instance has stopped"; "why" => %error);
-                }
-                self.instance.controller.lock().stopped(error.to_string(), false);
-                self.hosts.close(error.to_string());
+                self.report_failure(&error);
                 return Err(error);
             }
         }
+    }
+
+    /// Tells the log, the controller and the handles why the instance has stopped.
+    fn report_failure(&mut self, error: &MemberError) {
+        // The node also reports an orderly removal as an error.
+        if self.instance.controller.lock().has_left() != Some(true) {
+            error!(self.instance.logger, "the instance has stopped"; "why" => %error);
+        }
+        self.instance.controller.lock().stopped(error.to_string(), false);
+        self.hosts.close(error.to_string());
     }
 
     /// Returns the time for which an idle controller sleeps.
@@ -91,8 +105,13 @@ impl Runtime {
                 return;
             }
             next_check = now + INTERVAL;
-            let both = node.zip(controller.try_lock());
-            if !both.is_some_and(|(node, controller)| controller.is_idle(Some(&node.status()))) {
+
+            // The node's thread must not wait for the controller, so a held lock causes a wake.
+            let is_idle = match (node, controller.try_lock()) {
+                (Some(node), Some(controller)) => controller.is_idle(Some(&node.status())),
+                _ => false,
+            };
+            if !is_idle {
                 // A full channel already has a signal.
                 let _ = wake.try_send(Signal::Wake);
             }
@@ -100,6 +119,7 @@ impl Runtime {
         sleeping
     }
 
+    /// Gives the instance one turn, and carries out its output.
     fn turn(&mut self) -> Result<(), MemberError> {
         let status = self.transport.status();
         let links = Links {
@@ -111,6 +131,7 @@ impl Runtime {
                 .collect(),
             misdirected_from: self.transport.take_misdirected(),
         };
+
         let output = self.instance.turn(self.hosts.take_ended(), links, self.clock.now().mono)?;
         if let Some(host) = output.host {
             self.hosts.put(host).map_err(MemberError::Thread)?;
@@ -137,5 +158,5 @@ impl Runtime {
 
 /// The longest time between two turns.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The same while the controller is idle.
+/// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);

@@ -27,13 +27,14 @@ pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
     let (file, predecessor) = match opened {
         Ok(opened) => opened,
         Err(error) => {
-            return warn!(logger, "cannot reclaim sessions, so they expire after a crash";
-                "why" => %error);
+            warn!(logger, "cannot reclaim sessions, so they expire after a crash"; "why" => %error);
+            return;
         }
     };
     if let Some(key) = predecessor {
         service.client().spawn(close(service.client().clone(), key, logger.clone()));
     }
+
     let logger = logger.clone();
     // The closure owns the lock. Every job keeps it alive through its service.
     service.on_session(move |key| {
@@ -44,6 +45,7 @@ pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
     });
 }
 
+/// Attaches the predecessor's session and closes it, with retries while the cluster is unavailable.
 async fn close(client: Client, mut key: SessionKey, logger: Logger) {
     while !client.is_stopped() {
         // An attempt that has timed out may have used its epoch.
@@ -51,8 +53,9 @@ async fn close(client: Client, mut key: SessionKey, logger: Logger) {
         let closing = async { client.attach(key).await?.close().await };
         match closing.await {
             Ok(()) => {
-                return info!(logger, "closed the session of the previous process";
+                info!(logger, "closed the session of the previous process";
                     "session" => %key.session);
+                return;
             }
             Err(error) if error.is_transient() && !error.is_session_lost() => {
                 client.sleep(RETRY_DELAY).await;
@@ -80,11 +83,15 @@ impl SessionFile {
                 format!("cannot lock {NAME}, which an earlier instance may hold: {error}");
             io::Error::new(error.kind(), message)
         })?;
+
         if boot_id.is_empty() {
             return Err(io::Error::other("the kernel's boot id is empty"));
         }
         let [device, inode] = platform::file::identity(&file)?;
         let lock_id = [boot_id, &device.to_le_bytes(), &inode.to_le_bytes()].concat();
+
+        // A record with another lock id may be that of a process that still runs: the file may be
+        // a copy, or its volume may have moved here from another machine.
         let mut record = Vec::new();
         (&file).take(RECORD_BYTES_MAX).read_to_end(&mut record)?;
         let key = record.strip_prefix(&lock_id[..]).and_then(decode);

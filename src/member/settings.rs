@@ -8,6 +8,7 @@ use std::{
 
 use crate::id::{ClusterId, NodeId};
 
+/// The options of the `Builder`, and the facts about this process that are known at its start.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// The name of the cluster.
@@ -16,6 +17,7 @@ pub(crate) struct Settings {
     pub(crate) seeds: BTreeSet<String>,
     /// Whether empty founders bootstrap without first listening for an existing cluster.
     pub(crate) found_at_once: bool,
+    /// Whether the instance is forbidden to bootstrap a cluster.
     pub(crate) never_found: bool,
     /// Whether only this process can reach the instance.
     pub(crate) is_in_process: bool,
@@ -29,6 +31,7 @@ pub(crate) struct Settings {
     pub(crate) anchor: Option<AnchorSettings>,
 }
 
+/// The settings that only an instance with an anchor has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AnchorSettings {
     /// The IP address that the instance enters in the record, unless `advertise` is set.
@@ -51,14 +54,15 @@ impl Settings {
 
     /// Returns whether `address` is known to lead to this instance without a probe.
     pub(super) fn is_bound_to(&self, address: &str) -> bool {
-        let is_own = |socket: SocketAddr| {
-            let listen = self.listen;
-            socket == listen
-                || socket.ip().is_loopback()
-                    && listen.ip().is_unspecified()
-                    && socket.port() == listen.port()
-        };
-        self.is_in_process || address.parse().is_ok_and(is_own)
+        if self.is_in_process {
+            return true;
+        }
+        let Ok(socket) = address.parse::<SocketAddr>() else { return false };
+        // A listener on all interfaces also has the loopback addresses.
+        let is_own_loopback = self.listen.ip().is_unspecified()
+            && socket.ip().is_loopback()
+            && socket.port() == self.listen.port();
+        socket == self.listen || is_own_loopback
     }
 
     /// Returns the founder addresses, followed by the seeds.

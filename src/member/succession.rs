@@ -37,7 +37,9 @@ use crate::{
 pub(super) struct RescuedState {
     /// The survivor's id in the old cluster.
     pub(super) old_id: NodeId,
+    /// The lineage of the old cluster.
     pub(super) lineage: Lineage,
+    /// A snapshot of the state after the survivor's whole log.
     pub(super) image: Bytes,
 }
 
@@ -45,11 +47,16 @@ impl RescuedState {
     /// Applies the whole log of a store. Entries that are not known to be committed count as well,
     /// because a lost member may have acknowledged them. Also returns the resulting status.
     pub(super) fn extract(config: Config, store: Store) -> Result<(Self, Status), MemberError> {
+        // The open log keeps the directory locked until this returns.
         let Store { id, log: _locked, mut restored } = store;
-        let last = restored.entries.last().map_or(0, |entry| entry.index);
-        let last = last.max(restored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
+        let last_entry = restored.entries.last().map_or(0, |entry| entry.index);
+        let last_in_snapshot = restored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        let last = last_entry.max(last_in_snapshot);
+        // All entries are marked as committed.
         restored.hard_state =
             restored.hard_state.map(|state| HardState::new(state.term, state.vote, last));
+
+        // A temporary host without peers or a disk applies the entries.
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
         let mut host = Host::new(config, Log::Memory, restored, network, inbox)?;
@@ -61,8 +68,11 @@ impl RescuedState {
                 Some(ended) => return Err(ended.into()),
             }
         }
+
         let mut image = BytesMut::new();
-        host.node().image().chunks().for_each(|chunk| image.extend_from_slice(&chunk));
+        for chunk in host.node().image().chunks() {
+            image.extend_from_slice(&chunk);
+        }
         let status = host.node().status();
         Ok((Self { old_id: id, lineage: status.lineage, image: image.freeze() }, status))
     }
@@ -72,23 +82,26 @@ impl RescuedState {
         dir.write(RESCUED, &[&id[..], self.lineage.as_bytes(), &self.image].concat())
     }
 
+    /// Reads the file `RESCUED`, or returns `None` if no rescue is in progress.
     pub(super) fn load(dir: &DataDir) -> Result<Option<Self>, WalError> {
-        let Some(bytes) = dir.read(RESCUED, usize::MAX)?.map(Bytes::from) else { return Ok(None) };
-        let parse = || {
-            let (id, rest) = bytes.split_first_chunk()?;
-            let (lineage, image) = rest.split_first_chunk()?;
-            let old_id = NodeId::new(u64::from_le_bytes(*id))?;
-            Some(Self {
-                old_id,
-                lineage: Lineage::from_bytes(*lineage),
-                image: bytes.slice_ref(image),
-            })
-        };
-        let reason = "its header is incomplete".to_owned();
-        parse().map(Some).ok_or_else(|| WalError::Corrupt {
-            file: dir.path.join(RESCUED),
-            offset: 0,
-            reason,
+        let Some(bytes) = dir.read(RESCUED, usize::MAX)? else { return Ok(None) };
+        match Self::decode(&Bytes::from(bytes)) {
+            Some(state) => Ok(Some(state)),
+            None => Err(WalError::Corrupt {
+                file: dir.path.join(RESCUED),
+                offset: 0,
+                reason: "its header is incomplete".to_owned(),
+            }),
+        }
+    }
+
+    fn decode(bytes: &Bytes) -> Option<Self> {
+        let (id, rest) = bytes.split_first_chunk()?;
+        let (lineage, image) = rest.split_first_chunk()?;
+        Some(Self {
+            old_id: NodeId::new(u64::from_le_bytes(*id))?,
+            lineage: Lineage::from_bytes(*lineage),
+            image: bytes.slice_ref(image),
         })
     }
 }
@@ -119,6 +132,7 @@ impl Succession {
         Self { znodes, followed, pending: None }
     }
 
+    /// Returns the lineages that this cluster has replaced, including one that is being recorded.
     pub(super) fn lineages(&self) -> BTreeSet<Lineage> {
         let recorded = self.followed.latest();
         let recorded = recorded.keys().filter_map(|path| Lineage::from_hex(path.name()));
@@ -149,13 +163,20 @@ impl Succession {
                 pending.paths.pop();
             }
         }
-        let Some(path) = pending.paths.last() else {
-            // The follower may lag behind the write, and the list must not shrink meanwhile.
-            let name = pending.lineage.to_string();
-            let is_visible = self.followed.latest().keys().any(|path| path.name() == name);
-            return self.pending.take_if(|_| is_visible).is_some();
-        };
-        pending.write.get_or_insert_with(|| self.znodes.create(path, "", CreateMode::Persistent));
-        false
+
+        if let Some(path) = pending.paths.last() {
+            if pending.write.is_none() {
+                pending.write = Some(self.znodes.create(path, "", CreateMode::Persistent));
+            }
+            return false;
+        }
+
+        // `followed` may lag behind the write, and `lineages` must not shrink meanwhile.
+        let name = pending.lineage.to_string();
+        let is_visible = self.followed.latest().keys().any(|path| path.name() == name);
+        if is_visible {
+            self.pending = None;
+        }
+        is_visible
     }
 }

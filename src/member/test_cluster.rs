@@ -40,6 +40,7 @@ pub struct TestCluster {
 
 /// One member, across its restarts.
 struct Slot {
+    /// Returns the options for each start, always with the same disk.
     builder: Box<dyn Fn() -> Builder + Send + Sync>,
     current: Mutex<Arc<Member>>,
     /// Held during a restart.
@@ -77,24 +78,27 @@ impl TestCluster {
             if !(1..=FOUNDERS_MAX).contains(&count) {
                 return Err(MemberError::ClusterSize { actual: count, max: FOUNDERS_MAX });
             }
+
             let founders: Vec<_> = (0..count).map(|index| format!("member-{index}:1")).collect();
-            let connect = |(address, streams): (&String, Streams)| InProcess {
-                address: address.clone(),
-                founders: founders.clone(),
-                streams,
-            };
-            let places: Vec<_> =
-                founders.iter().zip(Streams::in_process(&founders)).map(connect).collect();
+            let mut networks = Vec::new();
+            for (address, streams) in founders.iter().zip(Streams::in_process(&founders)) {
+                let address = address.clone();
+                networks.push(InProcess { address, founders: founders.clone(), streams });
+            }
+
             let configure = Arc::new(configure);
-            let mut cluster = Self { slots: Vec::new(), network: places[0].clone() };
-            for (index, place) in places.into_iter().enumerate() {
+            let mut cluster = Self { slots: Vec::new(), network: networks[0].clone() };
+            for (index, network) in networks.into_iter().enumerate() {
                 let configure = Arc::clone(&configure);
                 let disk = MemoryFs::new();
                 cluster.slots.push(Slot::start(move || {
-                    configure(index, Builder::in_process("test", place.clone(), disk.clone()))
+                    configure(index, Builder::in_process("test", network.clone(), disk.clone()))
                 })?);
             }
-            cluster.members().iter().try_for_each(|member| wait_until_ready(member))?;
+
+            for member in cluster.members() {
+                wait_until_ready(&member)?;
+            }
             Ok(cluster)
         })
     }

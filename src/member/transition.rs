@@ -23,6 +23,7 @@ pub struct Transition<T = ()>(Completion<Outcome<T>>);
 type Outcome<T> = thread::Result<Result<T, MemberError>>;
 
 impl<T> Transition<T> {
+    /// Runs `work` on a new thread.
     pub(super) fn spawn(work: impl FnOnce() -> Result<T, MemberError> + Send + 'static) -> Self
     where
         T: Send + 'static,
@@ -59,6 +60,7 @@ impl<T> fmt::Debug for Transition<T> {
     }
 }
 
+/// Returns the result of the work, or resumes its panic on the caller's thread.
 fn finish<T>(outcome: Result<Outcome<T>, Error>) -> Result<T, MemberError> {
     let outcome = outcome.expect("a `Transition` must not be used after it has completed");
     outcome.unwrap_or_else(|panic| resume_unwind(panic))

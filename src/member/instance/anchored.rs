@@ -15,7 +15,7 @@ use crate::{
         MemberError,
         anchor::{KeptData, Record, State, running_record},
         controller::NodeStart,
-        data_dir::{ANCHORED, DataDir, FOUNDING, SURVIVOR},
+        data_dir::{ANCHORED, DataDir, FOUNDING, SURVIVOR, Store},
         introduction::LogPosition,
         succession::RescuedState,
     },
@@ -29,6 +29,7 @@ struct Survivor {
     /// The owner of the store from which the data was taken.
     old_id: NodeId,
     kept: KeptData,
+    /// A snapshot of the state after the whole log of that store.
     image: Bytes,
 }
 
@@ -38,6 +39,8 @@ impl Instance {
         if self.dir.read(ANCHORED, 0)?.is_none() {
             self.dir.write(ANCHORED, b"")?;
         }
+
+        // If the store still belongs to the survivor, a crash has kept it from being set aside.
         let old_id = self.reload_saved()?;
         // A damaged manifest is dealt with when the store is opened.
         if old_id.is_some() && self.dir.owner().unwrap_or(None) == old_id {
@@ -51,21 +54,10 @@ impl Instance {
     pub(super) fn keep_data(&mut self, now: Duration) -> Result<(), MemberError> {
         let is_closing = self.controller.lock().anchor().is_closing();
         self.stores.close();
-        let store = self.dir.open_store()?.filter(|store| store.restored.has_state());
-        if let Some(store) = store {
-            let config = (self.configure)(self.config_for(&store)).build()?;
-            let (state, status) = RescuedState::extract(config, store)?;
-            let mut record = running_record(&status);
-            if is_closing {
-                // The holder of a session that remains still believes in its lease.
-                let has_leases = status.sessions > 0 && !Mutant::ClosesUnderLease.active();
-                record.state = State::Closed;
-                record.wait = Some(if has_leases { ANCHORED_TTL_MAX } else { Duration::ZERO });
-            }
-            let kept = KeptData { record, log_end: LogPosition::end_of(&status) };
-            let survivor = Survivor { old_id: state.old_id, kept, image: state.image };
-            self.dir.write(SURVIVOR, &survivor.encode(&self.cluster_name()))?;
+        if let Some(store) = self.dir.open_store()?.filter(|store| store.restored.has_state()) {
+            self.save_survivor(store, is_closing)?;
         }
+
         if is_closing {
             let aside = self.dir.set_aside_removed()?;
             warn!(self.logger, "closing the cluster, because its last instance stops: the next \
@@ -75,17 +67,39 @@ impl Instance {
             warn!(self.logger, "left the cluster, because the anchor no longer names it";
                 "old store" => %aside.display());
         }
+
         self.reload_saved()?;
         self.controller.lock().store_absent(true, now);
+        Ok(())
+    }
+
+    /// Writes the state of `store` to the file `SURVIVOR`, with the record of its cluster.
+    fn save_survivor(&self, store: Store, is_closing: bool) -> Result<(), MemberError> {
+        let config = (self.configure)(self.config_for(&store)).build()?;
+        let (state, status) = RescuedState::extract(config, store)?;
+
+        let mut record = running_record(&status);
+        if is_closing {
+            // The holder of a session that remains still believes in its lease.
+            let has_leases = status.sessions > 0 && !Mutant::ClosesUnderLease.active();
+            record.state = State::Closed;
+            record.wait = Some(if has_leases { ANCHORED_TTL_MAX } else { Duration::ZERO });
+        }
+
+        let kept = KeptData { record, log_end: LogPosition::end_of(&status) };
+        let survivor = Survivor { old_id: state.old_id, kept, image: state.image };
+        self.dir.write(SURVIVOR, &survivor.encode(&self.cluster_name()))?;
         Ok(())
     }
 
     /// Deletes the file `SURVIVOR` or `FOUNDING`.
     pub(super) fn discard_saved(&mut self, name: &str) -> Result<(), WalError> {
         self.dir.remove(name)?;
-        self.reload_saved().map(drop)
+        self.reload_saved()?;
+        Ok(())
     }
 
+    /// Writes the file `FOUNDING`, by which the instance recognizes its own record after a crash.
     pub(super) fn save_intent(&mut self, lineage: Lineage) -> Result<(), WalError> {
         self.dir.write(FOUNDING, lineage.to_string().as_bytes())?;
         self.has_anchor_files = true;
@@ -96,12 +110,14 @@ impl Instance {
     /// repeated with a new store unless the node has written its first state.
     pub(super) fn found(&mut self, record: &Record, now: Duration) -> Result<Host, MemberError> {
         let (&lineage, predecessors) = record.lineages.split_first().expect("it names a cluster");
+        // The kept data counts only if it is of a cluster that the record continues.
         let survivor = self.load_survivor()?.filter(|survivor| {
             survivor.kept.record.lineage().is_some_and(|old| record.age_of_data(old).is_some())
         });
         self.stores.close();
         let id = self.dir.random_id()?;
         let store = self.dir.create_store(id)?;
+
         let config = if let Some(survivor) = survivor {
             warn!(self.logger, "founding a new cluster from the data of this survivor: all \
                 sessions have ended, and the latest writes may be lost"; "lineage" => %lineage);
@@ -116,6 +132,7 @@ impl Instance {
             }
             Config::founding(self.dir.cluster, store.id, [store.id])
         };
+
         let start = AnchoredStart {
             lineage,
             predecessors: predecessors.into(),
@@ -134,6 +151,7 @@ impl Instance {
             Some(status) if status.leader.is_some() => status.lineage,
             _ => return Ok(()),
         };
+
         // Any other intent stays: a survivor that has regained its old leader may still have won.
         if read_intent(&self.dir)? == Some(lineage) {
             self.dir.remove(FOUNDING)?;
@@ -143,9 +161,12 @@ impl Instance {
         Ok(())
     }
 
-    /// Tells the protocol of the files. Returns the former owner of the kept data, if there is any.
+    /// Reads the files `SURVIVOR` and `FOUNDING`, and gives their contents to the protocol. Returns
+    /// the member id from whose store the kept data was taken, if there is such data.
     fn reload_saved(&mut self) -> Result<Option<NodeId>, WalError> {
-        let (old_id, kept) = self.load_survivor()?.map(|saved| (saved.old_id, saved.kept)).unzip();
+        let survivor = self.load_survivor()?;
+        let old_id = survivor.as_ref().map(|survivor| survivor.old_id);
+        let kept = survivor.map(|survivor| survivor.kept);
         let intent = read_intent(&self.dir)?;
         self.has_anchor_files = kept.is_some() || intent.is_some();
         self.controller.lock().anchor().set_saved(kept, intent);
@@ -184,18 +205,22 @@ impl Survivor {
         bytes
     }
 
+    /// Returns `None` if the bytes are damaged.
     fn decode(bytes: Bytes, cluster: &str) -> Option<Self> {
         let (mut rest, checksum) = bytes.split_last_chunk()?;
         if crc32c::crc32c(rest) != u32::from_le_bytes(*checksum) {
             return None;
         }
+
         let old_id = NodeId::new(rest.try_get_u64_le().ok()?)?;
         let term = rest.try_get_u64_le().ok()?;
         let index = rest.try_get_u64_le().ok()?;
         let length = rest.try_get_u16_le().ok()?;
         let (record, image) = rest.split_at_checked(length.into())?;
         let record = Record::parse(std::str::from_utf8(record).ok()?, cluster).ok()?;
+        // The protocol compares the record with others by its lineage, so it must have one.
         record.lineage()?;
+
         let kept = KeptData { record, log_end: LogPosition { term, index } };
         Some(Self { old_id, kept, image: bytes.slice_ref(image) })
     }

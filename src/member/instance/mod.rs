@@ -1,5 +1,10 @@
-//! Carries out the controller's decisions on the data directory and the node. The caller provides
-//! the threads and the sockets.
+//! The [`Instance`], which carries out the controller's decisions on the data directory and the
+//! node.
+//!
+//! Its caller provides the threads and the sockets: `runtime.rs` in production, and the simulator
+//! in tests. Each turn collects the results of earlier calls to the node, runs the controller, and
+//! returns the work for the transport. `stores.rs` opens and replaces the store, and `anchored.rs`
+//! has the files of an instance with an anchor.
 
 mod anchored;
 mod stores;
@@ -14,7 +19,7 @@ use super::{
     MemberError,
     controller::{Action, Controller, Links, Report, TransportAction},
     data_dir::{DataDir, JOINS, MEMBERS, SURVIVOR},
-    reconcile::Change,
+    reconcile::{Change, STAND_IN_SILENCE_MAX},
     rescue_file::RescueFile,
     succession::Succession,
 };
@@ -33,11 +38,13 @@ pub(crate) type Configure = Box<dyn Fn(ConfigBuilder) -> ConfigBuilder + Send>;
 /// Creates the host for a node.
 pub(crate) type MakeHost = Box<dyn FnMut(Config, Log, Restored) -> Result<Host, HostError> + Send>;
 
+/// The owner of a process's data directory, which starts one node after another on it.
 pub(crate) struct Instance {
     pub(crate) controller: Arc<Mutex<Controller>>,
     /// The reason that handles report while there is no node.
     pub(crate) waiting: Arc<Mutex<String>>,
     pub(super) logger: Logger,
+    /// A client with the rights of a superuser, for calls to the current node.
     client: Client,
     dir: DataDir,
     configure: Configure,
@@ -114,6 +121,7 @@ impl Instance {
             Ok(text) => self.controller.lock().directory().load(&text.unwrap_or_default()),
             Err(error) => warn!(self.logger, "ignored the saved addresses"; "why" => %error),
         }
+
         if self.has_anchor {
             self.prepare_for_anchor()?;
         }
@@ -138,6 +146,8 @@ impl Instance {
                 matches!(error, MemberError::Ended(Ended::Removed { .. } | Ended::Succeeded));
             self.controller.lock().stopped(error.to_string(), is_removed);
         }
+
+        // The node does not depend on these files, so an error does not stop the instance.
         if now >= self.retry_files_at {
             if let Err(error) = self.update_files(now) {
                 warn!(self.logger, "cannot update a file in the data directory"; "why" => %error);
@@ -165,6 +175,7 @@ impl Instance {
         }
         self.check_stores(now)?;
         self.clear_saved_once_member()?;
+
         let status = self.poll_calls(now);
         let mut controller = self.controller.lock();
         controller.set_succeeded(self.succession.lineages());
@@ -174,37 +185,52 @@ impl Instance {
         self.publish(report, now);
 
         for action in actions {
-            match action {
-                Action::Transport(action) => output.transport.push(action),
-                Action::Bootstrap(id, permit) => {
-                    output.host = Some(self.bootstrap(id, &permit, now)?);
-                }
-                Action::RememberCluster => self.dir.write(JOINS, b"")?,
-                Action::Resume => output.host = self.resume_verified(now),
-                Action::RejectCopy(address) => return Err(self.reject_copy(address)),
-                Action::Join(cluster) => output.host = Some(self.join(&cluster, now)?),
-                Action::ReplaceStore => self.replace_damaged_store(now)?,
-                Action::KeepData => self.keep_data(now)?,
-                Action::DiscardData => self.discard_saved(SURVIVOR)?,
-                Action::SaveIntent(lineage) => self.save_intent(lineage)?,
-                Action::Found(record) => output.host = Some(self.found(&record, now)?),
-                Action::Change(change) => self.request_change(change),
-                Action::StopNode(id) => {
-                    self.calls.stop.get_or_insert_with(|| self.client.succeed(id));
-                }
-                Action::ConfirmQuorum => {
-                    self.calls.read =
-                        Some(self.client.exists(&Path::root(), Consistency::Linearizable));
-                }
-                Action::MeasureLeases => {
-                    self.calls.longest_ttl.get_or_insert_with(|| self.client.longest_ttl());
-                }
-            }
+            self.execute(action, &mut output, now)?;
         }
+        // A new node gets its connections now, and not a turn later.
         if output.host.is_some() {
             output.transport.extend(self.controller.lock().update_dials(now));
         }
         Ok(output)
+    }
+
+    /// Carries out an action of the controller, or adds it to the `output` for the caller.
+    fn execute(
+        &mut self,
+        action: Action,
+        output: &mut Output,
+        now: Duration,
+    ) -> Result<(), MemberError> {
+        match action {
+            Action::Transport(action) => output.transport.push(action),
+            Action::Bootstrap(id, permit) => output.host = Some(self.bootstrap(id, &permit, now)?),
+            Action::RememberCluster => self.dir.write(JOINS, b"")?,
+            Action::Resume => output.host = self.resume_verified(now),
+            Action::RejectCopy(address) => return Err(self.reject_copy(address)),
+            Action::Join(cluster) => output.host = Some(self.join(&cluster, now)?),
+            Action::ReplaceStore => self.replace_damaged_store(now)?,
+            Action::KeepData => self.keep_data(now)?,
+            Action::DiscardData => self.discard_saved(SURVIVOR)?,
+            Action::SaveIntent(lineage) => self.save_intent(lineage)?,
+            Action::Found(record) => output.host = Some(self.found(&record, now)?),
+            Action::Change(change) => self.request_change(change),
+            Action::StopNode(id) => {
+                // The controller repeats this action in every turn.
+                if self.calls.stop.is_none() {
+                    self.calls.stop = Some(self.client.succeed(id));
+                }
+            }
+            Action::ConfirmQuorum => {
+                let read = self.client.exists(&Path::root(), Consistency::Linearizable);
+                self.calls.read = Some(read);
+            }
+            Action::MeasureLeases => {
+                if self.calls.longest_ttl.is_none() {
+                    self.calls.longest_ttl = Some(self.client.longest_ttl());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Passes finished calls to the controller. Returns a new status, if one has arrived.
@@ -230,13 +256,19 @@ impl Instance {
         }
         finished(&mut self.calls.stop);
         drop(controller);
-        self.calls.status.get_or_insert_with(|| self.client.status());
+
+        if self.calls.status.is_none() {
+            self.calls.status = Some(self.client.status());
+        }
         status
     }
 
+    /// Asks the node for a membership change.
     fn request_change(&mut self, change: Change) {
         let address = self.controller.lock().name(change.member());
         info!(self.logger, "changing the membership"; "change" => ?change, "address" => address);
+        // The node refuses promotions and demotions that were not announced, because the
+        // controller would undo those of an application.
         if let Change::Promote(id) | Change::Demote(id) = change {
             self.client.announce_role_change(id);
         }
@@ -252,21 +284,13 @@ impl Instance {
     /// Logs the changes in the report, and passes it on to the handles and the node.
     fn publish(&mut self, report: Report, now: Duration) {
         if report.waiting != self.published.waiting {
-            report.waiting.iter().for_each(|reason| info!(self.logger, "{}", reason));
+            if let Some(reason) = &report.waiting {
+                info!(self.logger, "{}", reason);
+            }
             *self.waiting.lock() = report.waiting.clone().unwrap_or_default();
         }
-        if report.voters_differ != self.published.voters_differ {
-            // The cluster takes up to this long for each step that needs no operator.
-            self.warn_of_voters_at = Some(now.saturating_add(super::reconcile::UNLISTED));
-        }
-        let have_lasted = self.warn_of_voters_at.take_if(|time| *time <= now).is_some();
-        let is_due = |warning: &&String| {
-            let is_of_voters = report.voters_differ.as_ref() == Some(warning);
-            if is_of_voters { have_lasted } else { !self.published.warnings.contains(warning) }
-        };
-        for warning in report.warnings.iter().filter(is_due) {
-            warn!(self.logger, "{}", warning);
-        }
+        self.log_warnings(&report, now);
+
         if report.warnings != self.published.warnings {
             self.client.set_warnings(report.warnings.clone());
         }
@@ -279,8 +303,29 @@ impl Instance {
         self.published = report;
     }
 
+    /// Logs each new warning once. That voters and founders differ is logged only if it lasts.
+    fn log_warnings(&mut self, report: &Report, now: Duration) {
+        if report.voters_differ != self.published.voters_differ {
+            // The cluster takes up to this long for each step that needs no operator.
+            self.warn_of_voters_at = Some(now.saturating_add(STAND_IN_SILENCE_MAX));
+        }
+        let has_lasted = self.warn_of_voters_at.take_if(|time| *time <= now).is_some();
+
+        for warning in &report.warnings {
+            let is_due = if report.voters_differ.as_ref() == Some(warning) {
+                has_lasted
+            } else {
+                !self.published.warnings.contains(warning)
+            };
+            if is_due {
+                warn!(self.logger, "{}", warning);
+            }
+        }
+    }
+
     /// Maintains the files that the node does not depend on.
     fn update_files(&mut self, now: Duration) -> Result<(), WalError> {
+        // An error here is returned last, so that it does not keep `MEMBERS` from being written.
         let rescue = self.rescue_file.poll(&self.dir, &self.controller, &self.logger, now);
         let mut controller = self.controller.lock();
         let version = controller.directory().version();

@@ -20,6 +20,7 @@ use crate::{
     wal::WalError,
 };
 
+/// The stores on which no node runs yet, and the history of the instance's repairs.
 #[derive(Debug, Default)]
 pub(super) struct Stores {
     /// An open store without data, which no node uses yet.
@@ -31,7 +32,7 @@ pub(super) struct Stores {
     /// The error that made the store unusable, until the store is replaced.
     damage: Option<MemberError>,
     /// The time at which the record of recent repairs is cleared.
-    forgive_at: Option<Duration>,
+    clear_repairs_at: Option<Duration>,
     /// The number of stores that this process has set aside.
     replaced: u32,
 }
@@ -48,12 +49,14 @@ impl Instance {
     /// Starts a node on the existing store, if that has the data of a member.
     pub(super) fn resume(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
         if let Some(state) = RescuedState::load(&self.dir)? {
+            // Only a cluster with founders writes the file `RESCUED`.
             if self.has_anchor {
                 let dir = self.dir.path.clone();
                 return Err(MemberError::OtherKindOfCluster { dir, has_anchor: false });
             }
             return self.start_rescued_cluster(state, now).map(Some);
         }
+
         let result = match self.dir.open_store() {
             Ok(Some(store)) if store.restored.has_state() => {
                 let config = self.config_for(&store);
@@ -67,7 +70,13 @@ impl Instance {
             }
             Err(error) => Err(error.into()),
         };
-        result.or_else(|error| self.await_repair(error, now).map(|()| None))
+        match result {
+            Ok(host) => Ok(host),
+            Err(error) => {
+                self.await_repair(error, now)?;
+                Ok(None)
+            }
+        }
     }
 
     /// Returns the node of a store that has turned out not to be a copy.
@@ -94,11 +103,13 @@ impl Instance {
         if has_anchor != self.has_anchor {
             return Err(MemberError::OtherKindOfCluster { dir: self.dir.path.clone(), has_anchor });
         }
+
         let must_wait = self.controller.lock().store_found(host.id(), namespace.lineage(), now);
         self.stores.unverified = Some((host, boot));
         Ok(if must_wait { None } else { self.resume_verified(now) })
     }
 
+    /// Starts a node that bootstraps the cluster as the founder `id`.
     pub(super) fn bootstrap(
         &mut self,
         id: NodeId,
@@ -112,34 +123,42 @@ impl Instance {
             warn!(self.logger, "{}", warning);
         }
         drop(controller);
+
+        // A blank store is reused only if it has this id, and has not begun as that of a joiner.
         let blank = self
             .stores
             .blank
             .take()
             .filter(|store| store.id == id && store.is_founders() != Some(false));
-        let store = blank.map_or_else(|| self.dir.create_store(id), Ok)?;
+        let store = match blank {
+            Some(store) => store,
+            None => self.dir.create_store(id)?,
+        };
         let config = Config::founding(self.dir.cluster, id, founders).checked_by_owner(true);
         self.start_node(store, config, NodeStart::Bootstrap, now)
     }
 
+    /// Starts a node that joins `cluster`.
     pub(super) fn join(
         &mut self,
         cluster: &discovery::Cluster,
         now: Duration,
     ) -> Result<Host, MemberError> {
-        // The other founders may have completed a bootstrap with this store without its knowledge.
-        let is_usable = |store: &Store| {
+        // A founder's blank store is reused only if the cluster lists it: the other founders may
+        // have completed a bootstrap with that store without its knowledge.
+        let blank = self.stores.blank.take().filter(|store| {
             cluster.members.contains(&store.id) || store.is_founders() != Some(true)
+        });
+        let store = match blank {
+            Some(store) => store,
+            None => self.create_store_with_random_id()?,
         };
-        let store = match self.stores.blank.take().filter(is_usable) {
-            Some(blank) => blank,
-            None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
-        };
+
         let start = match store.is_founders() {
             Some(true) => NodeStart::Bootstrap,
             _ => NodeStart::Join(cluster.lineage),
         };
-        // It may adopt that bootstrap, but not complete another.
+        // Without a permit, the node can only join the bootstrap that its peers have finished.
         let config = self.config_for(&store).checked_by_owner(false);
         self.start_node(store, config, start, now)
     }
@@ -154,6 +173,8 @@ impl Instance {
         let is_replacing = controller.is_replacing();
         let is_leaving = controller.is_leaving();
         drop(controller);
+
+        // `Succeeded` means that the controller has stopped the node with `Action::StopNode`.
         match ended {
             Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
             Ended::Succeeded if self.has_anchor => self.keep_data(now)?,
@@ -172,6 +193,7 @@ impl Instance {
         Ok(None)
     }
 
+    /// Notes the repair in the file `REPAIRS`, sets the store aside, and looks for the cluster.
     pub(super) fn replace_damaged_store(&mut self, now: Duration) -> Result<(), MemberError> {
         let cause = self.stores.damage.take().map(|damage| damage.to_string()).unwrap_or_default();
         let repairs = self.dir.read_text(REPAIRS)?.unwrap_or_default();
@@ -184,13 +206,20 @@ impl Instance {
         if self.succession.poll() {
             self.dir.remove(RESCUED)?;
         }
-        if self.stores.forgive_at.take_if(|at| now >= *at).is_some() {
+        if self.stores.clear_repairs_at.take_if(|at| now >= *at).is_some() {
             self.dir.remove(REPAIRS)?;
         }
-        // Probes may have shown that every known address is this instance's own.
+
+        // Probes may have shown that every known address is this instance's own. No peer can then
+        // permit the repair.
         let is_hopeless =
             self.stores.damage.is_some() && !self.controller.lock().may_have_peers(None);
-        self.stores.damage.take_if(|_| is_hopeless).map_or(Ok(()), Err)
+        if is_hopeless {
+            if let Some(damage) = self.stores.damage.take() {
+                return Err(damage);
+            }
+        }
+        Ok(())
     }
 
     /// Waits for permission to replace the store, if `error` is damage that peers can repair.
@@ -203,15 +232,17 @@ impl Instance {
         if !self.has_anchor && !self.controller.lock().may_have_peers(id) {
             return Err(error);
         }
+
         let attempts = self.dir.read_text(REPAIRS)?.map_or(0, |text| text.lines().count());
         if attempts >= REPAIRS_MAX {
             let file = self.dir.path.join(REPAIRS);
             return Err(MemberError::TooManyRepairs { attempts, file, cause: Box::new(error) });
         }
+
         error!(self.logger, "the store is damaged"; "why" => %error);
         self.controller.lock().store_damaged(error.to_string(), now);
         self.stores.damage = Some(error);
-        self.stores.forgive_at = None;
+        self.stores.clear_repairs_at = None;
         if self.has_anchor {
             // The anchor keeps an empty instance from founding, so no peer needs to agree. The
             // intent must go, or the instance could found the same lineage a second time.
@@ -235,6 +266,7 @@ impl Instance {
         let aside = set_aside(&self.dir)?;
         warn!(self.logger, "rejoining the cluster with an empty store";
             "why" => cause, "old store" => %aside.display());
+
         // The delay keeps an instance that is rejected again and again from filling its disk.
         let delay = REJOIN_DELAY * (1 << self.stores.replaced.min(REJOIN_DOUBLINGS_MAX));
         self.stores.replaced += 1;
@@ -242,6 +274,7 @@ impl Instance {
         Ok(())
     }
 
+    /// Saves the state of the stopped node's store, and starts a new cluster from that state.
     fn rescue(&mut self, now: Duration) -> Result<Host, MemberError> {
         let missing = WalError::Missing { file: self.dir.path.join(crate::wal::MANIFEST) };
         let store = self.dir.open_store()?.ok_or(missing)?;
@@ -257,11 +290,16 @@ impl Instance {
         state: RescuedState,
         now: Duration,
     ) -> Result<Host, MemberError> {
-        let id = self.dir.owner()?.filter(|id| *id != state.old_id);
-        let store = match id.map(|_| self.dir.open_store()).transpose()?.flatten() {
-            Some(store) => store,
-            None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
+        // A store with another id than the survivor's was created by an interrupted attempt.
+        let existing = match self.dir.owner()? {
+            Some(id) if id != state.old_id => self.dir.open_store()?,
+            _ => None,
         };
+        let store = match existing {
+            Some(store) => store,
+            None => self.create_store_with_random_id()?,
+        };
+
         let config = if store.restored.has_state() {
             self.config_for(&store)
         } else {
@@ -270,6 +308,11 @@ impl Instance {
         };
         self.succession.record(Some(state.lineage));
         self.start_node(store, config.rescued(), NodeStart::Rescue, now)
+    }
+
+    fn create_store_with_random_id(&mut self) -> Result<Store, WalError> {
+        let id = self.dir.random_id()?;
+        self.dir.create_store(id)
     }
 
     /// Returns the kind of configuration that the store was created with.
@@ -283,6 +326,7 @@ impl Instance {
         Config::founding(self.dir.cluster, store.id, founders).configured_members([])
     }
 
+    /// Creates the node for `store`, and tells the controller that it has started.
     pub(super) fn start_node(
         &mut self,
         store: Store,
@@ -305,7 +349,8 @@ impl Instance {
         let Store { log, restored, .. } = store;
         let boot = restored.boot.counter;
         self.stores.started_empty = !restored.has_state();
-        self.stores.forgive_at = Some(now + FORGIVE_AFTER);
+        self.stores.clear_repairs_at = Some(now + CLEAR_REPAIRS_AFTER);
+
         let founders = self.controller.lock().settings().founders.len();
         // Founders are configured by address, so the controller compares them with the voters.
         let config = config.configured_voters(founders).configured_members([]);
@@ -314,7 +359,8 @@ impl Instance {
             config = config.anchored_ttls();
         }
         let host = (self.make_host)(config.build()?, log, restored)?;
-        // The new node has not been told of these.
+
+        // The new node starts without these, so the next report must pass them on again.
         self.published.conflict = None;
         self.published.warnings.clear();
         self.published.suspends_bootstrap = false;
@@ -351,7 +397,8 @@ fn is_damage(error: &MemberError) -> bool {
 /// The number of consecutive repairs after which the disk is considered broken.
 const REPAIRS_MAX: usize = 5;
 /// The time for which a node must run before earlier repairs no longer count.
-const FORGIVE_AFTER: Duration = Duration::from_secs(3_600);
+const CLEAR_REPAIRS_AFTER: Duration = Duration::from_secs(3_600);
+/// The wait before an instance rejoins. It doubles with each store that the process sets aside.
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
 const REJOIN_DOUBLINGS_MAX: u32 = 10;
 

@@ -67,7 +67,9 @@ fn one_name_for_all_founders_starts_no_cluster_and_names_the_remedy() {
     let at: [String; 3] = addresses();
     let world = listening(&[name_of(&at)]);
     let all = at.each_ref().map(|address| world.start(address, address));
-    all.iter().for_each(|member| wait_for_cause(member, "only in `seeds`"));
+    for member in &all {
+        wait_for_cause(member, "only in `seeds`");
+    }
 }
 
 #[test]
@@ -173,7 +175,9 @@ fn connected_hosts_find_empty_founders_that_have_taken_their_names() {
     point(&names[0], &at[2..3]);
     point(&names[1], &at[3..]);
     let new = [start(1, &at[2]), start(2, &at[3])];
-    new.iter().for_each(|host| wait_for_cause_of_host(host, "an existing cluster"));
+    for host in &new {
+        wait_for_cause_of_host(host, "an existing cluster");
+    }
 }
 
 #[test]

@@ -146,7 +146,9 @@ fn members_find_each_other_at_new_addresses_by_one_that_stayed() {
     ready(&all.each_ref());
     let path = "/a".parse().expect("a path");
     all[1].client().create(&path, "1", CreateMode::Persistent).wait().expect("all is well");
-    all.into_iter().for_each(|it| it.stop().expect("it runs"));
+    for member in all {
+        member.stop().expect("it runs");
+    }
     let all = [0, 3, 4].map(|n| world.start(&(n % 3 + n / 3).to_string(), &at[n]));
     ready(&all.each_ref());
     assert_eq!(members(&all[2]), (3, 3));
@@ -309,7 +311,9 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     ready(&all.iter().collect::<Vec<_>>());
     let path = "/a".parse().expect("a path");
     all[0].client().create(&path, "1", CreateMode::Persistent).wait().expect("all is well");
-    all.drain(1..).for_each(|it| it.stop().expect("it runs"));
+    for member in all.drain(1..) {
+        member.stop().expect("it runs");
+    }
     let backup: Vec<_> = all[0].client().image().wait().expect("it is up").chunks().collect();
     drop(all);
 
