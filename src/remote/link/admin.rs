@@ -7,10 +7,11 @@ use bytes::Bytes;
 use super::{ConnectionState, Link, LinkEvent};
 use crate::{
     release::Release,
-    remote::{ClientMessage, ClientPayload},
+    remote::{ClientMessage, ClientPayload, ServerPayload},
     request::{AdminRequest, RequestError, SubmitError, Ticket},
 };
 
+/// An administrative request whose response is not complete yet.
 #[derive(Debug)]
 pub(super) struct PendingAdminRequest {
     what: AdminRequest,
@@ -33,11 +34,10 @@ impl PendingAdminRequest {
         self.chunks.clear();
     }
 
-    /// Returns whether a member without a leader can answer. `images` says whether it may provide
-    /// an image.
-    fn needs_no_leader(&self, images: bool) -> bool {
+    /// Returns whether a member without a leader can answer this request.
+    fn needs_no_leader(&self, allows_images: bool) -> bool {
         matches!(self.what, AdminRequest::Status | AdminRequest::Loads)
-            || self.what == AdminRequest::Image && images
+            || (self.what == AdminRequest::Image && allows_images)
     }
 }
 
@@ -61,16 +61,22 @@ impl Link {
     /// Sends the unsent requests that the connected member can answer.
     pub(super) fn send_admin_requests(&mut self) {
         let mut unsupported = Vec::new();
-        for (&number, request) in
-            self.admin_requests.iter_mut().filter(|(_, request)| !request.sent)
-        {
+        for (&number, request) in &mut self.admin_requests {
+            if request.sent {
+                continue;
+            }
             request.sent = match self.connection {
                 ConnectionState::Up { .. } => true,
-                ConnectionState::Leaderless { images, .. } => request.needs_no_leader(images),
+                ConnectionState::Leaderless { allows_images, .. } => {
+                    request.needs_no_leader(allows_images)
+                }
                 _ => false,
             };
+            if !request.sent {
+                continue;
+            }
+            // An older member could not decode the request, and would close the connection.
             match request.what {
-                _ if !request.sent => {}
                 AdminRequest::TransferLeader(_) if self.member_version < 2 => {
                     unsupported.push((number, Release::V0_3));
                 }
@@ -78,10 +84,12 @@ impl Link {
                     unsupported.push((number, Release::V0_5));
                 }
                 what => {
-                    self.out.push_back(ClientMessage { number, what: ClientPayload::Admin(what) });
+                    self.outbox
+                        .push_back(ClientMessage { number, what: ClientPayload::Admin(what) });
                 }
             }
         }
+
         for (number, needed) in unsupported {
             let error = SubmitError::NeedsRelease { needed, held_back_by: [].into() };
             self.refuse_admin_request(number, error);
@@ -89,30 +97,47 @@ impl Link {
     }
 
     /// Returns whether a request is pending that a member without a leader can answer.
-    pub(super) fn has_leaderless_request(&self, images: bool) -> bool {
-        self.admin_requests.values().any(|request| request.needs_no_leader(images))
+    pub(super) fn has_leaderless_request(&self, allows_images: bool) -> bool {
+        self.admin_requests.values().any(|request| request.needs_no_leader(allows_images))
     }
 
-    pub(super) fn refuse_admin_request(&mut self, number: u64, error: SubmitError) {
+    /// Handles a message that carries the number of a pending admin request.
+    pub(super) fn handle_admin_response(&mut self, number: u64, what: ServerPayload) {
+        match what {
+            ServerPayload::Chunk { data, last } => self.receive_chunk(number, data, last),
+            ServerPayload::Reply { result: Err(error), .. } => {
+                self.admin_requests.remove(&number);
+                self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
+            }
+            ServerPayload::Refused(error) => self.refuse_admin_request(number, error),
+            _ => self.leave("it sent an unexpected response"),
+        }
+    }
+
+    fn refuse_admin_request(&mut self, number: u64, error: SubmitError) {
         self.admin_requests.remove(&number);
         self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
     }
 
-    pub(super) fn receive_chunk(&mut self, number: u64, data: Bytes, last: bool) {
-        let Some(inquiring) = self.admin_requests.get_mut(&number) else { return };
-        inquiring.last_received = self.now;
-        inquiring.chunks.push(data);
+    /// Stores a chunk, and either requests the next one or reports the complete response.
+    fn receive_chunk(&mut self, number: u64, data: Bytes, last: bool) {
+        let Some(request) = self.admin_requests.get_mut(&number) else { return };
+        request.last_received = self.now;
+        request.chunks.push(data);
         if let ConnectionState::Leaderless { since, .. } = &mut self.connection {
             *since = self.now;
         }
+
         if !last {
-            return self.out.push_back(ClientMessage { number, what: ClientPayload::More });
+            self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });
+            return;
         }
         if let Some(PendingAdminRequest { chunks, .. }) = self.admin_requests.remove(&number) {
             self.link_events.push_back(LinkEvent::Learned(Ticket(number), Ok(chunks)));
         }
     }
 
+    /// Fails the requests that have made no progress within the request timeout.
     pub(super) fn time_out_admin_requests(&mut self) {
         let now = self.now;
         let request_timeout = self.options.request_timeout;
@@ -122,10 +147,10 @@ impl Link {
             .filter(|(_, request)| now.saturating_sub(request.last_received) >= request_timeout);
         for number in late.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.admin_requests.remove(&number);
-            let number = Ticket(number);
+            let ticket = Ticket(number);
             self.link_events.push_back(match self.tried_members.clone() {
-                Some(tried) => LinkEvent::Refused(number, SubmitError::Unreachable { tried }),
-                None => LinkEvent::Learned(number, Err(RequestError::TimedOut)),
+                Some(tried) => LinkEvent::Refused(ticket, SubmitError::Unreachable { tried }),
+                None => LinkEvent::Learned(ticket, Err(RequestError::TimedOut)),
             });
         }
     }

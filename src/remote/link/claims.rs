@@ -13,6 +13,7 @@ use crate::{
 };
 
 impl Link {
+    /// Starts to track a claim. Its status is reported through `claim_updates`.
     pub(super) fn begin_claim(&mut self, claim: Claim) -> Result<WatchId, SubmitError> {
         let fallback = Watch {
             caller: Caller::Session(claim.session),
@@ -36,7 +37,7 @@ impl Link {
         }
         if let Some(watch) = self.watches.get_mut(&number) {
             watch.is_requested = true;
-            self.out.push_back(ClientMessage { number, what: ClientPayload::Claim(claim) });
+            self.outbox.push_back(ClientMessage { number, what: ClientPayload::Claim(claim) });
         }
     }
 
@@ -53,7 +54,7 @@ impl Link {
             }
             watch.disconnected();
             // A claim that has never been checked has not been granted, so no job relies on it.
-            if watch.known {
+            if watch.is_established {
                 self.unchecked_claims.insert((session, number));
             }
         }
@@ -68,7 +69,7 @@ impl Link {
         }
         match status {
             ClaimStatus::Present => {
-                watch.known = true;
+                watch.is_established = true;
                 self.arming.remove(&number);
                 self.claim_updates.push_back((WatchId(number), status));
                 self.release_renewals(number);
@@ -82,7 +83,8 @@ impl Link {
         }
     }
 
-    /// Stops keeping renewals from the handles because of this claim.
+    /// Stops withholding a session's renewals on account of the claim `number`. Does nothing if
+    /// `number` is that of an ordinary watch.
     pub(super) fn release_renewals(&mut self, number: u64) {
         let Some(claim) = self.watches.get(&number).and_then(|watch| watch.claim.as_ref()) else {
             return;

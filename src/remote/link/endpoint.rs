@@ -2,11 +2,22 @@
 
 use std::time::Duration;
 
-use super::*;
+use super::{Link, check_caller, watches::Purpose};
+use crate::{
+    id::{Secret, SessionId, Zxid},
+    namespace::View,
+    op::EventList,
+    release::Release,
+    remote::{ClientMessage, ClientPayload, NO_VIEW},
+    request::{
+        Claim, ClaimStatus, Endpoint, Read, ReadOp, Request, SubmitError, Ticket, Watch, WatchId,
+    },
+    time::lease_deadline,
+};
 
 impl Endpoint for Link {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
-        self.take_request(request)
+        self.submit_request(request)
     }
 
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
@@ -15,7 +26,7 @@ impl Endpoint for Link {
 
     fn disable_timeout(&mut self, _: SessionId, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket.0) {
-            pending.times_out = false;
+            pending.has_timeout = false;
         }
     }
 
@@ -24,7 +35,7 @@ impl Endpoint for Link {
             return Err(NO_VIEW);
         }
         check_caller(&read.caller)?;
-        self.take_read(read)
+        self.submit_read(read)
     }
 
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
@@ -68,13 +79,13 @@ impl Endpoint for Link {
 
     fn end_scan(&mut self, zxid: Zxid) {
         if self.is_up() && self.check_version(Release::V0_5).is_ok() {
-            self.out.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
+            self.outbox.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
         }
     }
 
     fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.short_ttl = Some(ttl);
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.short_ttl = Some(ttl);
         }
         self.send_short_ttl(session);
     }
@@ -89,7 +100,7 @@ impl Endpoint for Link {
 
     fn may_draw_again(&mut self, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket.0) {
-            pending.draws_again = true;
+            pending.has_generated_secret = true;
         }
     }
 

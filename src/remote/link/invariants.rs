@@ -32,7 +32,7 @@ impl Link {
         if self.pending.len() > SCAN_MAX || self.link_events.len() > SCAN_MAX {
             return Ok(());
         }
-        let waiting = self.pending.values().filter(|pending| !pending.given_up).count()
+        let waiting = self.pending.values().filter(|pending| !pending.timeout_reported).count()
             + self.admin_requests.len();
         let queued = self.link_events.iter().filter(|event| event.is_response()).count();
         ensure!(
@@ -43,14 +43,14 @@ impl Link {
         Ok(())
     }
 
-    /// Checks that exactly the writes of sessions whose callers wait are awaited.
+    /// Checks that `awaited` has exactly those writes of sessions whose callers still wait.
     fn check_session_writes(&self) -> Result<(), String> {
         let mut count = 0;
         for (number, pending) in self.pending.iter().take(SCAN_MAX) {
-            let Some((session, seq)) = pending.what.place() else { continue };
+            let Some((session, seq)) = pending.what.sequence() else { continue };
             let has_session = self.sessions.contains_key(&session);
             ensure!(has_session, "request {number} has outlived session {session}");
-            if !pending.given_up {
+            if !pending.timeout_reported {
                 let is_awaited = self.awaited.contains(&(session, *number));
                 ensure!(is_awaited, "write {seq} of session {session} is pending, but not awaited");
                 count += 1;

@@ -33,7 +33,7 @@ pub(super) struct KeptLease {
     waiting_since: Option<Duration>,
     /// The send time of the newest renewal that a member has confirmed.
     confirmed_at: Duration,
-    /// The confirmed deadline, while it is kept from the handles.
+    /// The confirmed deadline, while the handles are not told of it because a claim is unchecked.
     withheld: Option<Duration>,
 }
 
@@ -62,56 +62,71 @@ impl KeptLease {
         self.ttl
     }
 
+    /// Makes an unconfirmed keep-alive due again, for the next member.
     pub(super) fn disconnected(&mut self) {
-        self.is_due |= self.waiting_since.take().is_some();
+        if self.waiting_since.take().is_some() {
+            self.is_due = true;
+        }
     }
 
     /// Records a renewal by an attach request that was sent at `sent_at`.
     pub(super) fn attached(&mut self, sent_at: Duration, ttl: Duration) {
         // The confirmation of a shorter TTL may have been lost with the last connection.
         self.ttl = self.ttl.min(ttl);
-        self.is_due &= self.requested_at > sent_at;
+        // The attach request has served as the keep-alives that were requested before it.
+        if self.requested_at <= sent_at {
+            self.is_due = false;
+        }
         self.confirmed_at = self.confirmed_at.max(sent_at);
     }
 
-    /// Returns whether the handles still renew the lease. They do not say when they stop.
+    /// Returns whether the handles still renew the lease. They do not announce that they stop, so a
+    /// whole TTL without a request counts as that.
     fn is_kept(&self, now: Duration) -> bool {
         now.saturating_sub(self.requested_at) < self.ttl
     }
 
-    /// Returns the time for which a member may owe a confirmation, before any slack.
-    fn patience(&self) -> Duration {
-        (self.ttl / 6).max(RENEWAL_MAX.min(self.ttl / 12 * 5))
+    /// Returns the time that a member gets to confirm a keep-alive, before any slack.
+    fn timeout(&self) -> Duration {
+        (self.ttl / 6).max(RENEWAL_TIMEOUT_MIN.min(self.ttl / 12 * 5))
     }
 
-    /// Returns the time from which a sign of life earns the member more time for the confirmation
-    /// that it owes. That applies only if the TTL is too short for the usual patience.
+    /// Returns the time from which any data from the member extends the timeout of the
+    /// confirmation. Returns `None` unless a confirmation is awaited, and the TTL is too short for
+    /// the usual timeout (docs/design/remote.md, "Choosing a member").
     fn sign_of_life_due_at(&self) -> Option<Duration> {
         let since = self.waiting_since?;
-        if self.patience() >= RENEWAL_MAX {
+        if self.timeout() >= RENEWAL_TIMEOUT_MIN {
             return None;
         }
-        Some(since + self.patience() / 2)
+        Some(since + self.timeout() / 2)
     }
 
     /// Returns whether a confirmation is so late that the time to fail over is running out.
     fn is_overdue(&self, now: Duration, slack: Duration, liveness: &Liveness) -> bool {
         let Some(since) = self.waiting_since else { return false };
-        let mut patience = self.patience();
+        let mut timeout = self.timeout();
         if self.sign_of_life_due_at().is_some_and(|due_at| liveness.received_at >= due_at) {
             // Under load, the queues may take all the time that a renewal has (`QueueTime`). A move
             // would discard a renewal that is on its way, and start over behind the same queues.
-            patience = self.ttl / 3 * 2;
+            timeout = self.ttl / 3 * 2;
         }
-        let move_time = liveness.move_time();
         let waited = now.saturating_sub(since);
-        // The slack must not use up the lease, if another member can still renew it. Members that
-        // are all slow cannot, and a healthy one also takes a batch and a commit.
-        let is_unusual = |time: Duration| waited >= BATCH_WAIT_MAX + 2 * time;
-        let can_move = move_time.is_some_and(|time| time <= self.ttl / 6 && is_unusual(time))
-            && since.saturating_sub(self.confirmed_at) < self.ttl;
+        if waited < timeout {
+            return false;
+        }
+        if waited >= timeout + slack {
+            return true;
+        }
+
+        // The slack must not use up the lease, if another member can still renew it.
+        let Some(move_time) = liveness.move_time() else { return false };
+        // If all members are slow, a move takes too long to help. A healthy member also needs time
+        // for a batch and a commit, so only a longer wait counts against it.
+        let would_move_help = move_time <= self.ttl / 6 && waited >= BATCH_WAIT_MAX + 2 * move_time;
+        let was_valid_when_sent = since.saturating_sub(self.confirmed_at) < self.ttl;
         let is_running_out = now.saturating_sub(self.confirmed_at) >= self.ttl / 3 * 2;
-        waited >= patience && (waited >= patience + slack || can_move && is_running_out)
+        would_move_help && was_valid_when_sent && is_running_out
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -134,8 +149,8 @@ impl Link {
         epoch: u64,
         acked: u64,
     ) -> Result<Ticket, SubmitError> {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.acked = acked;
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.acked = acked;
         }
         self.renew(session, epoch, None)
     }
@@ -147,10 +162,13 @@ impl Link {
         epoch: u64,
         lease: Option<LeaseId>,
     ) -> Result<Ticket, SubmitError> {
-        let its = self.sessions.get_mut(&session);
-        let its = its.ok_or(SubmitError::NotAttached { session, epoch })?;
-        let no_lease = SubmitError::NoLease { session, lease: lease.unwrap_or(session.lease()) };
-        let kept = its.leases.get_mut(&lease).ok_or(no_lease)?;
+        let Some(state) = self.sessions.get_mut(&session) else {
+            return Err(SubmitError::NotAttached { session, epoch });
+        };
+        let Some(kept) = state.leases.get_mut(&lease) else {
+            return Err(SubmitError::NoLease { session, lease: lease.unwrap_or(session.lease()) });
+        };
+
         kept.requested_at = self.now;
         kept.is_due = true;
         self.ttl_min = self.ttl_min.min(kept.ttl);
@@ -159,8 +177,11 @@ impl Link {
 
     /// Sends the keep-alives of a session that could not be sent, or were lost or refused.
     pub(super) fn send_due_keep_alives(&mut self, session: SessionId) {
-        let Some(its) = self.sessions.get(&session).filter(|its| its.is_renewed()) else { return };
-        let due = its.leases.iter().filter(|(_, kept)| kept.is_due && kept.is_kept(self.now));
+        let Some(state) = self.sessions.get(&session) else { return };
+        if !state.is_renewed() {
+            return;
+        }
+        let due = state.leases.iter().filter(|(_, kept)| kept.is_due && kept.is_kept(self.now));
         for lease in due.map(|(&lease, _)| lease).collect::<Vec<_>>() {
             self.send_keep_alive(session, lease);
         }
@@ -169,10 +190,14 @@ impl Link {
     /// Renews a session and its leases while its close waits behind a backlog, because the handles
     /// have stopped doing so. Once the close has timed out, the session is left to expire.
     pub(super) fn keep_alive_until_close(&mut self, session: SessionId) {
-        let Some(its) = self.sessions.get(&session) else { return };
-        let close = its.closed_by.and_then(|number| self.pending.get(&number));
-        let Some(close) = close.filter(|close| !close.given_up) else { return };
-        let due = its.leases.iter().filter(|(_, kept)| {
+        let Some(state) = self.sessions.get(&session) else { return };
+        let Some(close) = state.closed_by.and_then(|number| self.pending.get(&number)) else {
+            return;
+        };
+        if close.timeout_reported {
+            return;
+        }
+        let due = state.leases.iter().filter(|(_, kept)| {
             kept.is_kept(close.requested_at)
                 && self.now.saturating_sub(kept.sent_at) >= kept.ttl / 3
         });
@@ -186,44 +211,55 @@ impl Link {
     fn send_keep_alive(&mut self, session: SessionId, lease: Option<LeaseId>) -> u64 {
         let number = self.next_number();
         let is_up = self.is_up();
-        let its = self.sessions.get_mut(&session).filter(|its| is_up && its.is_attached());
-        let Some(its) = its else { return number };
-        let Some(kept) = its.leases.get_mut(&lease) else { return number };
+        let Some(state) = self.sessions.get_mut(&session) else { return number };
+        if !is_up || !state.is_attached() {
+            return number;
+        }
+        let Some(kept) = state.leases.get_mut(&lease) else { return number };
+
         kept.is_due = false;
         kept.sent_at = self.now;
         kept.waiting_since.get_or_insert(self.now);
         let request = match lease {
-            Some(lease) => Request::KeepLeaseAlive { session, epoch: its.epoch, lease },
-            None => Request::KeepAlive { session, epoch: its.epoch, acked: its.acked },
+            Some(lease) => Request::KeepLeaseAlive { session, epoch: state.epoch, lease },
+            None => Request::KeepAlive { session, epoch: state.epoch, acked: state.acked },
         };
         self.renewals.insert(number, Renewal { session, lease, sent_at: self.now });
-        self.out.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
+        self.outbox.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
         number
     }
 
-    /// Asks the member for the short TTL of a session, if it has asked for one.
+    /// Asks the member to shorten the TTL of a session, if the handles have requested that.
     pub(super) fn send_short_ttl(&mut self, session: SessionId) {
-        let its = self.sessions.get(&session).filter(|its| self.is_up() && its.is_attached());
-        let Some(its) = its.filter(|_| self.member_version >= SHORTENING_VERSION) else { return };
-        let Some(ttl) = its.short_ttl else { return };
-        let what = ClientPayload::Shorten { session, epoch: its.epoch, ttl };
-        self.out.push_back(ClientMessage { number: 0, what });
+        let Some(state) = self.sessions.get(&session) else { return };
+        if !self.is_up() || !state.is_attached() || self.member_version < SHORTENING_VERSION {
+            return;
+        }
+        let Some(ttl) = state.short_ttl else { return };
+        let what = ClientPayload::Shorten { session, epoch: state.epoch, ttl };
+        self.outbox.push_back(ClientMessage { number: 0, what });
     }
 
     /// Handles the confirmation of a keep-alive, which names the TTL if that has been lowered.
-    pub(super) fn renewed(&mut self, number: u64, short_ttl: Option<Duration>) {
+    pub(super) fn handle_renewal(&mut self, number: u64, short_ttl: Option<Duration>) {
         let Some(Renewal { session, lease, sent_at }) = self.renewals.remove(&number) else {
             return;
         };
         self.liveness.renewed_in(self.now.saturating_sub(sent_at));
-        let Some(its) = self.sessions.get_mut(&session) else { return };
-        let Some(kept) = its.leases.get_mut(&lease) else { return };
-        kept.waiting_since = (kept.sent_at > sent_at).then_some(kept.sent_at);
+        let Some(state) = self.sessions.get_mut(&session) else { return };
+        let Some(kept) = state.leases.get_mut(&lease) else { return };
+
+        // The member still owes a confirmation if a newer keep-alive is in flight.
+        kept.waiting_since = if kept.sent_at > sent_at { Some(kept.sent_at) } else { None };
         kept.confirmed_at = kept.confirmed_at.max(sent_at);
-        kept.ttl = kept.ttl.min(short_ttl.unwrap_or(Duration::MAX));
+        if let Some(short_ttl) = short_ttl {
+            kept.ttl = kept.ttl.min(short_ttl);
+        }
+
         let ttl = kept.ttl;
+        // Rule 4: the member may have started the TTL at any time after the keep-alive was sent.
         let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
-        self.excuse_probe();
+        self.restart_probe_timeout();
         self.report_renewal(session, lease, self.earliest_end(from, ttl));
     }
 
@@ -236,12 +272,16 @@ impl Link {
         until: Duration,
     ) {
         let must_wait = self.has_unchecked_claim(session);
-        let Some(its) = self.sessions.get_mut(&session) else { return };
-        let epoch = its.reported_epoch();
-        let Some(kept) = its.leases.get_mut(&lease) else { return };
-        kept.withheld = must_wait.then_some(until);
+        let Some(state) = self.sessions.get_mut(&session) else { return };
+        let epoch = state.reported_epoch();
+        let Some(kept) = state.leases.get_mut(&lease) else { return };
+        if must_wait {
+            kept.withheld = Some(until);
+            return;
+        }
+
+        kept.withheld = None;
         match lease {
-            _ if must_wait => {}
             Some(lease) => self.emit(Output::LeaseRenewed { session, epoch, lease, until }),
             None => self.emit(Output::Renewed { session, epoch, until }),
         }
@@ -264,10 +304,10 @@ impl Link {
     /// the client was not connected.
     pub(super) fn renewal_refused(&mut self, number: u64, error: &SubmitError) {
         let Some(Renewal { session, lease, .. }) = self.renewals.remove(&number) else { return };
-        if let Some(lease) = lease.filter(|_| matches!(error, SubmitError::NoLease { .. })) {
+        if let (Some(lease), SubmitError::NoLease { .. }) = (lease, error) {
             return self.lease_ended(session, lease);
         }
-        let kept = self.sessions.get_mut(&session).and_then(|its| its.leases.get_mut(&lease));
+        let kept = self.sessions.get_mut(&session).and_then(|state| state.leases.get_mut(&lease));
         if let Some(kept) = kept {
             kept.is_due = true;
         }
@@ -275,27 +315,28 @@ impl Link {
 
     /// Records a session's lease and its TTL.
     pub(super) fn learn_lease(&mut self, session: SessionId, lease: LeaseId, ttl: Duration) {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.leases.entry(Some(lease)).or_insert(KeptLease::new(ttl, self.now));
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.leases.entry(Some(lease)).or_insert(KeptLease::new(ttl, self.now));
         }
     }
 
     pub(super) fn lease_ended(&mut self, session: SessionId, lease: LeaseId) {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.leases.remove(&Some(lease));
-            let epoch = its.reported_epoch();
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.leases.remove(&Some(lease));
+            let epoch = state.reported_epoch();
             self.emit(Output::LeaseEnded { session, epoch, lease });
         }
     }
 
     /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`.
     pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
-        let sessions = self.sessions.values().filter(|its| its.is_renewed());
-        let mut leases = sessions.flat_map(|its| its.leases.values());
+        let sessions = self.sessions.values().filter(|state| state.is_renewed());
+        let mut leases = sessions.flat_map(|state| state.leases.values());
         leases.any(|kept| kept.is_overdue(self.now, slack, &self.liveness))
     }
 
-    /// Returns whether a short lease needs to know that its member is alive, and does not.
+    /// Returns whether a short lease is halfway through its timeout, and nothing has arrived from
+    /// the member since then.
     fn awaits_sign_of_life(&self) -> bool {
         let sessions = self.sessions.values().filter(|session| session.is_renewed());
         let leases = sessions.flat_map(|session| session.leases.values());
@@ -306,14 +347,16 @@ impl Link {
     /// Abandons a member that does not renew sessions or leases, before they expire (rule 3).
     pub(super) fn maintain_leases(&mut self) {
         let now = self.now;
-        let leases = self.sessions.values().flat_map(|its| its.leases.values());
+        let leases = self.sessions.values().flat_map(|state| state.leases.values());
         let ttls = leases.filter(|kept| kept.is_kept(now)).map(|kept| kept.ttl);
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
+
         if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
             self.leave("a keep-alive timed out");
         } else if self.is_up() && !self.liveness.is_pinging() && self.awaits_sign_of_life() {
             self.ping();
         }
+
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.send_due_keep_alives(session);
         }
@@ -326,7 +369,8 @@ impl Link {
 /// The first version of the protocol in which a session can ask for a short TTL.
 const SHORTENING_VERSION: u32 = 4;
 /// The least timeout of a keep-alive, if the TTL allows it. Members batch keep-alives.
-const RENEWAL_MAX: Duration = Duration::from_millis(800);
+const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(800);
+/// The time after which an unconfirmed keep-alive is forgotten.
 const RENEWALS_KEPT: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Detection of a member that has stopped responding (docs/design/remote.md, "Choosing a member").
+//!
+//! If a response is due and nothing arrives, the link sends a *ping*: a read that the member can
+//! answer alone. It leaves a member that then stays silent. This module also measures how long a
+//! commit takes. The *slack* that follows from this lengthens the link's other timeouts.
 
 use std::time::Duration;
 
@@ -9,7 +13,8 @@ use crate::{
     request::{Caller, Consistency, Read, ReadOp},
 };
 
-/// The signs of life of the connected member, and the time that it gets to give one.
+/// The times at which the connected member was last heard from, and the measurements that determine
+/// its timeouts.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     /// The last time at which data arrived, or none was expected.
@@ -22,7 +27,7 @@ pub(super) struct Liveness {
     timeouts: u32,
     timed_out_at: Duration,
     /// The number of connections since the last one to a usable member.
-    pub(super) unusable: u32,
+    pub(super) unusable_connections: u32,
     /// Whether the client knows of no other member.
     has_no_choice: bool,
     /// The time that it took to establish the connection, which is two round trips or more.
@@ -39,6 +44,7 @@ impl Liveness {
         (self.first_timeout() * (1 << self.timeouts)).min(SILENCE_MAX)
     }
 
+    /// Returns the timeout of a ping before any doubling.
     fn first_timeout(&self) -> Duration {
         PING_TIMEOUT + self.dial_time.max(self.commit_time).min(LATENCY_MAX)
     }
@@ -48,8 +54,8 @@ impl Liveness {
         if self.has_no_choice { SILENCE_MAX } else { (2 * self.timeout()).min(SILENCE_MAX) }
     }
 
-    /// Returns the extra time for requests that need a quorum. If commits are slow, they are so on
-    /// every member, and a client that kept moving would complete nothing.
+    /// Returns the extra time for requests that need a quorum. Slow commits are slow on every
+    /// member, so a client that kept moving would complete nothing.
     pub(super) fn slack(&self) -> Duration {
         (self.dial_time.min(LATENCY_MAX).max(self.commit_time) / 2 * 3).min(SLACK_MAX)
     }
@@ -74,12 +80,18 @@ impl Liveness {
     }
 
     fn note_commit(&mut self, time: Duration) {
-        self.commit_time_min = Some(self.commit_time_min.map_or(time, |least| least.min(time)));
+        if self.commit_time_min.is_none_or(|least| time < least) {
+            self.commit_time_min = Some(time);
+        }
     }
 
-    /// Returns the least time to attach a session to another member, if it is known.
+    /// Returns the least time to attach a session to another member. Returns `None` if there is no
+    /// other member, or no measurement.
     pub(super) fn move_time(&self) -> Option<Duration> {
-        Some(self.dial_time + self.commit_time_min.filter(|_| !self.has_no_choice)?)
+        if self.has_no_choice {
+            return None;
+        }
+        Some(self.dial_time + self.commit_time_min?)
     }
 
     pub(super) fn dial_time(&self) -> Duration {
@@ -90,6 +102,7 @@ impl Liveness {
         self.commit_time_min = None;
     }
 
+    /// Records a timeout, which doubles the next one.
     pub(super) fn timed_out(&mut self, now: Duration) {
         self.timeouts = DOUBLINGS_MAX.min(self.timeouts + 1);
         self.timed_out_at = now;
@@ -127,7 +140,7 @@ impl Link {
     pub(crate) fn reconnect_delay_max(&self) -> Duration {
         let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { RECONNECT_DELAY_MIN };
         delay
-            .saturating_mul(1 << self.liveness.unusable.min(DOUBLINGS_MAX))
+            .saturating_mul(1 << self.liveness.unusable_connections.min(DOUBLINGS_MAX))
             .min(RECONNECT_DELAY_MAX)
     }
 
@@ -151,12 +164,14 @@ impl Link {
     }
 
     fn has_ping_timed_out(&self, waited: Duration) -> bool {
+        if waited >= self.liveness.timeout() {
+            return true;
+        }
         // A lease whose keep-alive is overdue has no time for a doubled timeout.
-        waited >= self.liveness.timeout()
-            || waited >= self.liveness.first_timeout()
-                && self.has_overdue_keep_alive(Duration::ZERO)
+        waited >= self.liveness.first_timeout() && self.has_overdue_keep_alive(Duration::ZERO)
     }
 
+    /// Returns whether the member owes a response, and its silence would be a reason to leave it.
     fn expects_prompt_response(&self) -> bool {
         let ConnectionState::Up { probe, .. } = self.connection else { return false };
         let is_waiting = probe.is_some()
@@ -166,6 +181,7 @@ impl Link {
             || self.has_overdue_keep_alive(Duration::ZERO);
         // The ping passes the requests that wait, but not those in the network.
         let has_backlog = self.window.bytes() > 2 * WINDOW_BYTES_MIN;
+        // Leaving would make the outcome of an unrepeatable request unknown.
         is_waiting && !has_backlog && !self.liveness.has_no_choice && !self.has_unrepeatable()
     }
 
@@ -175,21 +191,24 @@ impl Link {
         let read =
             Read { caller: Caller::world(), op: ReadOp::Barrier, consistency: Consistency::Local };
         let number = self.next_number();
-        self.out.push_back(ClientMessage { number, what: ClientPayload::Read(read) });
+        self.outbox.push_back(ClientMessage { number, what: ClientPayload::Read(read) });
     }
 }
 
 /// The time without data after which a member that owes a response is pinged.
 const PING_AFTER: Duration = Duration::from_millis(200);
+/// The time that a member gets to answer a ping, before the measured latency is added.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most that a measurement adds to that timeout. A longer one includes a lost packet or an
 /// election, and says little about the distance.
 const LATENCY_MAX: Duration = Duration::from_millis(600);
-/// The default renewal interval and two ticks.
+/// The longest wait of a keep-alive for the leader's next batch: the default renewal interval and
+/// two ticks.
 pub(super) const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
 const SLACK_MAX: Duration = Duration::from_secs(6);
 const DOUBLINGS_MAX: u32 = 3;
 /// The time without a timeout after which the doubling is undone.
 const TIMEOUTS_KEPT: Duration = Duration::from_secs(30);
+/// The limit of the delay before a reconnect while requests are waiting, before any doubling.
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_millis(300);

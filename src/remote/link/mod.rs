@@ -3,13 +3,20 @@
 //! It owns no socket, clock or source of randomness. The owner of the socket reports connects and
 //! disconnects, passes in received frames, and sends outgoing ones.
 //!
+//! Each request, watch and keep-alive has a number, which the member repeats in its responses. A
+//! request waits in `pending` until it is answered, so that it can be sent again to the next
+//! member. The submodules add the methods of [`Link`] for one topic each. The rules that comments
+//! cite by number are in docs/design/remote.md, "Rules".
+//!
 //! Invariants: each submitted request other than a keep-alive is answered exactly once, and a
 //! session's writes keep their sequence numbers across connections until answered. Both are checked
-//! by `Link::check_invariants`. A write without a session is never resent. Asserted in `send`.
+//! by `Link::check_invariants`. A write without a session is never resent. Asserted in
+//! `Link::note_sent`.
 
 mod admin;
 mod affinity;
 mod claims;
+mod connection;
 mod endpoint;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
@@ -18,6 +25,7 @@ mod liveness;
 mod pages;
 mod refusals;
 mod requests;
+mod responses;
 mod rollback;
 mod sessions;
 #[cfg(test)]
@@ -42,26 +50,21 @@ use self::{
     requests::Pending,
     rollback::RollbackCheck,
     sessions::{Attempt, LinkSession},
-    watches::{LinkWatch, Purpose},
+    watches::LinkWatch,
     windows::{ReceiveWindow, SendWindow},
 };
 use crate::{
-    id::{ClusterId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, Lineage, SessionId, Zxid},
     mutant::Mutant,
-    namespace::View,
-    op::{EventList, Identities},
-    release::Release,
+    op::Identities,
     remote::{
-        ClientMessage, ClientPayload, MemberState, NO_VIEW, PROTOCOL_VERSION, Password,
-        ServerMessage, ServerPayload, ZnodeEntry, protocol::ProtocolError,
+        ClientMessage, ClientPayload, PROTOCOL_VERSION, Password, ServerMessage, ServerPayload,
+        ZnodeEntry, protocol::ProtocolError,
     },
-    request::{
-        Caller, Claim, ClaimStatus, Consistency, Endpoint, Output, Read, ReadOp, Request,
-        RequestError, SubmitError, Ticket, Watch, WatchId,
-    },
-    time::lease_deadline,
+    request::{Caller, ClaimStatus, Output, RequestError, SubmitError, Ticket, WatchId},
 };
 
+/// The settings of a link that the application can change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkOptions {
     /// The maximum drift between the clocks of the client and the members.
@@ -84,17 +87,20 @@ impl LinkOptions {
 /// A client's requests, sessions and watches, independent of the member that serves them.
 pub(crate) struct Link {
     pub(crate) options: LinkOptions,
-    draw: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
+    /// The source of random bytes, for the secrets and epochs of sessions.
+    random_bytes: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
     /// The user name and password.
     login: Option<(String, Password)>,
     /// The name that the connected member has been sent.
     announced_name: Option<String>,
     now: Duration,
     /// The last number that was assigned to a request, a watch or a keep-alive.
-    last: u64,
+    last_number: u64,
     connection: ConnectionState,
     liveness: Liveness,
+    /// The reads and writes that no member has answered yet, by number.
     pending: BTreeMap<u64, Pending>,
+    /// The total size of the transactions in `pending`.
     pending_bytes: usize,
     /// The number of accepted requests whose response the host has not taken yet.
     unanswered: usize,
@@ -103,12 +109,12 @@ pub(crate) struct Link {
     /// not unique: a close can take one that the handles use again.
     awaited: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
-    /// The sessions whose backlog the current member takes only slowly, or has just taken.
+    /// The sessions whose requests are paced after a refusal, or were until recently.
     throttles: BTreeMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
     attempts: BTreeMap<u64, Attempt>,
     /// The highest epoch with which an attachment of each session was attempted.
-    tried: BTreeMap<SessionId, u64>,
+    attempted_epochs: BTreeMap<SessionId, u64>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
     watches: BTreeMap<u64, LinkWatch>,
@@ -116,8 +122,8 @@ pub(crate) struct Link {
     session_watches: BTreeSet<(SessionId, u64)>,
     /// Watches that must deliver their missed events before any request is sent.
     lagging: BTreeSet<u64>,
-    /// The claims that the current attachment of their session has yet to check, each with that
-    /// session. Its renewals are kept from the handles meanwhile.
+    /// The claims that the member has yet to check, each with its session. The handles are not told
+    /// of that session's renewals meanwhile.
     unchecked_claims: BTreeSet<(SessionId, u64)>,
     /// The changes in the status of claims, until the host takes them.
     claim_updates: VecDeque<(WatchId, ClaimStatus)>,
@@ -133,24 +139,26 @@ pub(crate) struct Link {
     /// Whether a member without a leader may provide an image.
     stale_images: bool,
     /// Watches that the member refused for now, and that are retried at the next tick.
-    early: Vec<u64>,
+    watches_to_retry: Vec<u64>,
     /// The highest zxid that was reported to the application. Later reads are at least as new.
-    seen: Zxid,
+    seen_zxid: Zxid,
     rollback_check: Option<RollbackCheck>,
     affinity: Affinity,
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
-    /// The messages to send to the member, before they meet the window.
-    out: VecDeque<ClientMessage>,
+    /// The messages for the member. A request that does not fit into the send window moves from
+    /// here to the queue of that window.
+    outbox: VecDeque<ClientMessage>,
     window: SendWindow,
-    incoming: ReceiveWindow,
+    receive_window: ReceiveWindow,
     link_events: VecDeque<LinkEvent>,
     /// The addresses that the member has reported, until the dialer takes them.
     addresses: Option<ReportedAddresses>,
-    /// The addresses that failed, each with its error.
+    /// A list of the addresses that failed, each with its error, for error messages.
     tried_members: Option<String>,
 }
 
+/// The state of the connection to the current member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ConnectionState {
     /// No connection exists.
@@ -162,18 +170,18 @@ enum ConnectionState {
         /// The time of the first state or of the last chunk.
         since: Duration,
         /// Whether the member may be asked for an image.
-        images: bool,
+        allows_images: bool,
     },
     /// Requests are being sent.
     Up {
         /// The last time that the member was known to be in contact with a quorum.
-        led: Duration,
+        quorum_at: Duration,
         /// The number and send time of the unanswered probe, if any.
         probe: Option<(u64, Duration)>,
     },
     /// The member refuses new requests, and has until this time to answer those that cannot be
     /// repeated on another one.
-    Draining { until: Duration },
+    Leaving { until: Duration },
     /// The member was abandoned for this reason.
     Left(&'static str),
 }
@@ -203,24 +211,24 @@ pub(crate) enum LinkEvent {
     Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
     /// A watch could not be registered.
     Unarmed(WatchId, SubmitError),
-    /// The response to an administrative request.
+    /// The response to an administrative request, in the chunks in which it has arrived.
     Learned(Ticket, Result<Vec<Bytes>, RequestError>),
 }
 
 impl Link {
-    /// Creates a disconnected link. `draw` generates random bytes.
+    /// Creates a disconnected link. `random_bytes` returns `None` if its source fails.
     pub(crate) fn new(
         options: LinkOptions,
         now: Duration,
-        draw: impl FnMut() -> Option<[u8; 16]> + Send + 'static,
+        random_bytes: impl FnMut() -> Option<[u8; 16]> + Send + 'static,
     ) -> Self {
         Self {
             options,
-            draw: Box::new(draw),
+            random_bytes: Box::new(random_bytes),
             login: None,
             announced_name: None,
             now,
-            last: 0,
+            last_number: 0,
             connection: ConnectionState::Down,
             liveness: Liveness::default(),
             pending: BTreeMap::new(),
@@ -231,7 +239,7 @@ impl Link {
             sessions: BTreeMap::new(),
             throttles: BTreeMap::new(),
             attempts: BTreeMap::new(),
-            tried: BTreeMap::new(),
+            attempted_epochs: BTreeMap::new(),
             renewals: BTreeMap::new(),
             watches: BTreeMap::new(),
             session_watches: BTreeSet::new(),
@@ -244,14 +252,14 @@ impl Link {
             ttl_min: Duration::MAX,
             admin_requests: BTreeMap::new(),
             stale_images: false,
-            early: Vec::new(),
-            seen: Zxid::ZERO,
+            watches_to_retry: Vec::new(),
+            seen_zxid: Zxid::ZERO,
             rollback_check: None,
             affinity: Affinity::Any,
             rejection: None,
-            out: VecDeque::new(),
+            outbox: VecDeque::new(),
             window: SendWindow::default(),
-            incoming: ReceiveWindow::default(),
+            receive_window: ReceiveWindow::default(),
             link_events: VecDeque::new(),
             addresses: None,
             tried_members: None,
@@ -265,10 +273,11 @@ impl Link {
 
     /// Sends the name of this client, unless the member has it or could not decode it.
     pub(crate) fn announce_name(&mut self, name: &str) {
-        if self.is_up() && self.member_version >= 5 && self.announced_name.as_deref() != Some(name)
-        {
+        let can_decode = self.member_version >= NAME_VERSION;
+        if self.is_up() && can_decode && self.announced_name.as_deref() != Some(name) {
             self.announced_name = Some(name.to_owned());
-            self.out.push_back(ClientMessage { number: 0, what: ClientPayload::Name(name.into()) });
+            self.outbox
+                .push_back(ClientMessage { number: 0, what: ClientPayload::Name(name.into()) });
         }
     }
 
@@ -286,7 +295,7 @@ impl Link {
     pub(crate) fn connected(&mut self) {
         self.disconnected();
         self.connection = ConnectionState::New { since: self.now };
-        self.liveness.unusable = self.liveness.unusable.saturating_add(1);
+        self.liveness.unusable_connections = self.liveness.unusable_connections.saturating_add(1);
     }
 
     /// Reports that the connection was lost or closed.
@@ -294,27 +303,36 @@ impl Link {
         if self.connection == ConnectionState::Down {
             return;
         }
+
         self.connection = ConnectionState::Down;
         self.rejection = None;
         self.rollback_check = None;
-        self.out.clear();
+        self.outbox.clear();
         self.announced_name = None;
         self.window = SendWindow::default();
-        self.incoming = ReceiveWindow::default();
+        self.receive_window = ReceiveWindow::default();
         self.liveness.disconnected();
         self.pages = pages::PageWindow::default();
         self.throttles.clear();
         self.attempts.clear();
         self.renewals.clear();
-        self.early.clear();
+        self.watches_to_retry.clear();
         self.lagging.clear();
         self.unchecked_claims.clear();
         self.reloads.clear();
         self.member_version = PROTOCOL_VERSION;
-        self.sessions.values_mut().for_each(LinkSession::disconnected);
-        self.watches.values_mut().for_each(LinkWatch::connection_lost);
-        self.admin_requests.values_mut().for_each(PendingAdminRequest::disconnected);
-        self.mark_in_doubt();
+
+        // These outlive the connection, and are resumed on the next one.
+        for session in self.sessions.values_mut() {
+            session.disconnected();
+        }
+        for watch in self.watches.values_mut() {
+            watch.connection_lost();
+        }
+        for request in self.admin_requests.values_mut() {
+            request.disconnected();
+        }
+        self.reset_requests();
     }
 
     /// Records the addresses that failed since the last connection, each with its error.
@@ -351,10 +369,10 @@ impl Link {
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
         self.heard();
         self.note_received(frame.len());
-        for tell in ServerMessage::all(frame) {
-            self.handle_message(tell?);
+        for message in ServerMessage::all(frame) {
+            self.handle_message(message?);
         }
-        self.finish_draining();
+        self.finish_leaving();
         Ok(())
     }
 
@@ -363,20 +381,21 @@ impl Link {
         self.send_pages();
         let mut frame = BytesMut::new();
         while frame.len() < bytes_max {
-            let Some(ask) = self.next_message() else {
+            let Some(message) = self.next_message() else {
                 break;
             };
             // The request may have been accepted before the member's version was known.
-            if let Err(error) = self.check_payload(&ask.what) {
-                self.refused(ask.number, error);
+            if let Err(error) = self.check_payload(&message.what) {
+                self.handle_refusal(message.number, error);
                 continue;
             }
-            ask.put(&mut frame);
-            self.note_sent(&ask);
+            message.put(&mut frame);
+            self.note_sent(&message);
         }
-        (!frame.is_empty()).then(|| frame.freeze())
+        if frame.is_empty() { None } else { Some(frame.freeze()) }
     }
 
+    /// Takes the next event for the host.
     pub(crate) fn next_event(&mut self) -> Option<LinkEvent> {
         let event = self.link_events.pop_front()?;
         if event.is_response() {
@@ -388,44 +407,14 @@ impl Link {
 
     /// Times out overdue requests, and abandons an unresponsive member.
     pub(crate) fn tick(&mut self) {
-        self.give_up();
+        self.time_out_requests();
         self.time_out_admin_requests();
         self.time_out_watches();
         self.start_reloads();
-        let now = self.now;
-        // A client with no sessions, watches or requests probes only to stay connected.
-        let is_used =
-            !(self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty());
-        let quiet_max = if is_used { QUIET_MAX } else { UNUSED_QUIET_MAX };
-        let awaits_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
-        // Only sessions keep the measurement of commits up to date.
-        let has_session = !(self.sessions.is_empty() && self.attempts.is_empty());
-        let slack = if has_session { self.liveness.slack() } else { Duration::ZERO };
-        match &mut self.connection {
-            ConnectionState::Leaderless { since, .. }
-                if !awaits_response || now.saturating_sub(*since) >= SILENCE_MAX =>
-            {
-                self.connection = ConnectionState::Left(LEADERLESS);
-            }
-            ConnectionState::New { since }
-                if now.saturating_sub(*since) >= self.liveness.state_timeout() =>
-            {
-                self.liveness.timed_out(now);
-                self.connection = ConnectionState::Left("it did not report its state");
-            }
-            ConnectionState::Up { probe: Some((_, requested_at)), .. }
-                if now.saturating_sub(*requested_at) >= SILENCE_MAX + slack =>
-            {
-                self.connection = ConnectionState::Left("it cannot reach a quorum");
-            }
-            ConnectionState::Up { led, probe: None } if now.saturating_sub(*led) >= quiet_max => {
-                self.probe()
-            }
-            _ => {}
-        }
+        self.check_connection();
         self.check_liveness();
-        self.finish_draining();
-        self.arm_early();
+        self.finish_leaving();
+        self.retry_refused_watches();
         self.maintain_leases();
         self.time_out_attempts();
     }
@@ -436,31 +425,28 @@ impl Link {
             && self.pending.is_empty()
             && self.attempts.is_empty()
             && !self.liveness.is_pinging()
-            && self.early.is_empty()
+            && self.watches_to_retry.is_empty()
             && self.arming.is_empty();
         if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
     }
 
+    /// Passes a message from the member to the handler for its kind, unless the message must wait
+    /// or be discarded.
     fn handle_message(&mut self, message: ServerMessage) {
         let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
         self.window.received(number, &what, self.now);
-        if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
-            && !self.is_needed_while_leaving(number, &what)
-        {
-            // The watch's later events would move its cursor past what it has missed.
-            self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
+
+        let is_leaving =
+            matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Leaving { .. });
+        if is_leaving && !self.is_needed_while_leaving(number, &what) {
+            // The watch's later events would move its cursor past the message that it has missed.
+            if let Some(watch) = self.watches.get_mut(&number) {
+                watch.disconnected();
+            }
             return;
         }
         if self.admin_requests.contains_key(&number) {
-            return match what {
-                ServerPayload::Chunk { data, last } => self.receive_chunk(number, data, last),
-                ServerPayload::Reply { result: Err(error), .. } => {
-                    self.admin_requests.remove(&number);
-                    self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
-                }
-                ServerPayload::Refused(error) => self.refuse_admin_request(number, error),
-                _ => self.leave("it sent an unexpected response"),
-            };
+            return self.handle_admin_response(number, what);
         }
         if !self.pending.contains_key(&number) {
             self.pages.answered_late(number);
@@ -468,30 +454,38 @@ impl Link {
         if self.discard_if_superseded(number) {
             return;
         }
+
         match what {
+            // The admin request has timed out.
             ServerPayload::Chunk { .. } => {}
             ServerPayload::State(state) => self.handle_state(state),
-            ServerPayload::Reply { zxid, result } => self.replied(number, zxid, result),
-            ServerPayload::Found { zxid, outcome } => self.found(number, zxid, outcome),
-            ServerPayload::Attached(attachment) => self.attached(number, attachment),
-            ServerPayload::Refused(error) => self.refused(number, error),
-            ServerPayload::Renewed => self.renewed(number, None),
-            ServerPayload::RenewedFor(ttl) => self.renewed(number, Some(ttl)),
+            ServerPayload::Reply { zxid, result } => self.handle_reply(number, zxid, result),
+            ServerPayload::Found { zxid, outcome } => self.handle_found(number, zxid, outcome),
+            ServerPayload::Attached(attachment) => self.handle_attached(number, attachment),
+            ServerPayload::Refused(error) => self.handle_refusal(number, error),
+            ServerPayload::Renewed => self.handle_renewal(number, None),
+            ServerPayload::RenewedFor(ttl) => self.handle_renewal(number, Some(ttl)),
             ServerPayload::ClaimChecked(status) => self.claim_checked(number, status),
             ServerPayload::ClaimRemoved => self.claim_checked(number, ClaimStatus::Removed),
             ServerPayload::LeaseEnded { session, lease } => self.lease_ended(session, lease),
             ServerPayload::Detached { session, epoch, cause } => {
-                self.detached(session, epoch, cause)
+                self.handle_detached(session, epoch, cause)
             }
-            ServerPayload::Events { zxid, events } => self.events(number, zxid, events.into_vec()),
+            ServerPayload::Events { zxid, events } => {
+                self.handle_events(number, zxid, events.into_vec())
+            }
             ServerPayload::FirstEvents { events, .. } => {
-                self.first_events(number, events.into_vec())
+                self.handle_first_events(number, events.into_vec())
             }
-            ServerPayload::EditedEvent { base, event } => self.edited_event(number, base, *event),
-            ServerPayload::Progress(zxid) => self.progressed(number, zxid),
+            ServerPayload::EditedEvent { base, event } => {
+                self.handle_edited_event(number, base, *event)
+            }
+            ServerPayload::Progress(zxid) => self.handle_progress(number, zxid),
             ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
-            ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
-            ServerPayload::Content { zxid, nodes, last } => self.content(number, zxid, nodes, last),
+            ServerPayload::Armed { zxid, lineage } => self.handle_armed(number, zxid, lineage),
+            ServerPayload::Content { zxid, nodes, last } => {
+                self.handle_content(number, zxid, nodes, last)
+            }
         }
     }
 
@@ -508,135 +502,7 @@ impl Link {
             }
             // The holder must stop as early as possible.
             ServerPayload::ClaimRemoved => true,
-            _ => self.is_plain(number),
-        }
-    }
-
-    fn handle_state(&mut self, state: MemberState) {
-        if let Err(foreign) = self.affinity.check(&state) {
-            self.rejection = Some(foreign.to_string());
-            self.connection = ConnectionState::Left(LEADERLESS);
-            return;
-        }
-        // A member that refuses clients may be a restored copy of a cluster that is still running.
-        self.rejection = state.refusal;
-        let has_history = state.lineage != Lineage::NONE;
-        if self.rejection.is_none() && has_history && state.lineage != self.affinity.lineage() {
-            // Zxids of different lineages are not comparable.
-            self.affinity = Affinity::Pinned(state.lineage);
-            self.seen = Zxid::ZERO;
-            self.sessions.values_mut().for_each(|its| its.applied_seq = 0);
-        }
-        // A member without a history may be about to join any cluster.
-        let is_own = state.lineage == self.affinity.lineage();
-        let is_ignored = self.is_up() && Mutant::DialsOneByOne.active();
-        if is_own && (self.rejection.is_none() || self.is_up()) && !is_ignored {
-            self.addresses = Some(ReportedAddresses {
-                addresses: state.addresses,
-                voters: state.voters,
-                is_complete: state.led && has_history || self.is_up(),
-            });
-        }
-        self.member_version = state.version;
-        let has_state = has_history && self.rejection.is_none();
-        if !(state.led && has_state) {
-            self.handle_leaderless(self.stale_images && has_state);
-        } else if matches!(
-            self.connection,
-            ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
-        ) {
-            self.connection = ConnectionState::Up { led: self.now, probe: None };
-            self.liveness.unusable = 0;
-            self.tried_members = None;
-            self.resume(state.zxid);
-        }
-    }
-
-    /// Stays with a member that has no leader only if it can answer a pending admin request.
-    fn handle_leaderless(&mut self, images: bool) {
-        match self.connection {
-            ConnectionState::New { .. } if self.has_leaderless_request(images) => {
-                self.connection = ConnectionState::Leaderless { since: self.now, images };
-                if images {
-                    self.send_login();
-                }
-                self.send_admin_requests();
-            }
-            // The member repeats its state while an image is being transferred.
-            ConnectionState::Leaderless { images: true, .. } if images => {}
-            ConnectionState::Up { .. } if self.rejection.is_some() => {
-                // No keep-alives are sent meanwhile.
-                let until = self.now + (self.ttl_min / 4).clamp(DRAIN_MIN, DRAIN_MAX);
-                self.connection = ConnectionState::Draining { until };
-            }
-            _ => self.connection = ConnectionState::Left(LEADERLESS),
-        }
-    }
-
-    /// Leaves a member that refuses new requests, once no outcome depends on staying.
-    fn finish_draining(&mut self) {
-        if let ConnectionState::Draining { until } = self.connection {
-            if self.now >= until || !self.has_unrepeatable() {
-                self.connection = ConnectionState::Left(LEADERLESS);
-            }
-        }
-    }
-
-    fn send_login(&mut self) {
-        if let Some((user, password)) = self.login.clone() {
-            self.out.push_back(ClientMessage {
-                number: 0,
-                what: ClientPayload::Login { user, password },
-            });
-        }
-    }
-
-    /// Resends all unanswered requests, once a member that has applied `zxid` is usable.
-    fn resume(&mut self, zxid: Zxid) {
-        self.send_login();
-        self.open_receive_window();
-        self.check_for_rollback(zxid);
-        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.attach_again(session);
-        }
-        self.resume_watches();
-        self.send_admin_requests();
-        self.send_all();
-    }
-
-    /// Sends a read that needs a quorum. A member's reported state is not enough, as it may be
-    /// stale.
-    fn probe(&mut self) {
-        let number = self.next_number();
-        if let ConnectionState::Up { probe, .. } = &mut self.connection {
-            *probe = Some((number, self.now));
-        }
-        let what = ClientPayload::Read(Read {
-            caller: Caller::world(),
-            op: ReadOp::Barrier,
-            consistency: Consistency::Linearizable,
-        });
-        self.out.push_back(ClientMessage { number, what });
-    }
-
-    /// Returns whether `number` is that of the last probe.
-    fn is_probed(&mut self, number: u64) -> bool {
-        let ConnectionState::Up { led, probe } = &mut self.connection else { return false };
-        let requested_at = probe.take_if(|(probe, _)| *probe == number);
-        requested_at.map(|(_, requested_at)| *led = requested_at).is_some()
-    }
-
-    /// Restarts the timeout of the probe, because its response is behind what has just arrived,
-    /// and only a member with a quorum produces that for long.
-    fn excuse_probe(&mut self) {
-        if let ConnectionState::Up { probe: Some((_, waits_since)), .. } = &mut self.connection {
-            *waits_since = self.now;
-        }
-    }
-
-    fn leave(&mut self, why: &'static str) {
-        if matches!(self.connection, ConnectionState::Up { .. }) {
-            self.connection = ConnectionState::Left(why);
+            _ => self.is_sessionless(number),
         }
     }
 
@@ -646,12 +512,13 @@ impl Link {
     }
 
     fn next_number(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+        self.last_number += 1;
+        self.last_number
     }
 
-    fn saw(&mut self, zxid: Zxid) {
-        self.seen = self.seen.max(zxid);
+    /// Records that the application may have seen the state at `zxid`.
+    fn note_zxid(&mut self, zxid: Zxid) {
+        self.seen_zxid = self.seen_zxid.max(zxid);
     }
 
     fn emit(&mut self, output: Output) {
@@ -695,26 +562,25 @@ fn check_caller(caller: &Caller) -> Result<(), SubmitError> {
 }
 
 fn check_identities(who: &Identities) -> Result<(), SubmitError> {
-    if who.as_slice().is_empty() {
-        Ok(())
-    } else {
-        Err(SubmitError::NotHere {
+    if !who.as_slice().is_empty() {
+        return Err(SubmitError::NotHere {
             what: "identities of its own",
             instead: "they are determined by its connection",
-        })
+        });
     }
+    Ok(())
 }
 
+/// The first version of the protocol in which a client can send its name.
+const NAME_VERSION: u32 = 5;
+/// The time between two ticks of a busy link, and the longest such time of an idle one.
 const REST_MIN: Duration = Duration::from_millis(100);
 const REST_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending requests, and their total size.
 const PENDING_MAX: usize = 8_192;
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// The interval between quorum probes, and their timeout.
-const QUIET_MAX: Duration = Duration::from_secs(3);
-const UNUSED_QUIET_MAX: Duration = Duration::from_secs(10);
+/// The longest wait for a response from a member, apart from the slack for slow commits.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The limits of the time for which a member that is stopping may still answer requests in flight.
-const DRAIN_MIN: Duration = Duration::from_millis(300);
-const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// The reason for leaving a member that cannot serve this client. `Link::rejection` may have a more
+/// exact one.
 const LEADERLESS: &str = "it has no leader";

@@ -13,7 +13,8 @@ use crate::op::List;
 #[derive(Debug, Default)]
 pub(super) struct PageWindow {
     in_flight: BTreeSet<u64>,
-    /// Each with the time since which it waits.
+    /// The waiting requests in the order of their priority, each with the time at which it began to
+    /// wait.
     waiting: BTreeMap<(PageKind, u64), Duration>,
     /// The expected size of a page, once one has arrived since the window was last empty.
     page_bytes: Option<usize>,
@@ -41,25 +42,39 @@ impl PageWindow {
 
     /// Admits and returns the next waiting request, if there is room.
     pub(super) fn next(&mut self, now: Duration, timeout: Duration) -> Option<u64> {
-        let key = self.has_room().then(|| self.choose(now, timeout))??;
+        if !self.has_room() {
+            return None;
+        }
+        let key = self.choose(now, timeout)?;
         self.waiting.remove(&key);
         let (_, number) = key;
         self.in_flight.insert(number);
         Some(number)
     }
 
+    /// Returns the key of the waiting request to send next. `timeout` is the request timeout.
     fn choose(&self, now: Duration, timeout: Duration) -> Option<(PageKind, u64)> {
-        let has_waited = |since: &Duration, time| now.saturating_sub(*since) >= time;
-        let mut later = self.waiting.range(..(PageKind::First, 0));
-        let mut first = self.waiting.range((PageKind::First, 0)..);
-        // Under overload the oldest is always about to time out, so none would succeed.
-        let fresh = first.clone().find(|(_, since)| !has_waited(since, timeout / 2));
-        let is_overdue = |(_, since): (_, &Duration)| has_waited(since, timeout / 8);
-        let oldest_later = later.next();
+        let mut later_pages = self.waiting.range(..(PageKind::First, 0));
+        let mut first_pages = self.waiting.range((PageKind::First, 0)..);
+        // Under overload, the oldest first page is always about to time out, so taking them in
+        // order would let none succeed. The candidate is the oldest with half of its time left.
+        let candidate =
+            first_pages.clone().find(|(_, since)| now.saturating_sub(**since) < timeout / 2);
+
+        let Some((&later_key, &later_since)) = later_pages.next() else {
+            return candidate.or(first_pages.next_back()).map(|(&key, _)| key);
+        };
+
         // Long scans must not keep others from beginning, unless they already fill the link.
-        let has_capacity = !oldest_later.is_some_and(is_overdue) && later.nth(LATER_MAX).is_none();
-        let passing = fresh.filter(|first| has_capacity && is_overdue(*first));
-        passing.or(oldest_later).or(fresh).or(first.next_back()).map(|(&key, _)| key)
+        let overdue_after = timeout / 8;
+        let has_capacity =
+            now.saturating_sub(later_since) < overdue_after && later_pages.nth(LATER_MAX).is_none();
+        match candidate {
+            Some((&key, &since)) if has_capacity && now.saturating_sub(since) >= overdue_after => {
+                Some(key)
+            }
+            _ => Some(later_key),
+        }
     }
 
     /// Records the size of a page. A large one shrinks the window at once; small ones widen it

@@ -5,21 +5,21 @@
 
 use std::time::Duration;
 
-use super::{
-    Link, LinkEvent,
-    requests::{Operation, Pending},
-};
+use super::{Link, LinkEvent, requests::Operation};
 use crate::{
     id::SessionId,
     request::{Detach, Disposition, Request, SubmitError, Ticket},
 };
 
 impl Link {
-    pub(super) fn refused(&mut self, number: u64, error: SubmitError) {
+    /// Handles a refusal: moves to another member, sends the request again later, or reports the
+    /// error.
+    pub(super) fn handle_refusal(&mut self, number: u64, error: SubmitError) {
         if self.watches.contains_key(&number) {
             return self.watch_refused(number, error);
         }
         let Some(pending) = self.pending.get_mut(&number) else {
+            // Keep-alives and the link's own attach requests are not in `pending`.
             self.renewal_refused(number, &error);
             return self.attach_refused(number, &error);
         };
@@ -27,18 +27,20 @@ impl Link {
             // Attaching to the next member resolves that.
             return self.leave("its state of the session differs");
         }
+
         match error.disposition() {
             Disposition::SessionLost => self.leave("it no longer serves the session"),
             Disposition::Elsewhere if pending.refusals < REFUSALS_MAX => {
                 pending.refusals += 1;
                 self.leave("it is not accepting requests");
             }
-            Disposition::Elsewhere if pending.given_up => {
+            // A write that has timed out must not be dropped, so it is tried again after a pause.
+            Disposition::Elsewhere if pending.timeout_reported => {
                 pending.refusals = 0;
                 self.retry_later(number, &error, RETRY_DELAY_MAX);
             }
-            // The burst is the link's doing: the application made these requests over time.
-            Disposition::Retry if pending.is_delayed || pending.given_up => {
+            // The link has caused the burst: the application made these requests over time.
+            Disposition::Retry if pending.is_delayed || pending.timeout_reported => {
                 let delay = error.retry_after().unwrap_or(RETRY_DELAY);
                 match pending.what.session() {
                     Some(_) => self.retry_later(number, &error, delay),
@@ -54,9 +56,10 @@ impl Link {
     /// Returns whether a response is to be discarded, because its request was sent behind a refused
     /// one. The request then waits to be sent again.
     pub(super) fn discard_if_superseded(&mut self, number: u64) -> bool {
-        let Some(pending) = self.pending.get_mut(&number).filter(|its| its.is_superseded) else {
+        let Some(pending) = self.pending.get_mut(&number) else { return false };
+        if !pending.is_superseded {
             return false;
-        };
+        }
         pending.is_superseded = false;
         pending.in_flight = false;
         true
@@ -64,7 +67,8 @@ impl Link {
 
     /// Takes back a session's request and those behind it, to send them again in the same order.
     fn retry_later(&mut self, number: u64, error: &SubmitError, delay: Duration) {
-        let Some(session) = self.pending.get(&number).and_then(|its| its.what.session()) else {
+        let Some(session) = self.pending.get(&number).and_then(|pending| pending.what.session())
+        else {
             return;
         };
         self.put_back(number);
@@ -79,19 +83,24 @@ impl Link {
     /// Passes a refusal on to the caller.
     fn report_refusal(&mut self, number: u64, error: SubmitError) {
         let Some(pending) = self.pending.get(&number) else { return };
-        let closes = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
-        let place = pending.what.place();
-        if let Some((session, _)) = place {
-            let is_promised = |(its, pending): (u64, &Pending)| its >= number && pending.given_up;
-            if self.requests_of(session).any(is_promised) {
+        let is_close = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
+        let sequence = pending.what.sequence();
+        if let Some((session, _)) = sequence {
+            // A write that has timed out must be applied before any later one. That is impossible
+            // if it is the refused write, or would be withheld behind it.
+            if self
+                .requests_of(session)
+                .any(|(other, write)| other >= number && write.timeout_reported)
+            {
                 return self.session_over(session, Detach::Moved);
             }
         }
+
         self.drop_unapplied(number);
         self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
-        match place {
+        match sequence {
             // The session is no longer being renewed.
-            Some((session, _)) if closes => self.session_over(session, Detach::Moved),
+            Some((session, _)) if is_close => self.session_over(session, Detach::Moved),
             Some((session, seq)) => self.withhold(session, seq),
             None => {}
         }
@@ -99,30 +108,37 @@ impl Link {
 
     /// Withholds a session's writes that follow a rejected one. Only a close is kept, and takes the
     /// freed sequence number.
-    fn withhold(&mut self, session: SessionId, free: u64) {
+    fn withhold(&mut self, session: SessionId, freed_seq: u64) {
         let mut behind = Vec::new();
         let mut close = None;
-        let all = self.pending.iter_mut();
-        for (&number, pending) in all.filter(|(_, its)| its.what.session() == Some(session)) {
+        for (&number, pending) in &mut self.pending {
+            if pending.what.session() != Some(session) {
+                continue;
+            }
             match &mut pending.what {
                 Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
-                    seq.seq = free;
+                    seq.seq = freed_seq;
                     close = Some(number);
                 }
-                what if what.place().is_some_and(|(_, seq)| seq > free) => behind.push(number),
+                what if what.sequence().is_some_and(|(_, seq)| seq > freed_seq) => {
+                    behind.push(number)
+                }
                 _ => {}
             }
         }
+
         for number in behind {
             self.drop_unapplied(number);
             self.link_events.push_back(LinkEvent::Withheld(Ticket(number)));
         }
-        close.into_iter().for_each(|close| self.send_request(close));
+        if let Some(close) = close {
+            self.send_request(close);
+        }
     }
 
     /// Removes a request that has had no effect.
     fn drop_unapplied(&mut self, number: u64) {
-        let has_timed_out = self.remove(number).is_some_and(|pending| pending.given_up);
+        let has_timed_out = self.remove(number).is_some_and(|pending| pending.timeout_reported);
         debug_assert!(!has_timed_out, "write {number} is dropped after it has timed out");
     }
 }

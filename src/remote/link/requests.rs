@@ -1,22 +1,26 @@
-//! The tracking, retrying and timing out of pending requests.
+//! The reads and writes of a link, from their submission until they are answered or time out.
+//!
+//! A request is checked, and stored as [`Pending`]. It is sent as soon as the link has a member and
+//! its session is attached there, and again after each failover if that is safe. `responses` and
+//! `refusals` handle the member's answer.
 
 use std::time::Duration;
 
 use super::{
     Link, LinkEvent, PENDING_BYTES_MAX, PENDING_MAX, check_identities, pages::PageKind,
-    sessions::LinkSession, throttle::Throttle,
+    throttle::Throttle,
 };
 use crate::{
     config::TXN_OPS_MAX,
     id::{SessionId, Zxid},
     mutant::Mutant,
-    op::{LimitName, OpError, Outcome},
+    op::{LimitName, OpError, Outcome, Txn},
     path::Path,
     release::Release,
     remote::{ClientMessage, ClientPayload, PROTOCOL_VERSION},
     request::{
-        Caller, Consistency, Detach, Output, Read, ReadOp, ReadOutcome, Request, RequestError, Seq,
-        SubmitError, Ticket, Unknown,
+        Caller, Consistency, Detach, Output, Read, ReadOp, Request, RequestError, Seq, SubmitError,
+        Ticket, Unknown,
     },
 };
 
@@ -25,22 +29,27 @@ use crate::{
 pub(super) struct Pending {
     pub(super) what: Operation,
     pub(super) requested_at: Duration,
+    /// The size of the transaction, or 0 for any other request.
     pub(super) bytes: usize,
-    /// Whether it may have reached a member.
+    /// Whether the request may have reached any member.
     pub(super) sent: bool,
-    /// Whether it was sent to the current member, or is queued for it.
+    /// Whether the request was sent to the current member, or is queued for it.
     pub(super) in_flight: bool,
-    /// Whether an unknown outcome was reported. The write keeps its position in its session.
-    pub(super) given_up: bool,
+    /// Whether this is a session's write whose caller was told that it has timed out. The write is
+    /// still sent, because the session's later writes cannot be applied before it.
+    pub(super) timeout_reported: bool,
     /// Whether the request timeout applies.
-    pub(super) times_out: bool,
-    /// Whether this opens a session and may use a new secret on retry.
-    pub(super) draws_again: bool,
-    /// The number of members that rejected it for lack of capacity.
+    pub(super) has_timeout: bool,
+    /// Whether this opens a session with a generated secret, so that a retry may use a new one.
+    pub(super) has_generated_secret: bool,
+    /// The number of members that have refused the request for a reason of their own, such as a
+    /// full disk.
     pub(super) refusals: u32,
-    /// Whether it has waited in the link, or follows requests that have, and so may be in a burst.
+    /// Whether the request has waited in the link, or follows requests that have. It may then reach
+    /// the member in a burst that the application did not cause.
     pub(super) is_delayed: bool,
-    /// Whether it is in flight behind a refused request, and has to be sent again after that one.
+    /// Whether the request is in flight behind a refused one of its session. Its response is
+    /// discarded, and it is sent again after the refused one.
     pub(super) is_superseded: bool,
 }
 
@@ -49,13 +58,14 @@ impl Pending {
     pub(super) fn is_repeatable(&self) -> bool {
         match &self.what {
             // A retry with the same secret could move the session that it has opened.
-            Operation::Request(Request::OpenSession { .. }) => self.draws_again,
+            Operation::Request(Request::OpenSession { .. }) => self.has_generated_secret,
             Operation::Request(Request::Attach { .. }) | Operation::Read(_) => true,
-            Operation::Request(_) => self.what.place().is_some(),
+            Operation::Request(_) => self.what.sequence().is_some(),
         }
     }
 }
 
+/// The content of a pending request.
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     Request(Request),
@@ -64,7 +74,7 @@ pub(super) enum Operation {
 
 impl Operation {
     /// Returns the session and sequence number, if this is a session's write.
-    pub(super) fn place(&self) -> Option<(SessionId, u64)> {
+    pub(super) fn sequence(&self) -> Option<(SessionId, u64)> {
         match self {
             Self::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
                 Some((seq.session, seq.seq))
@@ -81,20 +91,22 @@ impl Operation {
         };
         match snapshot {
             Some(_) => Some(PageKind::Later),
-            None => caller.session().is_none().then_some(PageKind::First),
+            None if caller.session().is_none() => Some(PageKind::First),
+            None => None,
         }
     }
 
     pub(super) fn session(&self) -> Option<SessionId> {
         match self {
             Self::Read(read) => read.caller.session(),
-            Self::Request(_) => self.place().map(|(session, _)| session),
+            Self::Request(_) => self.sequence().map(|(session, _)| session),
         }
     }
 }
 
 impl Link {
-    pub(super) fn take_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
+    /// Checks and accepts any request other than a read.
+    pub(super) fn submit_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
         self.check_request_version(&request)?;
         if let Request::KeepAlive { session, acked, .. }
         | Request::SessionTxn { seq: Seq { session, acked, .. }, .. }
@@ -102,6 +114,7 @@ impl Link {
         {
             *acked = self.acked_max(*session).min(*acked);
         }
+
         let mut bytes = 0;
         match &request {
             Request::KeepAlive { session, epoch, acked } => {
@@ -136,18 +149,21 @@ impl Link {
             Request::CloseSession { seq } => self.check_attached(seq.session, seq.epoch)?,
             _ => {}
         }
-        self.take(Operation::Request(request), bytes)
+        self.accept(Operation::Request(request), bytes)
     }
 
     /// Returns the highest sequence number whose reply may be acknowledged. A later write can fail
     /// first, for example with a timeout, while an earlier one still needs its retained reply.
     pub(super) fn acked_max(&self, session: SessionId) -> u64 {
         let oldest = self.awaited.range((session, 0)..=(session, u64::MAX)).next();
-        let place = oldest.and_then(|(_, number)| self.pending.get(number)?.what.place());
-        place.map_or(u64::MAX, |(_, seq)| seq.saturating_sub(1))
+        match oldest.and_then(|(_, number)| self.pending.get(number)?.what.sequence()) {
+            Some((_, seq)) => seq.saturating_sub(1),
+            None => u64::MAX,
+        }
     }
 
-    pub(super) fn take_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+    /// Checks and accepts a read.
+    pub(super) fn submit_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_version(read_release(&read.op))?;
         if let Some(session) = read.caller.session() {
             self.check_attached(session, 0)?;
@@ -160,7 +176,7 @@ impl Link {
                 return Err(SubmitError::Limit { limit: LimitName::PathBytes, value, max });
             }
         }
-        self.take(Operation::Read(read), 0)
+        self.accept(Operation::Read(read), 0)
     }
 
     /// Refuses a message that the connected member cannot decode.
@@ -198,20 +214,28 @@ impl Link {
         Ok(())
     }
 
-    fn take(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
-        let overloaded = |what, max| SubmitError::Overloaded { what, max: max as u64 };
+    /// Makes a checked request pending, and sends it if possible. Fails if too many are pending.
+    fn accept(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
         if self.pending.len() >= PENDING_MAX {
-            return Err(overloaded("requests in flight", PENDING_MAX));
+            let max = PENDING_MAX as u64;
+            return Err(SubmitError::Overloaded { what: "requests in flight", max });
         }
         if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
-            return Err(overloaded("bytes in flight", PENDING_BYTES_MAX));
+            let max = PENDING_BYTES_MAX as u64;
+            return Err(SubmitError::Overloaded { what: "bytes in flight", max });
         }
-        let is_throttled = what.session().is_some_and(|session| self.join_backlog(session));
+
+        let is_throttled = match what.session() {
+            Some(session) => self.join_backlog(session),
+            None => false,
+        };
         let number = self.next_number();
-        self.awaited.extend(what.place().map(|(session, _)| (session, number)));
+        if let Some((session, _)) = what.sequence() {
+            self.awaited.insert((session, number));
+        }
         self.pending_bytes += bytes;
         if let Operation::Request(Request::CloseSession { seq }) = &what {
-            self.closes(seq.session, number);
+            self.mark_closing(seq.session, number);
         }
         let pending = Pending {
             what,
@@ -219,15 +243,16 @@ impl Link {
             bytes,
             sent: false,
             in_flight: false,
-            given_up: false,
-            times_out: true,
-            draws_again: false,
+            timeout_reported: false,
+            has_timeout: true,
+            has_generated_secret: false,
             refusals: 0,
             is_delayed: false,
             is_superseded: false,
         };
         self.pending.insert(number, pending);
         self.unanswered += 1;
+
         self.send_request(number);
         if let Some(pending) = self.pending.get_mut(&number) {
             pending.is_delayed = is_throttled || !pending.in_flight;
@@ -235,54 +260,52 @@ impl Link {
         Ok(Ticket(number))
     }
 
-    /// Returns whether the member may be sent requests, whose responses could overtake events.
+    /// Returns whether requests may be sent. They wait while watches catch up, because their
+    /// responses would overtake the missed events, and during the check for a rollback.
     pub(super) fn may_send(&self) -> bool {
-        self.is_up() && !self.catches_up() && self.rollback_check.is_none()
+        self.is_up() && !self.is_catching_up() && self.rollback_check.is_none()
     }
 
     /// Sends a request, unless it must wait for a connection or for its session.
     pub(super) fn send_request(&mut self, number: u64) {
-        let may_ask = self.may_send();
-        let Some(pending) =
-            self.pending.get(&number).filter(|pending| may_ask && !pending.in_flight)
-        else {
+        if !self.may_send() {
             return;
-        };
-        if let Some(session) = pending.what.session() {
-            // Rule 7: no request overtakes a waiting close.
-            let may_ask = |its: &LinkSession| {
-                let is_open = its.closed_by.is_none_or(|close| number <= close);
-                its.is_attached() && is_open
-            };
-            let is_throttled = self.throttles.get(&session).is_some_and(Throttle::has_backlog);
-            if is_throttled || !self.sessions.get(&session).is_some_and(may_ask) {
+        }
+        let Some(pending) = self.pending.get(&number) else { return };
+        if pending.in_flight {
+            return;
+        }
+        if pending.what.session().is_some_and(|session| !self.session_may_send(session, number)) {
+            return;
+        }
+        if let Some(kind) = pending.what.page() {
+            if !self.pages.admit(number, kind, self.now) {
                 return;
             }
         }
-        if pending.what.page().is_some_and(|kind| !self.pages.admit(number, kind, self.now)) {
-            return;
-        }
+
         let what = match pending.what.clone() {
-            Operation::Read(read) => ClientPayload::Read(self.fresh(read)),
+            Operation::Read(read) => ClientPayload::Read(self.make_monotonic(read)),
             Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
                 // Rule 1: a delayed copy of the previous attempt must not be mistaken for this one.
-                let again = pending.sent && !Mutant::SecretKept.active();
-                let drawn = if again { self.generate_secret() } else { Some(secret) };
-                let Some(secret) = drawn else { return };
+                let is_retry = pending.sent && !Mutant::SecretKept.active();
+                let secret = if is_retry { self.generate_secret() } else { Some(secret) };
+                let Some(secret) = secret else { return };
                 ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
             }
-            // It would pass a close that waits, which then had an outdated epoch.
+            // The attach would overtake a waiting close, whose epoch would then be outdated.
             Operation::Request(Request::Attach { session, .. })
                 if self.sessions.get(&session).is_some_and(|own| own.closed_by.is_some()) =>
             {
                 return;
             }
             Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
-                return self.take_up(number, session, secret, epoch);
+                return self.take_over(number, session, secret, epoch);
             }
             // Rule 7: closing a session discards its retained replies.
             Operation::Request(Request::CloseSession { seq })
-                if self.first_of(seq.session) != Some(number) && !Mutant::ClosesFirst.active() =>
+                if self.first_write_of(seq.session) != Some(number)
+                    && !Mutant::ClosesFirst.active() =>
             {
                 return;
             }
@@ -290,22 +313,33 @@ impl Link {
                 if let Request::SessionTxn { seq, .. } | Request::CloseSession { seq } =
                     &mut request
                 {
-                    seq.epoch =
-                        self.sessions.get(&seq.session).map_or(seq.epoch, |state| state.epoch);
+                    // The handles do not know the epoch of the current attachment (rule 6).
+                    if let Some(state) = self.sessions.get(&seq.session) {
+                        seq.epoch = state.epoch;
+                    }
                 }
                 ClientPayload::Request(request)
             }
         };
         self.mark_in_flight(number);
-        self.out.push_back(ClientMessage { number, what });
+        self.outbox.push_back(ClientMessage { number, what });
+    }
+
+    /// Returns whether the state of `session` allows its request `number` to be sent now.
+    fn session_may_send(&self, session: SessionId, number: u64) -> bool {
+        if self.throttles.get(&session).is_some_and(Throttle::has_backlog) {
+            return false;
+        }
+        let Some(state) = self.sessions.get(&session) else { return false };
+        // Rule 7: no request overtakes a waiting close.
+        state.is_attached() && state.closed_by.is_none_or(|close| number <= close)
     }
 
     /// Sends the waiting pages that the window has room for.
     pub(super) fn send_pages(&mut self) {
         let timeout = self.options.request_timeout;
-        while let Some(number) =
-            self.may_send().then(|| self.pages.next(self.now, timeout)).flatten()
-        {
+        while self.may_send() {
+            let Some(number) = self.pages.next(self.now, timeout) else { break };
             self.send_request(number);
         }
     }
@@ -325,18 +359,18 @@ impl Link {
 
     /// Sends all waiting requests, in order.
     pub(super) fn send_all(&mut self) {
-        self.pending
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|number| self.send_request(number));
+        let numbers: Vec<u64> = self.pending.keys().copied().collect();
+        for number in numbers {
+            self.send_request(number);
+        }
     }
 
     /// Sends a session's unanswered requests, in order.
     pub(super) fn send_all_of(&mut self, session: SessionId) {
         let numbers: Vec<u64> = self.requests_of(session).map(|(number, _)| number).collect();
-        numbers.into_iter().for_each(|number| self.send_request(number));
+        for number in numbers {
+            self.send_request(number);
+        }
     }
 
     /// Returns a session's unanswered requests with their numbers, in order.
@@ -355,8 +389,9 @@ impl Link {
         }
     }
 
-    /// Handles a lost connection by failing the sent requests that are unsafe to retry.
-    pub(super) fn mark_in_doubt(&mut self) {
+    /// Handles a lost connection. The sent requests that are unsafe to repeat fail with an unknown
+    /// outcome, and all others wait for the next member.
+    pub(super) fn reset_requests(&mut self) {
         for pending in self.pending.values_mut() {
             pending.in_flight = false;
             pending.is_superseded = false;
@@ -377,52 +412,62 @@ impl Link {
     }
 
     /// Fails the requests that have timed out.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn time_out_requests(&mut self) {
         let now = self.now;
         let request_timeout = self.options.request_timeout;
-        let late = self.pending.iter();
-        let late = late
-            .take_while(|(_, pending)| now.saturating_sub(pending.requested_at) >= request_timeout);
-        let late = late
-            .filter(|(_, pending)| pending.times_out && !pending.given_up)
-            .map(|(&number, _)| number);
-        for number in late.collect::<Vec<_>>() {
-            let Some(pending) = self.pending.get_mut(&number) else { continue };
-            let error = match (&pending.what, pending.sent) {
-                (Operation::Read(_), _) => RequestError::TimedOut,
-                (_, true) => RequestError::Unknown(Unknown::TimedOut),
-                (pending, false) if pending.place().is_some() => {
-                    RequestError::Unknown(Unknown::TimedOut)
-                }
-                (_, false) => RequestError::NoLeader,
-            };
-            if let Some((session, _)) = pending.what.place() {
-                pending.given_up = true;
-                self.awaited.remove(&(session, number));
-                self.emit(Output::Reply {
-                    ticket: Ticket(number),
-                    zxid: self.seen,
-                    result: Err(error),
-                });
-            } else if let Some(tried) = self.tried_members.clone().filter(|_| !pending.sent) {
+        // Requests are numbered in the order of their submission, so the oldest come first.
+        let overdue: Vec<u64> = self
+            .pending
+            .iter()
+            .take_while(|(_, pending)| now.saturating_sub(pending.requested_at) >= request_timeout)
+            .filter(|(_, pending)| pending.has_timeout && !pending.timeout_reported)
+            .map(|(&number, _)| number)
+            .collect();
+        for number in overdue {
+            self.time_out_request(number);
+        }
+    }
+
+    /// Tells the caller of an overdue request whether it may still take effect.
+    fn time_out_request(&mut self, number: u64) {
+        let Some(pending) = self.pending.get_mut(&number) else { return };
+
+        // A session's write stays pending even if it was never sent, because the later writes of
+        // the session need its sequence number to be used.
+        if let Some((session, _)) = pending.what.sequence() {
+            pending.timeout_reported = true;
+            self.awaited.remove(&(session, number));
+            let result = Err(RequestError::Unknown(Unknown::TimedOut));
+            self.emit(Output::Reply { ticket: Ticket(number), zxid: self.seen_zxid, result });
+            return;
+        }
+
+        if !pending.sent {
+            if let Some(tried) = self.tried_members.clone() {
                 self.remove(number);
                 let error = SubmitError::Unreachable { tried };
                 self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
-            } else {
-                let awaits_page = self.window.has_sent(number) && pending.what.page().is_some();
-                self.fail(number, error);
-                if awaits_page {
-                    self.pages.abandon(number);
-                }
+                return;
             }
+        }
+
+        let error = match pending.what {
+            Operation::Read(_) => RequestError::TimedOut,
+            Operation::Request(_) if pending.sent => RequestError::Unknown(Unknown::TimedOut),
+            Operation::Request(_) => RequestError::NoLeader,
+        };
+        let awaits_page = self.window.has_sent(number) && pending.what.page().is_some();
+        self.fail(number, error);
+        if awaits_page {
+            self.pages.abandon(number);
         }
     }
 
     /// Fails a request and removes it.
-    fn fail(&mut self, number: u64, error: RequestError) {
+    pub(super) fn fail(&mut self, number: u64, error: RequestError) {
         let Some(pending) = self.remove(number) else { return };
         let ticket = Ticket(number);
-        let zxid = self.seen;
+        let zxid = self.seen_zxid;
         self.emit(match pending.what {
             Operation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
             Operation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
@@ -432,137 +477,31 @@ impl Link {
         });
     }
 
+    /// Removes a pending request. The caller reports its result.
     pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
         let pending = self.pending.remove(&number)?;
         self.pending_bytes -= pending.bytes;
         if let Some(kind) = pending.what.page() {
             self.pages.remove(number, kind);
         }
-        if let Some((session, _)) = pending.what.place() {
+        if let Some((session, _)) = pending.what.sequence() {
             self.awaited.remove(&(session, number));
         }
         debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "the window has leaked");
         Some(pending)
     }
 
-    pub(super) fn replied(
-        &mut self,
-        number: u64,
-        zxid: Zxid,
-        result: Result<Option<Outcome>, RequestError>,
-    ) {
-        let Some(pending) = self.pending.get(&number) else {
-            return self.attach_failed(number, result.err());
-        };
-        let ticket = Ticket(number);
-        match (&pending.what, result) {
-            (Operation::Read(_), Ok(Some(outcome))) => {
-                let Some(outcome) = read_outcome(outcome) else {
-                    return self.leave("it sent an unexpected response");
-                };
-                self.saw(zxid);
-                self.remove(number);
-                self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
-            }
-            (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
-                // The session's state is reported next, or on the next connection.
-                self.put_back(number);
-            }
-            (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
-                self.fail(number, error);
-            }
-            (Operation::Request(Request::Attach { .. }), result) => {
-                self.attach_failed(number, result.err());
-            }
-            (Operation::Request(_), result) if pending.what.place().is_some() => {
-                self.write_answered(number, zxid, result);
-            }
-            (_, Err(error)) => {
-                // An error such as a missing znode reveals the state just as a result does.
-                if matches!(error, RequestError::Op(_)) {
-                    self.saw(zxid);
-                }
-                self.fail(number, error);
-            }
-            (Operation::Request(_), Ok(outcome)) => {
-                self.saw(zxid);
-                self.remove(number);
-                self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
-            }
-            (Operation::Read(_), Ok(None)) => self.leave("it sent an unexpected response"),
-        }
-    }
-
-    /// Handles the response to a session's write.
-    fn write_answered(
-        &mut self,
-        number: u64,
-        zxid: Zxid,
-        result: Result<Option<Outcome>, RequestError>,
-    ) {
-        match &result {
-            // This member sends no further response. The next connection repeats the write under
-            // the same sequence number, and so learns its result.
-            Err(RequestError::Unknown(Unknown::TimedOut)) => {
-                return self.leave("a write timed out");
-            }
-            // The member has detached the session, which may still exist.
-            Err(
-                RequestError::Unknown(Unknown::SessionEnded | Unknown::NodeEnded)
-                | RequestError::Op(OpError::Moved { .. } | OpError::SessionEnded { .. }),
-            ) => return self.put_back(number),
-            _ => {}
-        }
-        self.saw(zxid);
-        let Some(pending) = self.remove(number) else { return };
-        let Some((session, seq)) = pending.what.place() else { return };
-        if let Some(its) = self.sessions.get_mut(&session).filter(|_| result.is_ok()) {
-            its.applied_seq = its.applied_seq.max(seq);
-        }
-        if let Ok(Some(Outcome::Granted { lease, ttl })) = &result {
-            self.learn_lease(session, *lease, *ttl);
-        }
-        if !pending.given_up {
-            self.emit(Output::Reply { ticket: Ticket(number), zxid, result });
-        }
-        if matches!(pending.what, Operation::Request(Request::CloseSession { .. })) {
-            return self.session_over(session, Detach::Closed);
-        }
-        // A close may have waited for this.
-        if let Some(close) = self.sessions.get(&session).and_then(|session| session.closed_by) {
-            self.send_request(close);
-        }
-    }
-
-    pub(super) fn found(&mut self, number: u64, zxid: Zxid, outcome: ReadOutcome) {
-        if self.is_probed(number) {
-            return self.finish_rollback_check(zxid);
-        }
-        let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
-            return;
-        };
-        if let ReadOutcome::Scanned { page, .. } = &outcome {
-            let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
-            self.pages.record(page.children_bytes(), is_later && page.head.resume.is_none());
-        }
-        if let ReadOutcome::Lease(stat) = &outcome {
-            if let Some(session) = read.caller.session() {
-                self.learn_lease(session, stat.lease, stat.ttl);
-            }
-        }
-        self.saw(zxid);
-        self.remove(number);
-        self.emit(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
-    }
-
     /// Fails the requests of an ended session. The outcome of its writes is unknown.
     pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
         for number in self.requests_of(session).map(|(number, _)| number).collect::<Vec<_>>() {
-            let Some(pending) = self.remove(number).filter(|pending| !pending.given_up) else {
+            let Some(pending) = self.remove(number) else { continue };
+            // The caller of a write that has timed out has had its response.
+            if pending.timeout_reported {
                 continue;
-            };
+            }
+
             let ticket = Ticket(number);
-            let zxid = self.seen;
+            let zxid = self.seen_zxid;
             let ended = OpError::SessionEnded { session };
             let is_closed = cause != Detach::Moved;
             self.emit(match pending.what {
@@ -582,8 +521,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the request has no session.
-    pub(super) fn is_plain(&self, number: u64) -> bool {
+    /// Returns whether `number` is that of a pending request without a session.
+    pub(super) fn is_sessionless(&self, number: u64) -> bool {
         self.pending.get(&number).is_some_and(|pending| pending.what.session().is_none())
     }
 
@@ -592,7 +531,7 @@ impl Link {
         // The caller of a request without a timeout keeps a handle for as long as it waits.
         !self.admin_requests.is_empty()
             || !self.arming.is_empty()
-            || self.pending.values().any(|pending| pending.times_out && !pending.given_up)
+            || self.pending.values().any(|pending| pending.has_timeout && !pending.timeout_reported)
     }
 
     /// Returns whether no session has a request in flight, or no member is connected.
@@ -601,19 +540,20 @@ impl Link {
             || self
                 .pending
                 .values()
-                .all(|pending| pending.given_up || pending.what.session().is_none())
+                .all(|pending| pending.timeout_reported || pending.what.session().is_none())
     }
 
     /// Returns a session's first unanswered write.
-    fn first_of(&self, session: SessionId) -> Option<u64> {
-        let mut its = self.pending.iter();
-        its.find(|(_, pending)| pending.what.place().is_some_and(|(owner, _)| owner == session))
+    fn first_write_of(&self, session: SessionId) -> Option<u64> {
+        self.pending
+            .iter()
+            .find(|(_, pending)| pending.what.sequence().is_some_and(|(owner, _)| owner == session))
             .map(|(&number, _)| number)
     }
 
     /// Raises a read's consistency so that it never returns an older state than was already seen.
-    fn fresh(&self, read: Read) -> Read {
-        let seen = self.seen;
+    fn make_monotonic(&self, read: Read) -> Read {
+        let seen = self.seen_zxid;
         let consistency = match read.consistency {
             Consistency::Local if seen > Zxid::ZERO => Consistency::AtLeast(seen),
             Consistency::AtLeast(zxid) => Consistency::AtLeast(zxid.max(seen)),
@@ -644,19 +584,8 @@ fn read_release(op: &ReadOp) -> Release {
     }
 }
 
-/// Converts the result of a read that was answered like an operation of a transaction.
-fn read_outcome(outcome: Outcome) -> Option<ReadOutcome> {
-    Some(match outcome {
-        Outcome::Node { data, stat } => ReadOutcome::Node { data, stat },
-        Outcome::Exists(stat) => ReadOutcome::Exists(stat),
-        Outcome::Listed(page) => ReadOutcome::Listed(page),
-        Outcome::Acl { acl, stat } => ReadOutcome::Acl { acl, stat },
-        _ => return None,
-    })
-}
-
 /// Rejects a transaction that every member would reject. Returns its size in bytes.
-fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
+fn check_txn(txn: &Txn) -> Result<usize, SubmitError> {
     txn.check_created_paths()?;
     // A member cannot decode such a transaction, and would close the connection.
     if let Some((limit, value, max)) = txn.excess_over(u64::MAX, TXN_OPS_MAX) {

@@ -13,14 +13,14 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct RollbackCheck {
     /// The messages that have arrived meanwhile. Sessions are attached at once, because they may be
-    /// about to expire, but they must not count as held.
+    /// about to expire, but the handles must not learn of that before the check has passed.
     deferred: Vec<ServerMessage>,
 }
 
 impl Link {
     /// Starts the check if the member that has just reported `zxid` needs one.
     pub(super) fn check_for_rollback(&mut self, zxid: Zxid) {
-        if zxid < self.seen {
+        if zxid < self.seen_zxid {
             self.rollback_check = Some(RollbackCheck::default());
             self.probe();
         }
@@ -35,9 +35,10 @@ impl Link {
         let is_exempt = is_probe
             || matches!(message.what, ServerPayload::State(_))
             || self.admin_requests.contains_key(&message.number);
-        let Some(check) = self.rollback_check.as_mut().filter(|_| !is_exempt) else {
+        if is_exempt {
             return Some(message);
-        };
+        }
+        let Some(check) = &mut self.rollback_check else { return Some(message) };
         if check.deferred.len() < DEFERRED_MAX {
             check.deferred.push(message);
         } else {
@@ -50,19 +51,23 @@ impl Link {
     pub(super) fn finish_rollback_check(&mut self, zxid: Zxid) {
         let Some(check) = self.rollback_check.take() else { return };
         // Such a read reflects everything that was committed before it was sent.
-        if zxid < self.seen {
-            self.seen = zxid;
+        if zxid < self.seen_zxid {
+            self.seen_zxid = zxid;
             self.end_rolled_back();
         }
         self.resume_watches();
-        check.deferred.into_iter().for_each(|message| self.handle_message(message));
+        for message in check.deferred {
+            self.handle_message(message);
+        }
         self.send_all();
     }
 
     /// Ends the watches and sessions, which belong to a history that no longer exists.
     pub(super) fn end_rolled_back(&mut self) {
         // Otherwise the end of a watch could release the requests of a session.
-        self.sessions.values_mut().for_each(|its| its.disconnected());
+        for session in self.sessions.values_mut() {
+            session.disconnected();
+        }
         self.end_rolled_back_watches();
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.session_over(session, Detach::RolledBack);
@@ -70,5 +75,6 @@ impl Link {
     }
 }
 
-/// Far more than the responses to all attach requests and pings.
+/// The limit of deferred messages. It is far more than the responses to all attach requests and
+/// pings.
 const DEFERRED_MAX: usize = 1 << 18;

@@ -1,4 +1,8 @@
 //! Sessions that are attached to the current member again on each new connection.
+//!
+//! Each attachment has a higher epoch than the last. The upper bits of an epoch identify the
+//! *holder*, which is the client that uses the session, and the lower bits count that holder's
+//! attempts (rule 6). A link can therefore tell its own earlier attempt from another client's.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -61,19 +65,24 @@ impl LinkSession {
 
     pub(super) fn disconnected(&mut self) {
         self.attached = false;
-        self.leases.values_mut().for_each(KeptLease::disconnected);
+        for lease in self.leases.values_mut() {
+            lease.disconnected();
+        }
     }
 }
 
 impl Link {
     pub(super) fn generate_secret(&mut self) -> Option<Secret> {
-        (self.draw)().map(Secret::from_bytes)
+        (self.random_bytes)().map(Secret::from_bytes)
     }
 
+    /// Records that a request to open a session was sent with `secret`.
     pub(super) fn begin_opening(&mut self, number: u64, secret: Secret) {
         self.attempts.insert(number, Attempt { session: None, secret, requested_at: self.now });
     }
 
+    /// Fails unless this client holds `session`. The session need not be attached to the current
+    /// member yet.
     pub(super) fn check_attached(&self, session: SessionId, epoch: u64) -> Result<(), SubmitError> {
         if !self.sessions.contains_key(&session) {
             return Err(SubmitError::NotAttached { session, epoch });
@@ -83,42 +92,56 @@ impl Link {
 
     /// Attaches a session to the new member.
     pub(super) fn attach_again(&mut self, session: SessionId) {
-        let Some(its) = self.sessions.get(&session) else { return };
-        let secret = its.secret;
-        let epoch = its.epoch;
-        let next = self.tried.get(&session).map_or(epoch, |tried| epoch.max(*tried)) + 1;
+        let Some(state) = self.sessions.get(&session) else { return };
+        let secret = state.secret;
+        let epoch = state.epoch;
+        let attempted = self.attempted_epochs.get(&session).copied().unwrap_or(0);
+        let mut next = epoch.max(attempted) + 1;
+        // The link has used up its epochs, and the next one could supersede another holder's.
         if holder(next) != holder(epoch) {
             return self.session_over(session, Detach::Moved);
         }
-        let rival = u64::from(Mutant::TakenBack.active()) << 40;
+        if Mutant::TakenBack.active() {
+            next += 1 << 40;
+        }
         let number = self.next_number();
-        self.attach(number, session, secret, next + rival);
+        self.attach(number, session, secret, next);
     }
 
     /// Takes over a session from another holder, whose attachments all precede `epoch`.
-    pub(super) fn take_up(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
-        let next = match self.tried.get(&session) {
+    pub(super) fn take_over(
+        &mut self,
+        number: u64,
+        session: SessionId,
+        secret: Secret,
+        epoch: u64,
+    ) {
+        let next = match self.attempted_epochs.get(&session) {
             Some(tried) => tried + 1,
             None => {
-                // Another client may be taking it over concurrently.
-                let drawn = (self.draw)()
-                    .map_or(0, |bytes| u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]));
-                (holder(epoch) + 1 + u64::from(drawn)) << HOLDER_SHIFT
+                // Another client may be taking the session over concurrently. A random offset makes
+                // it unlikely that both choose the same holder.
+                let offset = match (self.random_bytes)() {
+                    Some(bytes) => u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]),
+                    None => 0,
+                };
+                (holder(epoch) + 1 + u64::from(offset)) << HOLDER_SHIFT
             }
         };
         self.attach(number, session, secret, next);
     }
 
     fn attach(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
-        self.tried.insert(session, epoch);
+        self.attempted_epochs.insert(session, epoch);
         let attempt = Attempt { session: Some(session), secret, requested_at: self.now };
         self.attempts.insert(number, attempt);
         self.mark_in_flight(number);
         let request = Request::Attach { session, secret, epoch, identities: Identities::none() };
-        self.out.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
+        self.outbox.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
     }
 
-    pub(super) fn attached(&mut self, number: u64, attachment: Attachment) {
+    /// Handles a successful open or attach request, and sends all that has waited for the session.
+    pub(super) fn handle_attached(&mut self, number: u64, attachment: Attachment) {
         let Some(Attempt { secret, requested_at, .. }) = self.attempts.remove(&number) else {
             // The caller no longer waits, so the session is left to expire.
             return;
@@ -126,18 +149,23 @@ impl Link {
         self.liveness.attached_in(self.now.saturating_sub(requested_at));
         let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
-        if let Some(its) = self.sessions.get_mut(&session) {
-            if last_seq < its.applied_seq {
+
+        if let Some(state) = self.sessions.get_mut(&session) {
+            // The cluster has lost a write that succeeded, which proves a rollback.
+            if last_seq < state.applied_seq {
                 self.end_rolled_back();
                 return self.send_all();
             }
-            its.epoch = epoch;
-            its.attached = true;
-            its.leases.entry(None).and_modify(|own| own.attached(requested_at, ttl));
+            state.epoch = epoch;
+            state.attached = true;
+            if let Some(own_lease) = state.leases.get_mut(&None) {
+                own_lease.attached(requested_at, ttl);
+            }
             self.mark_claims_unchecked(session);
             self.report_renewal(session, None, until);
         } else if self.remove(number).is_some() {
-            let its = LinkSession {
+            // The session is new to this link, and a caller waits for it.
+            let state = LinkSession {
                 secret,
                 epoch,
                 attached: true,
@@ -147,13 +175,14 @@ impl Link {
                 closed_by: None,
                 leases: BTreeMap::from([(None, KeptLease::new(ttl, self.now))]),
             };
-            let epoch = its.reported_epoch();
-            self.sessions.insert(session, its);
+            let epoch = state.reported_epoch();
+            self.sessions.insert(session, state);
             self.ttl_min = self.ttl_min.min(ttl);
             let attachment =
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
             self.emit(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
         }
+
         self.send_short_ttl(session);
         self.send_due_keep_alives(session);
         self.arm_all_of(session);
@@ -166,21 +195,21 @@ impl Link {
         let Some((session, error)) = attempt.session.zip(error) else {
             return self.leave("it sent an unexpected response");
         };
-        let is_asked_for = self.pending.contains_key(&number);
-        let tried = self.tried.get(&session).copied().unwrap_or(0);
+        let has_caller = self.pending.contains_key(&number);
+        let tried = self.attempted_epochs.get(&session).copied().unwrap_or(0);
         match error {
             RequestError::Op(OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
                 // An earlier attempt of this link succeeded, but its response was lost.
-                self.tried.insert(session, epoch.max(tried));
-                if is_asked_for {
+                self.attempted_epochs.insert(session, epoch.max(tried));
+                if has_caller {
                     self.put_back(number);
                     self.send_request(number);
                 } else {
                     self.attach_again(session);
                 }
             }
-            RequestError::Op(error) if is_asked_for => {
-                self.tried.remove(&session);
+            RequestError::Op(error) if has_caller => {
+                self.attempted_epochs.remove(&session);
                 self.remove(number);
                 let result = Err(error.into());
                 self.emit(Output::Session { ticket: Ticket(number), result });
@@ -193,6 +222,7 @@ impl Link {
         }
     }
 
+    /// Leaves a member that refuses to attach a session again, if `number` is such a request.
     pub(super) fn attach_refused(&mut self, number: u64, error: &SubmitError) {
         if self.attempts.remove(&number).is_some() {
             self.leave(match error {
@@ -203,32 +233,34 @@ impl Link {
     }
 
     /// Records a close request, which stops the session's keep-alives.
-    pub(super) fn closes(&mut self, session: SessionId, request: u64) {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.closed_by.get_or_insert(request);
+    pub(super) fn mark_closing(&mut self, session: SessionId, request: u64) {
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.closed_by.get_or_insert(request);
         }
     }
 
-    pub(super) fn detached(&mut self, session: SessionId, epoch: u64, cause: Detach) {
+    /// Handles the member's notice that the attachment with `epoch` has ended.
+    pub(super) fn handle_detached(&mut self, session: SessionId, epoch: u64, cause: Detach) {
         let is_newest = self.sessions.get(&session).is_some_and(|state| state.epoch <= epoch);
         match cause {
             // The session still exists, and can be attached to the next member.
             Detach::NodeEnded => self.leave("its node has stopped"),
             cause if is_newest => self.session_over(session, cause),
+            // The notice is about an attachment that this link has since replaced.
             _ => {}
         }
     }
 
     /// Handles a session that has ended or was taken over.
     pub(super) fn session_over(&mut self, session: SessionId, cause: Detach) {
-        let Some(its) = self.sessions.remove(&session) else { return };
-        self.tried.remove(&session);
+        let Some(state) = self.sessions.remove(&session) else { return };
+        self.attempted_epochs.remove(&session);
         self.end_requests_of(session, cause);
         for watch in self.forget_watches_of(session) {
             self.emit(Output::WatchEnded { watch: WatchId(watch), cause: WatchEnd::Detached });
         }
-        self.emit(Output::Detached { session, epoch: its.reported_epoch(), cause });
-        if its.closed_by.is_some() {
+        self.emit(Output::Detached { session, epoch: state.reported_epoch(), cause });
+        if state.closed_by.is_some() {
             self.send_attaches_of(session);
         }
     }
@@ -247,16 +279,20 @@ impl Link {
     /// Forgets a session without closing it, so that it can be attached elsewhere.
     pub(super) fn forget_session(&mut self, session: SessionId) {
         self.sessions.remove(&session);
-        self.tried.remove(&session);
+        self.attempted_epochs.remove(&session);
         self.end_requests_of(session, Detach::Moved);
         self.forget_watches_of(session);
     }
 
     /// Abandons a member that does not attach or open a session (rule 3).
     pub(super) fn time_out_attempts(&mut self) {
-        let timeout = ATTACH_MAX + self.liveness.slack();
-        let is_late = |attempt: &Attempt| self.now.saturating_sub(attempt.requested_at) >= timeout;
-        if self.is_up() && self.attempts.values().any(is_late) {
+        let timeout = ATTACH_TIMEOUT + self.liveness.slack();
+        let is_overdue = self
+            .attempts
+            .values()
+            .any(|attempt| self.now.saturating_sub(attempt.requested_at) >= timeout);
+        if self.is_up() && is_overdue {
+            // The next member gets more time, in case commits are this slow on all of them.
             self.liveness.commit_time = timeout;
             self.leave("it did not attach a session");
         }
@@ -269,5 +305,7 @@ fn holder(epoch: u64) -> u64 {
     epoch >> HOLDER_SHIFT
 }
 
+/// The number of low bits of an epoch that count the attempts of one holder.
 const HOLDER_SHIFT: u32 = 20;
-const ATTACH_MAX: Duration = Duration::from_secs(2);
+/// The time that a member gets to open or attach a session, before any slack.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -476,7 +476,7 @@ fn a_timeout_does_not_acknowledge_an_earlier_write_that_still_waits() {
     link.send(1 << 20).expect("they are sent");
 
     link.begin_turn(Duration::from_secs(10));
-    link.give_up();
+    link.time_out_requests();
     link.submit(Request::KeepAlive { session, epoch: 1, acked: 2 }).expect("it is attached");
     let sent = ClientMessage::all(link.send(1 << 20).expect("it is sent")).flatten().last();
     let expected = Request::KeepAlive { session, epoch: 1, acked: 0 };
@@ -499,7 +499,7 @@ fn move_after_a_write(zxid: u64, last_seq: u64) -> Vec<LinkEvent> {
     link.connected();
     let state = MemberState { zxid: Zxid::new(zxid), ..member("orders", 1, &[]) };
     tell(&mut link, 0, ServerPayload::State(state));
-    let attach = link.last;
+    let attach = link.last_number;
     let attachment =
         Attachment { session, epoch: 2, ttl, until: ttl, last_seq, lineage: Lineage::NONE };
     tell(&mut link, attach, ServerPayload::Attached(attachment));
@@ -596,7 +596,7 @@ fn a_page_that_has_timed_out_keeps_its_place_in_the_window_until_it_arrives() {
     let abandoned = [(); 4].map(|()| scan(&mut link));
     assert_eq!(sent(&mut link), abandoned);
     link.begin_turn(Duration::from_secs(60));
-    link.give_up();
+    link.time_out_requests();
     let next = scan(&mut link);
     assert_eq!(sent(&mut link), []);
 

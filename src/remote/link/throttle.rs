@@ -1,5 +1,9 @@
 //! The pace of a session whose backlog a member has refused (docs/design/remote.md, "Refusals").
 //!
+//! After an outage, the requests of a session reach the member in one burst, which may exceed a
+//! limit. The link then sends them again at an even rate. Each refusal lowers that rate, and time
+//! without one raises it.
+//!
 //! A refusal costs two round trips in which nothing is accepted, so the pace must provoke few.
 
 use std::time::Duration;
@@ -31,17 +35,24 @@ struct RateLimit {
 }
 
 impl Throttle {
-    /// Returns a slower throttle than `earlier`, whose pace has caused `error`, or the first one.
+    /// Returns the throttle that follows the refusal `error`. It is slower than `earlier`, if there
+    /// was one.
     fn after(error: &SubmitError, earlier: Option<Self>, due_at: Duration) -> Self {
-        let earlier_limit = earlier.and_then(|throttle| throttle.limit);
         let (per_second, limit) = match *error {
             // A small burst can keep the member below its limit, so the limit is only a first try.
             SubmitError::RateLimited { what, max, .. } => {
-                let tried = earlier.filter(|throttle| throttle.limit.is_some());
-                let slower = tried.map(|tried| tried.per_second - tried.per_second.div_ceil(8));
-                (slower.unwrap_or(max).min(max), Some(RateLimit { what, per_second: max }))
+                let per_second = match earlier {
+                    Some(Self { per_second, limit: Some(_), .. }) => {
+                        (per_second - per_second.div_ceil(8)).min(max)
+                    }
+                    _ => max,
+                };
+                (per_second, Some(RateLimit { what, per_second: max }))
             }
-            _ => (earlier.map_or(FIRST_RATE, |throttle| throttle.per_second / 2), earlier_limit),
+            _ => match earlier {
+                Some(earlier) => (earlier.per_second / 2, earlier.limit),
+                None => (FIRST_RATE, None),
+            },
         };
         let per_second = per_second.clamp(1, RATE_MAX);
         // The right pace is probably near a named limit, so growth starts in small steps.
@@ -73,19 +84,24 @@ impl Throttle {
 
     /// Raises the pace, by more each time, so that it soon recovers from a series of refusals.
     fn grow(&mut self, now: Duration) {
-        let max = self.limit.map_or(RATE_MAX, |limit| limit.per_second.clamp(1, RATE_MAX));
+        let max = match self.limit {
+            Some(limit) => limit.per_second.clamp(1, RATE_MAX),
+            None => RATE_MAX,
+        };
         self.per_second = max.min(self.per_second + self.per_second.div_ceil(self.growth_divisor));
         self.growth_divisor = GROWTH_DIVISOR_MIN.max(self.growth_divisor / 2);
         self.grows_at = now.saturating_add(growth_interval(self.limit));
     }
 
+    /// Returns the time that it takes to send this many requests at the current pace.
     fn time_for(&self, requests: usize) -> Duration {
         Duration::from_nanos(requests as u64 * 1_000_000_000 / self.per_second)
     }
 }
 
 impl Link {
-    /// Pauses a session until `resume_at`, because its request `refused` has met `error`.
+    /// Pauses a session until `resume_at`, because its request number `refused` was refused with
+    /// `error`.
     pub(super) fn throttle(
         &mut self,
         session: SessionId,
@@ -107,21 +123,26 @@ impl Link {
         self.throttles.insert(session, Throttle { backlog, ..throttle });
     }
 
-    /// Fails if a rate limit would make a new request of `session` time out in its backlog. It
-    /// would still be sent, and so make every later one time out too.
+    /// Fails if a rate limit would make a new request of `session` time out in its backlog. Such a
+    /// request would still be sent, and so make every later one time out too.
     pub(super) fn check_throttle(&self, session: SessionId) -> Result<(), SubmitError> {
         let Some(throttle) = self.throttles.get(&session) else { return Ok(()) };
         let wait_max = self.options.request_timeout / 4 * 3;
         let retry_after = throttle.time_for(throttle.backlog).saturating_sub(wait_max);
-        let limit = throttle.limit.filter(|_| !retry_after.is_zero());
-        let Some(RateLimit { what, per_second: max }) = limit else { return Ok(()) };
-        Err(SubmitError::RateLimited { session, what, max, retry_after })
+        match throttle.limit {
+            Some(RateLimit { what, per_second: max }) if !retry_after.is_zero() => {
+                Err(SubmitError::RateLimited { session, what, max, retry_after })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Counts a new request of `session`. Returns whether it joins or closely follows a backlog.
     pub(super) fn join_backlog(&mut self, session: SessionId) -> bool {
         let Some(throttle) = self.throttles.get_mut(&session) else { return false };
-        throttle.backlog += usize::from(throttle.has_backlog());
+        if throttle.has_backlog() {
+            throttle.backlog += 1;
+        }
         true
     }
 
@@ -138,31 +159,40 @@ impl Link {
             let is_recent = now.saturating_sub(throttle.due_at) < KEPT_AFTER_BACKLOG;
             (throttle.has_backlog() || is_recent) && self.sessions.contains_key(session)
         });
-        let is_due = |throttle: &Throttle| throttle.has_backlog() && throttle.due_at <= now;
-        let due = self.throttles.iter().filter(|(_, throttle)| is_due(throttle));
+
+        let due = self
+            .throttles
+            .iter()
+            .filter(|(_, throttle)| throttle.has_backlog() && throttle.due_at <= now);
         for session in due.map(|(&session, _)| session).collect::<Vec<_>>() {
             self.send_batch(session);
         }
     }
 
+    /// Sends as many of a session's waiting requests as its pace allows.
     fn send_batch(&mut self, session: SessionId) {
+        // The throttle is taken out meanwhile, because it would make `send_request` do nothing.
         let Some(mut throttle) = self.throttles.remove(&session) else { return };
+        // A superseded request is sent again only after its response, and none may overtake it.
         if !self.may_send() || self.requests_of(session).any(|(_, pending)| pending.is_superseded) {
             throttle.due_at = self.now.saturating_add(PAUSE);
-        } else {
-            let waiting = self.requests_of(session).filter(|(_, pending)| !pending.in_flight);
-            let waiting: Vec<u64> = waiting.map(|(number, _)| number).collect();
-            let oldest = self.requests_of(session).find_map(|(_, pending)| pending.what.place());
-            for &number in &waiting[..throttle.take_batch(waiting.len(), self.now)] {
-                // The acknowledgement from the time of the call would not make room in the window.
-                if let (Some((_, oldest)), Some(seq)) = (oldest, self.seq_mut(number)) {
-                    seq.acked = seq.acked.max(oldest.saturating_sub(1));
-                }
-                self.send_request(number);
-                throttle.last_paced = number;
-            }
-            self.keep_alive_until_close(session);
+            self.throttles.insert(session, throttle);
+            return;
         }
+
+        let waiting = self.requests_of(session).filter(|(_, pending)| !pending.in_flight);
+        let waiting: Vec<u64> = waiting.map(|(number, _)| number).collect();
+        let oldest = self.requests_of(session).find_map(|(_, pending)| pending.what.sequence());
+        let count = throttle.take_batch(waiting.len(), self.now);
+        for &number in &waiting[..count] {
+            // The acknowledgement from the time of the call would not make room in the window.
+            if let (Some((_, oldest)), Some(seq)) = (oldest, self.seq_mut(number)) {
+                seq.acked = seq.acked.max(oldest.saturating_sub(1));
+            }
+            self.send_request(number);
+            throttle.last_paced = number;
+        }
+        self.keep_alive_until_close(session);
         self.throttles.insert(session, throttle);
     }
 }
@@ -172,6 +202,7 @@ fn growth_interval(limit: Option<RateLimit>) -> Duration {
     Duration::from_millis(if limit.is_some() { 2_000 } else { 500 })
 }
 
+/// The pace grows by at most an eighth at a time.
 const GROWTH_DIVISOR_MIN: u64 = 8;
 /// The first pace if the refusal has named no rate. It is low, because everything behind the next
 /// refusal is sent in vain.

@@ -1,4 +1,11 @@
 //! Watches that resume from their last position on each new connection (rule 5).
+//!
+//! To *arm* a watch is to request it from the member. *Credit* is the number of events that may
+//! still be delivered: the application gives it to the link, which grants it to the member. The
+//! watch of a follower begins with its *content*, which is the znodes that it covers.
+//!
+//! After a failover, an established watch *lags* until the new member has replayed the events that
+//! it has missed. No request is sent meanwhile, so that events still precede responses.
 
 use std::num::NonZeroU32;
 
@@ -18,13 +25,14 @@ use crate::{
 pub(super) struct LinkWatch {
     /// The original request, with the remaining credit.
     watch: Watch,
-    /// The part of that credit that the member has been granted.
+    /// The part of the remaining credit that the member has been granted.
     granted: u32,
-    /// The claim that it guards, if it does.
+    /// The claim that this entry stands for, if any. See the module `claims`.
     pub(super) claim: Option<Claim>,
     /// The state of the content, if the watch belongs to a follower.
     content: Option<Load>,
-    /// The newest zxid that the client had seen when it requested the content.
+    /// The newest zxid that the client had seen when it requested the content. Older content would
+    /// move the follower back in time.
     content_floor: Zxid,
     /// The content received so far.
     nodes: Vec<ZnodeEntry>,
@@ -38,7 +46,7 @@ pub(super) struct LinkWatch {
     /// because the member ignores them for a watch that it does not have.
     is_unsent: bool,
     /// Whether the registration was reported to the application.
-    pub(super) known: bool,
+    pub(super) is_established: bool,
     /// The zxid and lineage up to which all events were delivered.
     cursor: Option<(Zxid, Lineage)>,
     /// Whether the member may be sending events from its history.
@@ -46,7 +54,7 @@ pub(super) struct LinkWatch {
     /// The number of consecutive connections that have ended during a replay. A member closes one
     /// whose events are too large for it.
     failed_replays: u32,
-    /// The number of events for which requests still wait, if the watch is catching up.
+    /// The number of events after which a lagging watch stops holding back requests.
     replay_credit: u32,
     /// The zxid up to which the application has requested a progress notification.
     wanted_progress: Option<Zxid>,
@@ -77,20 +85,24 @@ impl LinkWatch {
         self.content == Some(Load::Pending)
     }
 
-    /// The follower of a value keeps its data anyway, so a base costs it no memory.
+    /// Returns whether the member may send edits in place of whole values. Only the follower of a
+    /// value asks for them: it keeps its data anyway, so a base costs it no memory.
     fn takes_edits(&self) -> bool {
         self.content.is_some() && matches!(self.watch.filter, Filter::Node(_))
     }
 
-    /// Returns the credit that the member should have. Responses overtake the events for which it
-    /// has none, so it gets all of the application's, except for a replay.
+    /// Returns the credit that the member should have. Responses overtake the events for which the
+    /// member has no credit, so it gets all of the application's, except during a replay.
     fn window(&self) -> u32 {
         if self.content.is_some() {
             // A follower consumes its events at once.
             return u32::MAX;
         }
-        let replay_window = REPLAY_WINDOW >> (3 * self.failed_replays);
-        if self.is_replaying { self.watch.credit.min(replay_window) } else { self.watch.credit }
+        if !self.is_replaying {
+            return self.watch.credit;
+        }
+        // Each failed replay divides the window by 8.
+        self.watch.credit.min(REPLAY_WINDOW >> (3 * self.failed_replays))
     }
 
     pub(super) fn is_requested(&self) -> bool {
@@ -98,7 +110,7 @@ impl LinkWatch {
     }
 
     /// Handles the end of the connection. After a failed replay, the next one has less credit. A
-    /// follower's cannot be limited, so it is loaded again instead.
+    /// follower's credit cannot be limited, so the follower is loaded again instead.
     pub(super) fn connection_lost(&mut self) {
         if self.is_requested && self.is_replaying {
             self.failed_replays = FAILED_REPLAYS_MAX.min(self.failed_replays + 1);
@@ -109,20 +121,61 @@ impl LinkWatch {
         self.disconnected();
     }
 
+    /// Discards incomplete content and events, so that the watch can be requested again.
     pub(super) fn disconnected(&mut self) {
         self.is_requested = false;
         self.nodes.clear();
         self.first_events = Vec::new();
     }
+
+    /// Marks the watch as requested, and returns the request, which resumes at the cursor.
+    fn start_request(&mut self, seen: Zxid) -> ClientPayload {
+        self.is_requested = true;
+        self.is_unsent = true;
+        let is_large = self.watch.credit > REPLAY_WINDOW;
+        self.is_replaying = self.is_established || (self.watch.from.is_some() && is_large);
+        self.granted = self.window();
+        self.replay_credit = if self.content.is_some() { u32::MAX } else { self.watch.credit };
+        self.content_floor = seen;
+
+        let mut watch = Watch { credit: self.granted, ..self.watch.clone() };
+        // Without progress notifications, an idle watch's cursor would fall out of the history.
+        watch.progress_ticks = watch.progress_ticks.or(PROGRESS_TICKS);
+        if !self.needs_content() && !Mutant::WatchedFromNow.active() {
+            if let Some((zxid, lineage)) = self.cursor {
+                watch.from = Some(zxid);
+                watch.lineage = Some(lineage);
+            }
+        }
+        if matches!(watch.caller, Caller::Plain(_)) {
+            watch.caller = Caller::world();
+        }
+        ClientPayload::Watch {
+            watch,
+            content: self.needs_content(),
+            in_parts: true,
+            is_claim: self.claim.is_some(),
+            takes_edits: self.takes_edits(),
+        }
+    }
+
+    /// Moves the cursor to `zxid`. `link_lineage` applies only if there is no cursor yet.
+    fn advance_cursor(&mut self, zxid: Zxid, link_lineage: Lineage) {
+        let lineage = match self.cursor {
+            Some((_, lineage)) => lineage,
+            None => link_lineage,
+        };
+        self.cursor = Some((zxid, lineage));
+    }
 }
 
 impl Link {
+    /// Accepts a new watch, and requests it from the member if there is one.
     pub(super) fn begin_watch(
         &mut self,
         watch: Watch,
         purpose: Purpose,
     ) -> Result<WatchId, SubmitError> {
-        let content = purpose == Purpose::Content;
         check_caller(&watch.caller)?;
         if self.watches.len() >= WATCHES_MAX {
             return Err(SubmitError::Overloaded { what: "watches", max: WATCHES_MAX as u64 });
@@ -130,32 +183,40 @@ impl Link {
         if let Some(session) = watch.caller.session() {
             self.check_attached(session, 0)?;
         }
+
         let number = self.next_number();
-        self.session_watches.extend(watch.caller.session().map(|session| (session, number)));
+        if let Some(session) = watch.caller.session() {
+            self.session_watches.insert((session, number));
+        }
         self.arming.insert(number, self.now);
-        let claim = match purpose {
-            Purpose::Claim(claim) => Some(claim),
-            Purpose::Events | Purpose::Content => None,
-        };
-        let watch = LinkWatch {
+        let mut state = LinkWatch {
             watch,
             granted: 0,
-            claim,
-            content: content.then_some(Load::Pending),
+            claim: None,
+            content: None,
             content_floor: Zxid::ZERO,
             nodes: Vec::new(),
             first_events: Vec::new(),
             base: None,
             is_requested: false,
             is_unsent: false,
-            known: false,
+            is_established: false,
             cursor: None,
             is_replaying: false,
             failed_replays: 0,
             replay_credit: u32::MAX,
-            wanted_progress: content.then_some(Zxid::ZERO),
+            wanted_progress: None,
         };
-        self.watches.insert(number, watch);
+        match purpose {
+            Purpose::Events => {}
+            Purpose::Content => {
+                state.content = Some(Load::Pending);
+                // The progress notification shows that the follower has caught up.
+                state.wanted_progress = Some(Zxid::ZERO);
+            }
+            Purpose::Claim(claim) => state.claim = Some(claim),
+        }
+        self.watches.insert(number, state);
         self.arm(number);
         Ok(WatchId(number))
     }
@@ -169,58 +230,36 @@ impl Link {
 
     /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
-        let is_up = self.is_up() && self.rollback_check.is_none();
-        let member_tracks_claims = self.member_tracks_claims();
-        let Some(its) = self.watches.get_mut(&number).filter(|state| is_up && !state.is_requested)
-        else {
+        if !self.is_up() || self.rollback_check.is_some() {
             return;
-        };
+        }
+        let member_tracks_claims = self.member_tracks_claims();
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        if state.is_requested {
+            return;
+        }
         if member_tracks_claims {
-            if let Some(claim) = its.claim.clone() {
+            if let Some(claim) = state.claim.clone() {
                 return self.request_claim(number, claim);
             }
         }
+
         // Requests are held back even while the watch waits for its session.
-        let lags = its.known && its.window() > 0;
+        let lags = state.is_established && state.window() > 0;
         if lags {
             self.lagging.insert(number);
-            if let Some(claim) = &its.claim {
+            if let Some(claim) = &state.claim {
                 self.unchecked_claims.insert((claim.session, number));
             }
         }
-        if let Some(session) = its.watch.caller.session() {
+        if let Some(session) = state.watch.caller.session() {
             if !self.sessions.get(&session).is_some_and(|session| session.is_attached()) {
                 return;
             }
         }
-        its.is_requested = true;
-        its.is_unsent = true;
-        let is_large = its.watch.credit > REPLAY_WINDOW;
-        its.is_replaying = its.known || its.watch.from.is_some() && is_large;
-        its.granted = its.window();
-        its.replay_credit = if its.content.is_some() { u32::MAX } else { its.watch.credit };
-        its.content_floor = self.seen;
-        let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
-        // Without progress notifications, an idle watch's cursor would fall out of the history.
-        watch.progress_ticks = watch.progress_ticks.or(PROGRESS_TICKS);
-        if let Some((zxid, lineage)) =
-            its.cursor.filter(|_| !its.needs_content() && !Mutant::WatchedFromNow.active())
-        {
-            watch.from = Some(zxid);
-            watch.lineage = Some(lineage);
-        }
-        if matches!(watch.caller, Caller::Plain(_)) {
-            watch.caller = Caller::world();
-        }
-        let is_claim = its.claim.is_some();
-        let what = ClientPayload::Watch {
-            watch,
-            content: its.needs_content(),
-            in_parts: true,
-            is_claim,
-            takes_edits: its.takes_edits(),
-        };
-        self.out.push_back(ClientMessage { number, what });
+
+        let what = state.start_request(self.seen_zxid);
+        self.outbox.push_back(ClientMessage { number, what });
     }
 
     /// Sends the messages that have waited for the request of a watch to be sent.
@@ -228,7 +267,7 @@ impl Link {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         watch.is_unsent = false;
         if watch.is_replaying || watch.wanted_progress.is_some() {
-            self.out.push_front(ClientMessage { number, what: ClientPayload::Progress });
+            self.outbox.push_front(ClientMessage { number, what: ClientPayload::Progress });
         }
         self.grant(number, u32::MAX);
     }
@@ -236,20 +275,25 @@ impl Link {
     /// Loads a follower's znodes again. New requests wait until that is done.
     pub(super) fn reload_watch(&mut self, number: u64) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
-        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.is_requested {
+        let was_loading = watch.needs_content();
+        watch.content = Some(Load::Pending);
+        if !was_loading && watch.is_requested {
             self.lagging.insert(number);
             self.reloads.push(number);
             self.start_reloads();
         }
     }
 
-    /// Until all responses have arrived, the old watches must deliver the events that precede them.
+    /// Requests the content of the watches in `reloads`, once no request is in flight. Until then,
+    /// the old watches must deliver the events that precede the responses.
     pub(super) fn start_reloads(&mut self) {
         if self.reloads.is_empty() || self.pending.values().any(|request| request.in_flight) {
             return;
         }
         for number in std::mem::take(&mut self.reloads) {
-            self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
+            if let Some(watch) = self.watches.get_mut(&number) {
+                watch.disconnected();
+            }
             self.arm(number);
         }
     }
@@ -268,107 +312,130 @@ impl Link {
     }
 
     /// Returns whether a watch must catch up before any request is sent.
-    pub(super) fn catches_up(&self) -> bool {
+    pub(super) fn is_catching_up(&self) -> bool {
         !self.lagging.is_empty() && !Mutant::AnsweredBeforeWatch.active()
     }
 
     /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
         self.release_renewals(number);
-        if self.lagging.remove(&number) && !self.catches_up() {
+        if self.lagging.remove(&number) && !self.is_catching_up() {
             self.send_all();
         }
     }
 
+    /// Requests the watches of a session that was just attached.
     pub(super) fn arm_all_of(&mut self, session: SessionId) {
-        self.watches_of(session).into_iter().for_each(|number| self.arm(number));
-    }
-
-    /// Retries the watches that were ahead of the member, or over the rate limit.
-    pub(super) fn arm_early(&mut self) {
-        for number in std::mem::take(&mut self.early) {
+        for number in self.watches_of(session) {
             self.arm(number);
         }
     }
 
-    pub(super) fn armed(&mut self, number: u64, zxid: Zxid, lineage: Lineage) {
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        if its.needs_content() && zxid < its.content_floor {
-            its.disconnected();
+    /// Retries the watches that were ahead of the member, or over the rate limit.
+    pub(super) fn retry_refused_watches(&mut self) {
+        for number in std::mem::take(&mut self.watches_to_retry) {
+            self.arm(number);
+        }
+    }
+
+    /// Handles the member's confirmation that it has registered a watch at `zxid`.
+    pub(super) fn handle_armed(&mut self, number: u64, zxid: Zxid, lineage: Lineage) {
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        if state.needs_content() && zxid < state.content_floor {
+            state.disconnected();
             return self.leave("its tree is older than one that this client has seen");
         }
-        if its.content.is_none() {
+
+        // A follower can still time out, until it has its content and has caught up.
+        if state.content.is_none() {
             self.arming.remove(&number);
         }
-        its.cursor.get_or_insert((its.watch.from.unwrap_or(zxid), lineage));
-        if !its.known {
-            its.known = true;
+        state.cursor.get_or_insert((state.watch.from.unwrap_or(zxid), lineage));
+        if !state.is_established {
+            state.is_established = true;
             // An older member cannot check a claim, so an established watch has to do.
-            if its.claim.is_some() {
+            if state.claim.is_some() {
                 self.claim_updates.push_back((WatchId(number), ClaimStatus::Present));
             }
-            self.saw(zxid);
+            self.note_zxid(zxid);
             self.link_events.push_back(LinkEvent::Armed { watch: WatchId(number), zxid, lineage });
         }
     }
 
-    pub(super) fn content(&mut self, number: u64, zxid: Zxid, nodes: Vec<ZnodeEntry>, last: bool) {
+    /// Stores a chunk of a follower's content, and either requests the next one or reports all of
+    /// it.
+    pub(super) fn handle_content(
+        &mut self,
+        number: u64,
+        zxid: Zxid,
+        nodes: Vec<ZnodeEntry>,
+        last: bool,
+    ) {
         let lineage = self.affinity.lineage();
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        if its.takes_edits() && !nodes.is_empty() {
-            its.base = Base::of_content(zxid, &nodes);
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        if state.takes_edits() && !nodes.is_empty() {
+            state.base = Base::of_content(zxid, &nodes);
         }
-        its.nodes.extend(nodes);
-        self.arming.entry(number).and_modify(|since| *since = self.now);
+        state.nodes.extend(nodes);
+        if let Some(progress_at) = self.arming.get_mut(&number) {
+            *progress_at = self.now;
+        }
         if !last {
-            return self.out.push_back(ClientMessage { number, what: ClientPayload::More });
+            self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });
+            return;
         }
-        its.content = Some(Load::CatchingUp);
-        its.cursor = Some((zxid, lineage));
-        let nodes = std::mem::take(&mut its.nodes);
-        self.saw(zxid);
+
+        state.content = Some(Load::CatchingUp);
+        state.cursor = Some((zxid, lineage));
+        let nodes = std::mem::take(&mut state.nodes);
+        self.note_zxid(zxid);
         self.link_events.push_back(LinkEvent::Content { watch: WatchId(number), zxid, nodes });
     }
 
-    pub(super) fn first_events(&mut self, number: u64, events: Vec<Event>) {
-        if let Some(its) = self.watches.get_mut(&number) {
-            its.first_events.extend(events);
+    /// Stores a part of a transaction's events. They are delivered together with the last part.
+    pub(super) fn handle_first_events(&mut self, number: u64, events: Vec<Event>) {
+        if let Some(state) = self.watches.get_mut(&number) {
+            state.first_events.extend(events);
         }
-        self.excuse_probe();
+        self.restart_probe_timeout();
     }
 
-    pub(super) fn edited_event(&mut self, number: u64, base_zxid: Zxid, event: Event) {
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        match its.base.as_ref().and_then(|base| base.restore(base_zxid, event)) {
-            Some(event) => self.events(number, event.zxid, vec![event]),
+    /// Restores an event whose data was sent as edits, and delivers it.
+    pub(super) fn handle_edited_event(&mut self, number: u64, base_zxid: Zxid, event: Event) {
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        match state.base.as_ref().and_then(|base| base.restore(base_zxid, event)) {
+            Some(event) => self.handle_events(number, event.zxid, vec![event]),
             None => {
                 // Later messages must not move the cursor past this event.
-                its.disconnected();
+                state.disconnected();
                 self.leave("it sent invalid edits to a followed value");
             }
         }
     }
 
-    pub(super) fn events(&mut self, number: u64, zxid: Zxid, mut events: Vec<Event>) {
+    /// Delivers the events of one transaction, and charges them to the watch's credit.
+    pub(super) fn handle_events(&mut self, number: u64, zxid: Zxid, mut events: Vec<Event>) {
         let lineage = self.affinity.lineage();
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        if !its.first_events.is_empty() {
-            its.first_events.append(&mut events);
-            events = std::mem::take(&mut its.first_events);
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        if !state.first_events.is_empty() {
+            state.first_events.append(&mut events);
+            events = std::mem::take(&mut state.first_events);
         }
-        if its.takes_edits() {
-            its.base = Base::of(&events);
+        if state.takes_edits() {
+            state.base = Base::of(&events);
         }
+
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
-        its.watch.credit = its.watch.credit.saturating_sub(count);
-        its.granted = its.granted.saturating_sub(count);
-        its.cursor = Some((zxid, its.cursor.map_or(lineage, |cursor| cursor.1)));
-        its.replay_credit = its.replay_credit.saturating_sub(count);
+        state.watch.credit = state.watch.credit.saturating_sub(count);
+        state.granted = state.granted.saturating_sub(count);
+        state.advance_cursor(zxid, lineage);
+        state.replay_credit = state.replay_credit.saturating_sub(count);
         // A watch that has needed its whole buffer may never catch up with the load.
-        let is_full = its.watch.credit == 0 || its.replay_credit == 0;
-        let has_fired = its.watch.once;
-        self.saw(zxid);
-        self.excuse_probe();
+        let is_full = state.watch.credit == 0 || state.replay_credit == 0;
+        let has_fired = state.watch.once;
+
+        self.note_zxid(zxid);
+        self.restart_probe_timeout();
         self.grant(number, u32::MAX);
         self.emit(Output::Events { watch: WatchId(number), zxid, events });
         if has_fired {
@@ -379,28 +446,31 @@ impl Link {
         }
     }
 
-    pub(super) fn progressed(&mut self, number: u64, zxid: Zxid) {
+    /// Handles a progress notification: the watch has delivered all events up to `zxid`.
+    pub(super) fn handle_progress(&mut self, number: u64, zxid: Zxid) {
         let lineage = self.affinity.lineage();
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        its.cursor = Some((zxid, its.cursor.map_or(lineage, |cursor| cursor.1)));
-        match its.content {
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        state.advance_cursor(zxid, lineage);
+        match state.content {
             // This is from the watch that a reload replaces.
             Some(Load::Pending) => return,
-            Some(_) => its.content = Some(Load::Done),
+            Some(_) => state.content = Some(Load::Done),
             None => {}
         }
         self.arming.remove(&number);
-        let is_wanted = its.wanted_progress.is_some() || its.watch.progress_ticks.is_some();
+
+        // The link also asks for notifications of its own, which the application must not see.
+        let is_wanted = state.wanted_progress.is_some() || state.watch.progress_ticks.is_some();
         // This may be the response to an earlier request, in which case another one follows.
-        its.wanted_progress.take_if(|wanted| *wanted <= zxid);
-        its.is_replaying = false;
-        its.failed_replays = 0;
-        its.granted = its.granted.saturating_sub(1);
+        state.wanted_progress.take_if(|wanted| *wanted <= zxid);
+        state.is_replaying = false;
+        state.failed_replays = 0;
+        state.granted = state.granted.saturating_sub(1);
         if is_wanted {
-            its.watch.credit = its.watch.credit.saturating_sub(1);
+            state.watch.credit = state.watch.credit.saturating_sub(1);
             self.emit(Output::Progress { watch: WatchId(number), zxid });
         }
-        self.saw(zxid);
+        self.note_zxid(zxid);
         self.grant(number, 1);
         self.caught_up(number);
     }
@@ -408,12 +478,15 @@ impl Link {
     /// Ends the watches that have a position in a history that was rolled back. Followers are
     /// loaded again instead.
     pub(super) fn end_rolled_back_watches(&mut self) {
-        let all = self.watches.iter();
-        let placed = all.filter(|(_, its)| its.cursor.is_some() || its.watch.from.is_some());
-        let (followers, others): (Vec<_>, Vec<_>) = placed
-            .map(|(&number, its)| (number, its.content.is_some()))
+        let (followers, others): (Vec<_>, Vec<_>) = self
+            .watches
+            .iter()
+            .filter(|(_, state)| state.cursor.is_some() || state.watch.from.is_some())
+            .map(|(&number, state)| (number, state.content.is_some()))
             .partition(|(_, is_follower)| *is_follower);
-        followers.into_iter().for_each(|(number, _)| self.reload_watch(number));
+        for (number, _) in followers {
+            self.reload_watch(number);
+        }
         for (number, _) in others {
             let watch = WatchId(number);
             self.end_watch(watch);
@@ -421,6 +494,8 @@ impl Link {
         }
     }
 
+    /// Handles the end of a watch on the member. The application learns of it only if the watch
+    /// cannot be resumed.
     pub(super) fn watch_ended(&mut self, number: u64, cause: WatchEnd) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         match cause {
@@ -439,7 +514,9 @@ impl Link {
             // Either the session is attached again, or its end is reported separately.
             WatchEnd::Detached => {
                 self.caught_up(number);
-                self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
+                if let Some(watch) = self.watches.get_mut(&number) {
+                    watch.disconnected();
+                }
             }
             WatchEnd::NodeEnded => self.leave("its node has stopped"),
             cause => {
@@ -449,23 +526,25 @@ impl Link {
         }
     }
 
+    /// Handles the refusal of a watch: retries it later, moves to another member, or reports the
+    /// error.
     pub(super) fn watch_refused(&mut self, number: u64, error: SubmitError) {
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        its.is_requested = false;
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        state.is_requested = false;
         match error {
-            SubmitError::Behind { .. } => self.early.push(number),
+            SubmitError::Behind { .. } => self.watches_to_retry.push(number),
             // Another member would limit the rate just as this one does.
-            SubmitError::RateLimited { .. } if its.known => {
-                self.early.push(number);
+            SubmitError::RateLimited { .. } if state.is_established => {
+                self.watches_to_retry.push(number);
                 // Many claims would otherwise wait for longer than their lease.
                 self.release_renewals(number);
             }
-            SubmitError::Compacted { resume_at, .. } if its.known => {
+            SubmitError::Compacted { resume_at, .. } if state.is_established => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });
             }
             SubmitError::Misuse(_) => self.leave("it rejected a watch"),
             error => match error.disposition() {
-                Disposition::Retry | Disposition::Permanent if !its.known => {
+                Disposition::Retry | Disposition::Permanent if !state.is_established => {
                     self.remove_watch(number);
                     self.link_events.push_back(LinkEvent::Unarmed(WatchId(number), error));
                 }
@@ -479,39 +558,41 @@ impl Link {
     }
 
     pub(super) fn give_credit(&mut self, watch: WatchId, events: u32) {
-        if let Some(its) = self.watches.get_mut(&watch.0) {
-            its.watch.credit = its.watch.credit.saturating_add(events);
+        if let Some(state) = self.watches.get_mut(&watch.0) {
+            state.watch.credit = state.watch.credit.saturating_add(events);
             self.grant(watch.0, u32::MAX);
         }
     }
 
-    /// Fills the member's window, if at least `least` events or half of it are missing.
+    /// Tops up the member's credit for a watch, if at least `least` events or half of the window
+    /// are missing. With `u32::MAX`, only the second condition applies.
     fn grant(&mut self, number: u64, least: u32) {
-        let Some(its) = self.watches.get_mut(&number) else { return };
-        if !its.is_requested || its.is_unsent {
+        let Some(state) = self.watches.get_mut(&number) else { return };
+        if !state.is_requested || state.is_unsent {
             return;
         }
-        let window = its.window();
-        let missing = window.saturating_sub(its.granted);
+        let window = state.window();
+        let missing = window.saturating_sub(state.granted);
         if missing > 0 && missing >= least.min(window / 2) {
-            its.granted = window;
-            self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(missing) });
+            state.granted = window;
+            self.outbox.push_back(ClientMessage { number, what: ClientPayload::Credit(missing) });
         }
     }
 
     pub(super) fn request_progress(&mut self, watch: WatchId) {
-        if let Some(its) = self.watches.get_mut(&watch.0) {
-            its.wanted_progress = Some(self.seen);
-            if its.is_requested && !its.is_unsent {
-                self.out
+        if let Some(state) = self.watches.get_mut(&watch.0) {
+            state.wanted_progress = Some(self.seen_zxid);
+            if state.is_requested && !state.is_unsent {
+                self.outbox
                     .push_back(ClientMessage { number: watch.0, what: ClientPayload::Progress });
             }
         }
     }
 
+    /// Removes a watch, and cancels it on the member.
     pub(super) fn end_watch(&mut self, watch: WatchId) {
         if self.remove_watch(watch.0).is_some_and(|removed| removed.is_requested) {
-            self.out.push_back(ClientMessage { number: watch.0, what: ClientPayload::Unwatch });
+            self.outbox.push_back(ClientMessage { number: watch.0, what: ClientPayload::Unwatch });
         }
     }
 
@@ -529,6 +610,7 @@ impl Link {
         keys.map(|&(_, number)| number).collect()
     }
 
+    /// Removes a watch, and releases the requests and renewals that were waiting for it.
     pub(super) fn remove_watch(&mut self, number: u64) -> Option<LinkWatch> {
         self.release_renewals(number);
         let removed = self.watches.remove(&number)?;
@@ -544,6 +626,8 @@ impl Link {
 /// The maximum number of events in flight for a watch that replays history. A member could produce
 /// those faster than the connection carries them.
 const REPLAY_WINDOW: u32 = 1_024;
+/// The number of failed replays at which the window stops shrinking, and a follower is loaded
+/// again.
 const FAILED_REPLAYS_MAX: u32 = 2;
 const WATCHES_MAX: usize = 65_536;
 /// The ticks after which an idle watch sends a progress notification.

@@ -1,6 +1,7 @@
 //! The windows of both directions of a connection (docs/design/flow-control.md, "Windows").
 //!
-//! They keep the queues in the network short, because nothing can pass what is in them.
+//! A window limits the bytes in flight. A keep-alive can overtake the requests that wait in the
+//! link, but not the data in the network, so the windows keep that data small.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,16 +23,20 @@ use crate::{
 /// The requests in flight, and those that wait for room.
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
+    /// The requests that wait for room. Their flows take turns.
     waiting: FairQueue<ClientMessage>,
     /// The watches that start when the member gets them. They go before all that are `waiting`,
     /// because they would miss the changes of a later write that passed them.
     new_watches: VecDeque<ClientMessage>,
-    /// By number. A request stays until its response arrives, even if it has timed out.
+    /// The requests in flight, by number. A request stays until its response arrives, even if it
+    /// has timed out.
     in_flight: BTreeMap<u64, Sent>,
     /// The number of requests in flight of each flow.
     counts: BTreeMap<Flow, usize>,
+    /// The total size of `in_flight`.
     bytes: u64,
-    answered: Throughput,
+    /// The rate at which requests are answered, which determines the size of the window.
+    throughput: Throughput,
     /// Whether a response has arrived since the parked flows were last tried.
     has_answers: bool,
     /// The number of lists in flight, and the size of a recent response to one of them.
@@ -39,6 +44,7 @@ pub(super) struct SendWindow {
     list_bytes: Option<u64>,
 }
 
+/// A request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     flow: Flow,
@@ -51,7 +57,8 @@ struct Sent {
 #[derive(Debug, Default)]
 pub(super) struct ReceiveWindow {
     received: u64,
-    /// `None` unless the member observes a window.
+    /// The value of `received` up to which the member may send, or `None` if the member observes no
+    /// window.
     end: Option<u64>,
     throughput: Throughput,
 }
@@ -80,9 +87,11 @@ impl SendWindow {
         let Some(Sent { flow, bytes, at, is_list }) = self.in_flight.remove(&number) else {
             return;
         };
-        self.lists -= usize::from(is_list);
-        self.answered.observe(now.saturating_sub(at), self.bytes);
-        self.answered.record(now, bytes);
+        if is_list {
+            self.lists -= 1;
+        }
+        self.throughput.observe(now.saturating_sub(at), self.bytes);
+        self.throughput.record(now, bytes);
         self.bytes -= bytes;
         self.has_answers = true;
         let count = self.counts.get_mut(&flow).expect("`sent` has counted it");
@@ -92,8 +101,8 @@ impl SendWindow {
         }
     }
 
-    /// Records the size of a list that has arrived. A large one counts at once, and small ones
-    /// gradually.
+    /// Records the size of a list that has arrived. A larger one raises the expected size at once,
+    /// and smaller ones lower it gradually.
     pub(super) fn listed(&mut self, bytes: u64) {
         self.list_bytes = Some(bytes.max(self.expected_list_bytes() / 4 * 3));
     }
@@ -112,9 +121,10 @@ impl SendWindow {
         self.bytes
     }
 
+    /// Decides whether a request of this flow and size may be sent now.
     fn admission(&self, flow: Flow, bytes: u64) -> Admission {
         let count = self.in_flight.len();
-        let has_room = count < SHARED_COUNT_MAX && self.bytes < self.answered.window();
+        let has_room = count < SHARED_COUNT_MAX && self.bytes < self.throughput.window();
         if has_room || Mutant::LinkSendsAll.active() {
             return Admission::Take;
         }
@@ -129,9 +139,12 @@ impl SendWindow {
 
     fn sent(&mut self, number: u64, sent: Sent) {
         let Sent { flow, bytes, at, is_list } = sent;
+        // A request that is sent again replaces its earlier entry.
         self.answered(number, at);
         self.in_flight.insert(number, sent);
-        self.lists += usize::from(is_list);
+        if is_list {
+            self.lists += 1;
+        }
         *self.counts.entry(flow).or_default() += 1;
         self.bytes += bytes;
     }
@@ -140,18 +153,34 @@ impl SendWindow {
 impl Link {
     /// Returns the next message to send. Only the requests of the application wait for the window.
     pub(super) fn next_message(&mut self) -> Option<ClientMessage> {
-        self.window.answered.expire(self.now, QueueTime::for_ttl(self.ttl_min));
+        self.window.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
         if self.window.lists == 0 && self.window.waiting.is_empty() {
             // The next lists may be of other znodes.
             self.window.list_bytes = None;
         }
-        while let Some(message) = self.out.pop_front() {
+
+        if let Some(message) = self.next_from_outbox() {
+            return Some(message);
+        }
+        if !self.has_accepted_member() {
+            return None;
+        }
+        if let Some(watch) = self.next_new_watch() {
+            return Some(watch);
+        }
+        self.next_waiting()
+    }
+
+    /// Returns the first message of the outbox that may be sent at once. The requests before it
+    /// move to the queues of the window.
+    fn next_from_outbox(&mut self) -> Option<ClientMessage> {
+        while let Some(message) = self.outbox.pop_front() {
             if message.what.traffic() != Traffic::Windowed {
                 return Some(message);
             }
             match self.load_of(&message) {
                 None if is_barrier(&message.what) => return Some(message),
-                // It has timed out, or was withheld or cancelled.
+                // The request has timed out, or was withheld or cancelled.
                 None => {}
                 Some(_) if starts_on_arrival(&message.what) => {
                     self.window.new_watches.push_back(message);
@@ -169,12 +198,11 @@ impl Link {
                 Some((flow, bytes)) => self.window.waiting.push(flow, bytes, message),
             }
         }
-        if !self.has_accepted_member() {
-            return None;
-        }
-        if let Some(watch) = self.next_new_watch() {
-            return Some(watch);
-        }
+        None
+    }
+
+    /// Returns the next of the requests that have waited for room, if there is room now.
+    fn next_waiting(&mut self) -> Option<ClientMessage> {
         if self.window.waiting.is_empty() || !self.window.new_watches.is_empty() {
             return None;
         }
@@ -195,7 +223,7 @@ impl Link {
     fn next_new_watch(&mut self) -> Option<ClientMessage> {
         while self.window.in_flight.len() < COUNT_MAX {
             let message = self.window.new_watches.pop_front()?;
-            // It may have been cancelled while it waited.
+            // The watch may have been cancelled while it waited.
             if self.watches.contains_key(&message.number) {
                 return Some(message);
             }
@@ -224,26 +252,27 @@ impl Link {
         }
     }
 
-    /// Starts to limit what the member sends, if it knows how to.
+    /// Starts to limit the data that the member sends, if its version supports a window.
     pub(super) fn open_receive_window(&mut self) {
         if self.member_version >= WINDOW_VERSION {
-            self.incoming.throughput.observe(self.liveness.dial_time(), 0);
-            self.incoming.end = Some(0);
+            self.receive_window.throughput.observe(self.liveness.dial_time(), 0);
+            self.receive_window.end = Some(0);
             self.note_received(0);
         }
     }
 
     /// Counts a frame, and moves the end of the member's window once a quarter of it is used.
     pub(super) fn note_received(&mut self, bytes: usize) {
-        let incoming = &mut self.incoming;
-        incoming.received += bytes as u64;
-        let Some(end) = &mut incoming.end else { return };
-        incoming.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
-        incoming.throughput.record(self.now, bytes as u64);
-        let window = incoming.throughput.window();
-        if end.saturating_sub(incoming.received) < window / 4 * 3 {
-            *end = incoming.received + window;
-            self.out.push_back(ClientMessage { number: 0, what: ClientPayload::WindowEnd(*end) });
+        let receive_window = &mut self.receive_window;
+        receive_window.received += bytes as u64;
+        let Some(end) = &mut receive_window.end else { return };
+        receive_window.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
+        receive_window.throughput.record(self.now, bytes as u64);
+        let window = receive_window.throughput.window();
+        if end.saturating_sub(receive_window.received) < window / 4 * 3 {
+            *end = receive_window.received + window;
+            self.outbox
+                .push_back(ClientMessage { number: 0, what: ClientPayload::WindowEnd(*end) });
         }
     }
 
@@ -251,9 +280,6 @@ impl Link {
     /// waits for it. A list counts with its response, which later responses cannot pass on the
     /// member.
     fn load_of(&self, message: &ClientMessage) -> Option<(Flow, u64)> {
-        let flow_of = |session: Option<SessionId>| {
-            session.map_or(Flow::Sessionless(Source::Local), Flow::Session)
-        };
         let (flow, bytes) = match &message.what {
             ClientPayload::Watch { watch, .. } => {
                 self.watches.get(&message.number)?;
@@ -276,6 +302,14 @@ impl Link {
         };
         let response = if is_list(&message.what) { self.window.expected_list_bytes() } else { 0 };
         Some((flow, bytes as u64 + REQUEST_OVERHEAD + response))
+    }
+}
+
+/// Returns the flow of a request with or without a session.
+fn flow_of(session: Option<SessionId>) -> Flow {
+    match session {
+        Some(session) => Flow::Session(session),
+        None => Flow::Sessionless(Source::Local),
     }
 }
 
@@ -304,7 +338,8 @@ const WINDOW_VERSION: u32 = 4;
 const COUNT_MAX: usize = UNANSWERED_MAX - 32;
 /// The number of requests in flight from which only light flows may add to them.
 const SHARED_COUNT_MAX: usize = COUNT_MAX - 96;
-/// A flow is light while it has fewer requests in flight, and its next one has at most this size.
+/// A flow is light while it has fewer than this many requests in flight, and its next request has
+/// at most `LIGHT_BYTES_MAX` bytes.
 const LIGHT_COUNT_MAX: usize = 4;
 const LIGHT_BYTES_MAX: u64 = 1 << 10;
 /// The expected size of a list before one has arrived. An idle window then admits 16.

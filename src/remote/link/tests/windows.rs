@@ -60,7 +60,7 @@ fn a_write_that_times_out_in_the_link_is_never_sent() {
     let (first, second) = (write(&mut link, 200_000), write(&mut link, 200_000));
     assert_eq!(numbers(&mut link), [first]);
     link.begin_turn(Duration::from_secs(10));
-    link.give_up();
+    link.time_out_requests();
     let last = std::iter::from_fn(|| link.next_event()).last();
     let result = Err(crate::request::RequestError::NoLeader);
     let unsent = Output::Reply { ticket: Ticket(second), zxid: Zxid::ZERO, result };

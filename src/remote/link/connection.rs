@@ -1,0 +1,213 @@
+//! The changes of a link's [`ConnectionState`]: whether to use a member, and when to leave it.
+//!
+//! A member begins each connection by reporting its state, and repeats it when it changes. That
+//! report may be stale, so the link also sends *probes*: linearizable reads, which only a member
+//! with a quorum can answer (rule 3). `liveness` detects a member that does not respond at all.
+
+use std::time::Duration;
+
+use super::{
+    ConnectionState, LEADERLESS, Link, ReportedAddresses, SILENCE_MAX, admin::PendingAdminRequest,
+    affinity::Affinity,
+};
+use crate::{
+    id::{Lineage, Zxid},
+    mutant::Mutant,
+    remote::{ClientMessage, ClientPayload, MemberState},
+    request::{Caller, Consistency, Read, ReadOp},
+};
+
+impl Link {
+    /// Sends a probe if one is due, and leaves a member that is late with its state or a response.
+    pub(super) fn check_connection(&mut self) {
+        let now = self.now;
+        // A client with no sessions, watches or requests probes only to stay connected.
+        let is_unused =
+            self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty();
+        let probe_interval = if is_unused { UNUSED_PROBE_INTERVAL } else { PROBE_INTERVAL };
+        let awaits_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
+        // Only sessions keep the measurement of commits up to date.
+        let has_session = !self.sessions.is_empty() || !self.attempts.is_empty();
+        let slack = if has_session { self.liveness.slack() } else { Duration::ZERO };
+
+        match self.connection {
+            ConnectionState::Leaderless { since, .. }
+                if !awaits_response || now.saturating_sub(since) >= SILENCE_MAX =>
+            {
+                self.connection = ConnectionState::Left(LEADERLESS);
+            }
+            ConnectionState::New { since }
+                if now.saturating_sub(since) >= self.liveness.state_timeout() =>
+            {
+                self.liveness.timed_out(now);
+                self.connection = ConnectionState::Left("it did not report its state");
+            }
+            ConnectionState::Up { probe: Some((_, requested_at)), .. }
+                if now.saturating_sub(requested_at) >= SILENCE_MAX + slack =>
+            {
+                self.connection = ConnectionState::Left("it cannot reach a quorum");
+            }
+            ConnectionState::Up { quorum_at, probe: None }
+                if now.saturating_sub(quorum_at) >= probe_interval =>
+            {
+                self.probe();
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles the state that the member reports, and decides whether to use that member.
+    pub(super) fn handle_state(&mut self, state: MemberState) {
+        if let Err(foreign) = self.affinity.check(&state) {
+            self.rejection = Some(foreign.to_string());
+            self.connection = ConnectionState::Left(LEADERLESS);
+            return;
+        }
+
+        self.rejection = state.refusal;
+        let has_history = state.lineage != Lineage::NONE;
+        // A member that refuses clients may be a restored copy of a cluster that is still running.
+        if self.rejection.is_none() && has_history && state.lineage != self.affinity.lineage() {
+            self.pin_lineage(state.lineage);
+        }
+
+        // A member without a history may be about to join any cluster.
+        let is_own_cluster = state.lineage == self.affinity.lineage();
+        let is_trusted = is_own_cluster && (self.rejection.is_none() || self.is_up());
+        let is_ignored = self.is_up() && Mutant::DialsOneByOne.active();
+        if is_trusted && !is_ignored {
+            self.addresses = Some(ReportedAddresses {
+                addresses: state.addresses,
+                voters: state.voters,
+                is_complete: (state.led && has_history) || self.is_up(),
+            });
+        }
+
+        self.member_version = state.version;
+        let has_usable_data = has_history && self.rejection.is_none();
+        if !(state.led && has_usable_data) {
+            self.handle_leaderless(self.stale_images && has_usable_data);
+        } else if matches!(
+            self.connection,
+            ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
+        ) {
+            self.connection = ConnectionState::Up { quorum_at: self.now, probe: None };
+            self.liveness.unusable_connections = 0;
+            self.tried_members = None;
+            self.resume(state.zxid);
+        }
+    }
+
+    /// Accepts only members of `lineage` and its successors from now on.
+    fn pin_lineage(&mut self, lineage: Lineage) {
+        self.affinity = Affinity::Pinned(lineage);
+        // Positions in different lineages are not comparable, and would look like a rollback.
+        self.seen_zxid = Zxid::ZERO;
+        for session in self.sessions.values_mut() {
+            session.applied_seq = 0;
+        }
+    }
+
+    /// Stays with a member that has no leader only if it can answer a pending admin request.
+    fn handle_leaderless(&mut self, allows_images: bool) {
+        match self.connection {
+            ConnectionState::New { .. } if self.has_leaderless_request(allows_images) => {
+                self.connection = ConnectionState::Leaderless { since: self.now, allows_images };
+                if allows_images {
+                    self.send_login();
+                }
+                self.send_admin_requests();
+            }
+            // The member repeats its state while an image is being transferred.
+            ConnectionState::Leaderless { allows_images: true, .. } if allows_images => {}
+            ConnectionState::Up { .. } if self.rejection.is_some() => {
+                // The wait is a fraction of the TTL, because no keep-alives are sent meanwhile.
+                let until = self.now + (self.ttl_min / 4).clamp(LEAVE_WAIT_MIN, LEAVE_WAIT_MAX);
+                self.connection = ConnectionState::Leaving { until };
+            }
+            _ => self.connection = ConnectionState::Left(LEADERLESS),
+        }
+    }
+
+    /// Leaves a member that refuses new requests, once no outcome depends on staying.
+    pub(super) fn finish_leaving(&mut self) {
+        if let ConnectionState::Leaving { until } = self.connection {
+            if self.now >= until || !self.has_unrepeatable() {
+                self.connection = ConnectionState::Left(LEADERLESS);
+            }
+        }
+    }
+
+    fn send_login(&mut self) {
+        if let Some((user, password)) = self.login.clone() {
+            self.outbox.push_back(ClientMessage {
+                number: 0,
+                what: ClientPayload::Login { user, password },
+            });
+        }
+    }
+
+    /// Resends all unanswered requests, once a member that has applied `zxid` is usable.
+    fn resume(&mut self, zxid: Zxid) {
+        self.send_login();
+        self.open_receive_window();
+        self.check_for_rollback(zxid);
+        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.attach_again(session);
+        }
+        self.resume_watches();
+        self.send_admin_requests();
+        self.send_all();
+    }
+
+    /// Sends a read that needs a quorum. A member's reported state is not enough, as it may be
+    /// stale.
+    pub(super) fn probe(&mut self) {
+        let number = self.next_number();
+        if let ConnectionState::Up { probe, .. } = &mut self.connection {
+            *probe = Some((number, self.now));
+        }
+        let what = ClientPayload::Read(Read {
+            caller: Caller::world(),
+            op: ReadOp::Barrier,
+            consistency: Consistency::Linearizable,
+        });
+        self.outbox.push_back(ClientMessage { number, what });
+    }
+
+    /// Returns whether `number` is that of the probe in flight. If so, records that the member had
+    /// a quorum when the probe's timeout began.
+    pub(super) fn finish_probe(&mut self, number: u64) -> bool {
+        let ConnectionState::Up { quorum_at, probe } = &mut self.connection else { return false };
+        let Some((_, requested_at)) = probe.take_if(|(probe, _)| *probe == number) else {
+            return false;
+        };
+        *quorum_at = requested_at;
+        true
+    }
+
+    /// Restarts the timeout of the probe, because an event or a confirmation has arrived. The
+    /// probe's response may be queued behind such messages, and only a member with a quorum keeps
+    /// producing them.
+    pub(super) fn restart_probe_timeout(&mut self) {
+        if let ConnectionState::Up { probe: Some((_, waits_since)), .. } = &mut self.connection {
+            *waits_since = self.now;
+        }
+    }
+
+    /// Abandons the member if it is in use. The dialer then closes the connection, and finds
+    /// another member.
+    pub(super) fn leave(&mut self, why: &'static str) {
+        if matches!(self.connection, ConnectionState::Up { .. }) {
+            self.connection = ConnectionState::Left(why);
+        }
+    }
+}
+
+/// The interval between probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval between the probes of a client that has no sessions, watches or requests.
+const UNUSED_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The limits of the time for which a member that is stopping may still answer requests in flight.
+const LEAVE_WAIT_MIN: Duration = Duration::from_millis(300);
+const LEAVE_WAIT_MAX: Duration = Duration::from_secs(2);

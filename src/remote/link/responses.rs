@@ -1,0 +1,149 @@
+//! The member's responses to pending requests, which become outputs for the handles.
+//!
+//! Some failures describe only the current member or attachment. They are not passed on: the
+//! request stays pending, and is sent again. `refusals` handles the requests that a member refuses.
+
+use super::{
+    Link,
+    requests::{Operation, Pending},
+};
+use crate::{
+    id::Zxid,
+    op::{OpError, Outcome},
+    request::{Detach, Output, ReadOp, ReadOutcome, Request, RequestError, Ticket, Unknown},
+};
+
+impl Link {
+    /// Handles a [`Reply`](crate::remote::ServerPayload::Reply), according to the kind of request
+    /// that it answers.
+    pub(super) fn handle_reply(
+        &mut self,
+        number: u64,
+        zxid: Zxid,
+        result: Result<Option<Outcome>, RequestError>,
+    ) {
+        let Some(pending) = self.pending.get(&number) else {
+            // The link's own requests to attach a session again are not in `pending`.
+            return self.attach_failed(number, result.err());
+        };
+        let ticket = Ticket(number);
+        match (&pending.what, result) {
+            (Operation::Read(_), Ok(Some(outcome))) => {
+                let Some(outcome) = read_outcome(outcome) else {
+                    return self.leave("it sent an unexpected response");
+                };
+                self.note_zxid(zxid);
+                self.remove(number);
+                self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
+            }
+            (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
+                // The session's state is reported next, or on the next connection.
+                self.put_back(number);
+            }
+            (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
+                self.fail(number, error);
+            }
+            (Operation::Request(Request::Attach { .. }), result) => {
+                self.attach_failed(number, result.err());
+            }
+            (Operation::Request(_), result) if pending.what.sequence().is_some() => {
+                self.handle_write_reply(number, zxid, result);
+            }
+            (_, Err(error)) => {
+                // An error such as a missing znode reveals the state just as a result does.
+                if matches!(error, RequestError::Op(_)) {
+                    self.note_zxid(zxid);
+                }
+                self.fail(number, error);
+            }
+            (Operation::Request(_), Ok(outcome)) => {
+                self.note_zxid(zxid);
+                self.remove(number);
+                self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
+            }
+            (Operation::Read(_), Ok(None)) => self.leave("it sent an unexpected response"),
+        }
+    }
+
+    /// Handles the response to a session's write.
+    fn handle_write_reply(
+        &mut self,
+        number: u64,
+        zxid: Zxid,
+        result: Result<Option<Outcome>, RequestError>,
+    ) {
+        match &result {
+            // This member sends no further response. The next connection repeats the write under
+            // the same sequence number, and so learns its result.
+            Err(RequestError::Unknown(Unknown::TimedOut)) => {
+                return self.leave("a write timed out");
+            }
+            // The member has detached the session, which may still exist.
+            Err(
+                RequestError::Unknown(Unknown::SessionEnded | Unknown::NodeEnded)
+                | RequestError::Op(OpError::Moved { .. } | OpError::SessionEnded { .. }),
+            ) => return self.put_back(number),
+            _ => {}
+        }
+
+        self.note_zxid(zxid);
+        let Some(pending) = self.remove(number) else { return };
+        let Some((session, seq)) = pending.what.sequence() else { return };
+        if result.is_ok() {
+            if let Some(state) = self.sessions.get_mut(&session) {
+                state.applied_seq = state.applied_seq.max(seq);
+            }
+        }
+        if let Ok(Some(Outcome::Granted { lease, ttl })) = &result {
+            self.learn_lease(session, *lease, *ttl);
+        }
+
+        // The caller of a write that has timed out has had its response.
+        if !pending.timeout_reported {
+            self.emit(Output::Reply { ticket: Ticket(number), zxid, result });
+        }
+        if matches!(pending.what, Operation::Request(Request::CloseSession { .. })) {
+            return self.session_over(session, Detach::Closed);
+        }
+        // A close may have waited for this response (rule 7).
+        if let Some(close) = self.sessions.get(&session).and_then(|session| session.closed_by) {
+            self.send_request(close);
+        }
+    }
+
+    /// Handles the result of a read that has no equivalent in a transaction, such as a probe or a
+    /// page of a scan.
+    pub(super) fn handle_found(&mut self, number: u64, zxid: Zxid, outcome: ReadOutcome) {
+        if self.finish_probe(number) {
+            return self.finish_rollback_check(zxid);
+        }
+        let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
+            return;
+        };
+
+        if let ReadOutcome::Scanned { page, .. } = &outcome {
+            let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
+            self.pages.record(page.children_bytes(), is_later && page.head.resume.is_none());
+        }
+        if let ReadOutcome::Lease(stat) = &outcome {
+            if let Some(session) = read.caller.session() {
+                self.learn_lease(session, stat.lease, stat.ttl);
+            }
+        }
+
+        self.note_zxid(zxid);
+        self.remove(number);
+        self.emit(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
+    }
+}
+
+/// Converts the result of a read that was answered like an operation of a transaction.
+fn read_outcome(outcome: Outcome) -> Option<ReadOutcome> {
+    Some(match outcome {
+        Outcome::Node { data, stat } => ReadOutcome::Node { data, stat },
+        Outcome::Exists(stat) => ReadOutcome::Exists(stat),
+        Outcome::Listed(page) => ReadOutcome::Listed(page),
+        Outcome::Acl { acl, stat } => ReadOutcome::Acl { acl, stat },
+        _ => return None,
+    })
+}
