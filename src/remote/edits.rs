@@ -21,6 +21,8 @@ use crate::{
 /// The member's state for the watches of one connection that take edits.
 #[derive(Debug, Default)]
 pub(super) struct EditEncoder {
+    /// The base of each watch that takes edits, by number. It is `None` if the last data is
+    /// unsuitable, or there was no room for it.
     bases: BTreeMap<u64, Option<Base>>,
     /// The size of the data in `bases`.
     base_bytes: usize,
@@ -28,7 +30,7 @@ pub(super) struct EditEncoder {
     restored_bytes: usize,
 }
 
-/// The data that a watch has delivered last.
+/// The data that a watch has delivered last, to which the next edits apply.
 #[derive(Debug)]
 pub(super) struct Base {
     zxid: Zxid,
@@ -36,6 +38,7 @@ pub(super) struct Base {
 }
 
 impl EditEncoder {
+    /// Registers a watch that takes edits.
     pub(super) fn begin(&mut self, watch: u64) {
         self.forget(watch);
         self.bases.insert(watch, None);
@@ -47,6 +50,7 @@ impl EditEncoder {
         }
     }
 
+    /// Records that the client has moved its window, which shows that it has not paused.
     pub(super) fn window_moved(&mut self) {
         self.restored_bytes = 0;
     }
@@ -63,6 +67,7 @@ impl EditEncoder {
         if self.restored_bytes + bytes > RESTORED_BYTES_MAX {
             return None;
         }
+
         let edits = diff(&old.data, &new.data)?;
         self.restored_bytes += bytes;
         let mut event = Box::new(events.first()?.clone());
@@ -74,7 +79,9 @@ impl EditEncoder {
     pub(super) fn replace(&mut self, watch: u64, new: Option<Base>) -> Option<Base> {
         let slot = self.bases.get_mut(&watch)?;
         let old = slot.take();
-        self.base_bytes -= old.as_ref().map_or(0, |old| old.data.len());
+        if let Some(old) = &old {
+            self.base_bytes -= old.data.len();
+        }
         let bytes = new.as_ref().map_or(0, |new| new.data.len());
         if self.base_bytes + bytes <= BASE_BYTES_MAX {
             self.base_bytes += bytes;
@@ -117,8 +124,9 @@ impl Base {
 
 /// Returns the edits from `old` to `new`, unless they are many or large.
 ///
-/// It merges the lines in one pass, because it runs for each client. The edits are correct for any
-/// data, and short if the lines are sorted.
+/// Each edit keeps some bytes of `old`, skips some, and inserts new ones. The lines are merged in
+/// one pass, because this runs for each client. The edits are correct for any data, and short if
+/// the lines are sorted.
 fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Bytes> {
     cost::count(Unit::Byte, old.len() + new.len());
     let bytes_max = new.len() / 2;
@@ -175,11 +183,13 @@ fn apply(mut old: &[u8], mut edits: Bytes) -> Option<Bytes> {
     Some(new.into())
 }
 
+/// The size below which a value is always sent whole.
 const VALUE_BYTES_MIN: usize = 512;
 /// The most lines that are compared for one event.
 const LINES_MAX: usize = 32_768;
 /// The most data that a connection keeps. It is shared with the tree while it is current.
 const BASE_BYTES_MAX: usize = 4 << 20;
+/// The most data that edits may stand for until the client moves its window.
 const RESTORED_BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]

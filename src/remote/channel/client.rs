@@ -32,16 +32,18 @@ struct Limits {
     frame_bytes: usize,
 }
 
-/// A channel that the link does not use.
+/// A channel that is being opened, or is open and not used by the link yet.
 #[derive(Debug)]
 struct Dial {
     member: NodeId,
     nonce: u64,
     opened_at: Duration,
+    /// The time at which the request to open the channel is sent again.
     repeat_at: Duration,
     accepted: Option<Channel>,
 }
 
+/// The channel that the link uses.
 #[derive(Debug)]
 struct Connection {
     id: SocketId,
@@ -84,13 +86,7 @@ impl ClientChannels {
         let connection = self.connection.as_mut().filter(|connection| connection.member == from);
         match (Packet::decode(message), connection) {
             (Some(Packet::Accept { nonce, bytes_max, token }), _) => {
-                let mut waiting = self.dials.iter_mut().filter(|(_, dial)| dial.accepted.is_none());
-                let found = waiting.find(|(_, dial)| dial.member == from && dial.nonce == nonce);
-                let Some((&id, dial)) = found else { return };
-                let bytes_max = bytes_max.min(self.limits.message_bytes);
-                let round_trip = now.saturating_sub(dial.opened_at);
-                dial.accepted = Some(Channel::new(token, bytes_max, round_trip));
-                self.dialer.established(id, now);
+                self.handle_accept(from, nonce, bytes_max, token, now);
             }
             (Some(Packet::Data { token, ack, segment }), Some(connection))
                 if token == connection.channel.token =>
@@ -114,6 +110,24 @@ impl ClientChannels {
         }
     }
 
+    /// Establishes the dial that `from` has accepted, unless that has ended or is established.
+    fn handle_accept(
+        &mut self,
+        from: NodeId,
+        nonce: u64,
+        bytes_max: usize,
+        token: u64,
+        now: Duration,
+    ) {
+        let mut waiting = self.dials.iter_mut().filter(|(_, dial)| dial.accepted.is_none());
+        let found = waiting.find(|(_, dial)| dial.member == from && dial.nonce == nonce);
+        let Some((&id, dial)) = found else { return };
+        let bytes_max = bytes_max.min(self.limits.message_bytes);
+        let round_trip = now.saturating_sub(dial.opened_at);
+        dial.accepted = Some(Channel::new(token, bytes_max, round_trip));
+        self.dialer.established(id, now);
+    }
+
     /// Leaves `member`, because the transport's connection to it has closed.
     pub(crate) fn disconnected(&mut self, member: NodeId, link: &mut Link, now: Duration) {
         const WHY: &str = "the transport has reported that the connection is closed";
@@ -129,16 +143,19 @@ impl ClientChannels {
         }
     }
 
-    /// Repeats or fails the dials that are due, and follows the dialer.
+    /// Fails the dials that have timed out, carries out the dialer's actions, and sends or repeats
+    /// the requests to open a channel.
     pub(crate) fn dial(&mut self, link: &mut Link, now: Duration) {
         let overdue = self.dials.iter().filter(|(_, dial)| dial.has_timed_out(now));
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.dials.remove(&id);
             self.dialer.failed(id, &"no response", link, now);
         }
+
         while let Some(action) = self.dialer.poll(link, now) {
             self.act(action, now);
         }
+
         for dial in self.dials.values_mut() {
             if dial.accepted.is_none() && dial.repeat_at <= now {
                 dial.repeat_at = now.saturating_add(REPEAT_INTERVAL);
@@ -192,13 +209,15 @@ impl ClientChannels {
             }
             DialAction::Close(id) => {
                 let used = self.connection.take_if(|connection| connection.id == id);
-                let spare =
-                    self.dials.remove(&id).and_then(|dial| Some((dial.member, dial.accepted?)));
-                if let Some((member, channel)) =
-                    used.map(|used| (used.member, used.channel)).or(spare)
-                {
-                    self.outgoing.push((member, Packet::Close { token: channel.token }.encode()));
-                }
+                let (member, token) = match (used, self.dials.remove(&id)) {
+                    (Some(used), _) => (used.member, used.channel.token),
+                    (None, Some(Dial { member, accepted: Some(channel), .. })) => {
+                        (member, channel.token)
+                    }
+                    // A dial that was not accepted has no token to close.
+                    (None, _) => return,
+                };
+                self.outgoing.push((member, Packet::Close { token }.encode()));
             }
         }
     }
@@ -215,7 +234,10 @@ impl ClientChannels {
         let used = self.connection.as_ref().map(|connection| connection.id);
         let chosen = self.dialer.current();
         ensure!(used == chosen, "the link uses {used:?}, but the dialer has chosen {chosen:?}");
-        self.connection.as_ref().map_or(Ok(()), |connection| connection.channel.check_invariants())
+        if let Some(connection) = &self.connection {
+            connection.channel.check_invariants()?;
+        }
+        Ok(())
     }
 }
 

@@ -1,9 +1,14 @@
 //! Reliable connections between clients and members, over a transport that may lose, duplicate and
 //! reorder messages (docs/design/remote.md, "Over a message transport").
 //!
+//! A [`Channel`] works like a small TCP. It cuts each frame into numbered segments, sends one in
+//! each packet, and repeats those that the peer does not acknowledge. This file has the receiving
+//! half, and `sender` the sending half. `client` opens a client's channels, and
+//! `driver::server::channels` accepts them on a member.
+//!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
 //! limit. At most a window of segments and one incomplete frame are buffered in each direction. The
-//! first is asserted in `next_frame`, the second is asserted in `transmit`, and the third is
+//! first is asserted in `next_frame`, the second is asserted in `encode`, and the third is
 //! checked by `check_invariants`.
 
 mod client;
@@ -28,6 +33,7 @@ use crate::invariant::ensure;
 /// One end of an established connection.
 #[derive(Debug)]
 pub(crate) struct Channel {
+    /// The number by which the member identifies the channel. Every packet carries it.
     token: u64,
     sender: Sender,
     /// The first segment that has not been consumed.
@@ -36,6 +42,7 @@ pub(crate) struct Channel {
     received: BTreeMap<u64, Segment>,
     /// The consumed part of an incomplete frame.
     frame: Vec<u8>,
+    /// Whether an acknowledgement must be sent, even if there is no segment to carry it.
     owes_ack: bool,
 }
 
@@ -62,7 +69,7 @@ impl Channel {
     pub(crate) fn receive(&mut self, ack: Ack, segment: Option<Segment>, now: Duration) {
         self.sender.acknowledge(&ack, now);
         let Some(segment) = segment else { return };
-        // A duplicate shows that an acknowledgement was lost.
+        // A duplicate is acknowledged too, because the earlier acknowledgement may have been lost.
         self.owes_ack = true;
         if (self.next..self.next + WINDOW as u64).contains(&segment.number) {
             self.received.insert(segment.number, segment);
@@ -94,16 +101,19 @@ impl Channel {
         next_frame: impl FnMut() -> Option<Bytes>,
     ) -> Vec<Bytes> {
         let segments = self.sender.transmit(now, next_frame);
-        let is_bare_ack = mem::take(&mut self.owes_ack) && segments.is_empty();
+        let owes_ack = mem::take(&mut self.owes_ack);
         let ack = Ack::new(self.next, self.received.keys().copied());
-        let contents = segments.into_iter().map(Some).chain(is_bare_ack.then_some(None));
-        let encode = |segment| {
-            let packet = Packet::Data { token: self.token, ack, segment }.encode();
-            let bytes_max = self.sender.segment_bytes + HEADER_BYTES;
-            debug_assert!(packet.len() <= bytes_max, "a packet exceeds {bytes_max} bytes");
-            packet
-        };
-        contents.map(encode).collect()
+        if owes_ack && segments.is_empty() {
+            return vec![self.encode(ack, None)];
+        }
+        segments.into_iter().map(|segment| self.encode(ack, Some(segment))).collect()
+    }
+
+    fn encode(&self, ack: Ack, segment: Option<Segment>) -> Bytes {
+        let packet = Packet::Data { token: self.token, ack, segment }.encode();
+        let bytes_max = self.sender.segment_bytes + HEADER_BYTES;
+        debug_assert!(packet.len() <= bytes_max, "a packet exceeds {bytes_max} bytes");
+        packet
     }
 
     /// Returns whether [`next_frame`](Self::next_frame) would consume a segment.

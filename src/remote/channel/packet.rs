@@ -1,5 +1,7 @@
 //! The messages of a channel, and their encoding.
 //!
+//! Each field below has its offset, its size in bytes, and its content.
+//!
 //! ```text
 //! all     0 4 magic "QRC1"   4 4 CRC32C of the rest   8 1 kind       all numbers little-endian
 //! open    9 8 nonce   17 4 size limit
@@ -17,24 +19,13 @@ use crate::config::FRAME_LIMIT_MIN;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Packet {
     /// A client requests a channel, and names the size limit of its transport.
-    Open {
-        nonce: u64,
-        bytes_max: usize,
-    },
+    Open { nonce: u64, bytes_max: usize },
     /// The member has chosen the channel's token, and the lower of the two limits.
-    Accept {
-        nonce: u64,
-        bytes_max: usize,
-        token: u64,
-    },
-    Close {
-        token: u64,
-    },
-    Data {
-        token: u64,
-        ack: Ack,
-        segment: Option<Segment>,
-    },
+    Accept { nonce: u64, bytes_max: usize, token: u64 },
+    /// Either side has closed the channel, or the member does not know the token.
+    Close { token: u64 },
+    /// An acknowledgement, with or without a segment.
+    Data { token: u64, ack: Ack, segment: Option<Segment> },
 }
 
 /// The segments that a receiver has.
@@ -42,6 +33,7 @@ pub(crate) enum Packet {
 pub(crate) struct Ack {
     /// The first segment that has not been consumed. The window begins there.
     pub(super) next: u64,
+    /// One bit for each segment from `next` on, which is set if the receiver has it.
     received: [u8; WINDOW / 8],
 }
 
@@ -57,6 +49,7 @@ impl Packet {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         out.put_slice(MAGIC);
+        // The checksum is filled in at the end.
         out.put_u32_le(0);
         match self {
             &Self::Open { nonce, bytes_max } => {
@@ -96,10 +89,14 @@ impl Packet {
 
     /// Returns `None` if the message is not a valid packet.
     pub(crate) fn decode(message: &[u8]) -> Option<Self> {
-        let mut rest = message.strip_prefix(MAGIC).filter(|_| message.len() <= PACKET_BYTES_MAX)?;
+        if message.len() > PACKET_BYTES_MAX {
+            return None;
+        }
+        let mut rest = message.strip_prefix(MAGIC)?;
         if rest.try_get_u32_le().ok()? != crc32c::crc32c(rest) {
             return None;
         }
+
         let kind = rest.try_get_u8().ok()?;
         let first = rest.try_get_u64_le().ok()?;
         Some(match kind {
@@ -136,10 +133,10 @@ impl Ack {
         ack
     }
 
+    /// Returns whether the receiver has the segment `number`, or has consumed it.
     pub(super) fn covers(&self, number: u64) -> bool {
-        number.checked_sub(self.next).is_none_or(|offset| {
-            offset < WINDOW as u64 && self.received[offset as usize / 8] & (1 << (offset % 8)) != 0
-        })
+        let Some(offset) = number.checked_sub(self.next) else { return true };
+        offset < WINDOW as u64 && self.received[offset as usize / 8] & (1 << (offset % 8)) != 0
     }
 
     fn decode(rest: &mut &[u8]) -> Option<Self> {
@@ -149,9 +146,13 @@ impl Ack {
     }
 }
 
+/// Reads a size limit. Returns `None` if it is missing or out of range.
 fn size_limit(rest: &mut &[u8]) -> Option<usize> {
     let bytes = rest.try_get_u32_le().ok()? as usize;
-    (FRAME_LIMIT_MIN..=PACKET_BYTES_MAX).contains(&bytes).then_some(bytes)
+    if !(FRAME_LIMIT_MIN..=PACKET_BYTES_MAX).contains(&bytes) {
+        return None;
+    }
+    Some(bytes)
 }
 
 /// The number of segments that may be sent and not yet consumed.

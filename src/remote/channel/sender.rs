@@ -8,6 +8,7 @@ use super::packet::{Ack, Segment, WINDOW};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{check_consecutive, ensure};
 
+/// The segments that a channel has yet to deliver, and the estimates that decide when to send them.
 #[derive(Debug)]
 pub(super) struct Sender {
     pub(super) segment_bytes: usize,
@@ -16,8 +17,9 @@ pub(super) struct Sender {
     /// The segments that the peer has not consumed, with consecutive numbers.
     window: VecDeque<Sent>,
     next_number: u64,
-    /// The number of transmissions so far, and the latest one that has been acknowledged.
+    /// The number of transmissions so far, including repeated ones. It also numbers them, from 1.
     transmissions: u64,
+    /// The number of the latest transmission that has been acknowledged.
     acknowledged: u64,
     /// The time from which the retransmission timeout runs.
     progress_at: Duration,
@@ -25,11 +27,12 @@ pub(super) struct Sender {
     congestion: Congestion,
 }
 
+/// A segment in the window.
 #[derive(Debug)]
 struct Sent {
     segment: Segment,
     state: State,
-    /// The position of its last transmission among all, and its time.
+    /// The number of the segment's last transmission, or 0 before the first.
     transmission: u64,
     sent_at: Duration,
     is_repeated: bool,
@@ -37,9 +40,10 @@ struct Sent {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// It waits for its first or a further transmission.
+    /// The segment waits for its first or a further transmission.
     Due,
     InFlight,
+    /// The peer has the segment, but may not have consumed it.
     Received,
 }
 
@@ -58,11 +62,14 @@ struct RoundTrip {
 #[derive(Debug)]
 struct Congestion {
     limit: usize,
-    /// The outcomes of the current round, which ends after `limit` of them.
+    /// The numbers of transmissions that were received and lost in the current round. A round ends
+    /// after `limit` of them.
     received: usize,
     lost: usize,
     /// Whether the limit has held back a segment in this round.
     was_reached: bool,
+    /// Whether loss has ever lowered the limit. From then on, a round raises it by an eighth
+    /// instead of doubling it.
     has_overflowed: bool,
 }
 
@@ -87,10 +94,13 @@ impl Sender {
         }
     }
 
+    /// Records which segments the peer has received, and drops those that it has consumed.
     pub(super) fn acknowledge(&mut self, ack: &Ack, now: Duration) {
+        // The peer cannot have consumed a segment that does not exist yet.
         if ack.next > self.next_number {
             return;
         }
+
         let mut sample = None;
         for sent in &mut self.window {
             if sent.state == State::Received || !ack.covers(sent.segment.number) {
@@ -110,11 +120,12 @@ impl Sender {
         if let Some(sample) = sample {
             self.round_trip.measure(sample);
         }
+
         while self.window.front().is_some_and(|sent| sent.segment.number < ack.next) {
             self.window.pop_front();
         }
         if self.window.is_empty() {
-            // Most of thousands of clients are idle.
+            // Free the memory, because a member may have thousands of idle clients.
             self.window.shrink_to(IN_FLIGHT_MIN);
         }
     }
@@ -128,6 +139,7 @@ impl Sender {
         self.detect_losses(now);
         let in_flight = self.window.iter().filter(|sent| sent.state == State::InFlight).count();
         let room = self.congestion.limit.saturating_sub(in_flight);
+
         let mut segments = Vec::new();
         for position in 0..WINDOW {
             if segments.len() == room {
@@ -147,12 +159,15 @@ impl Sender {
                 segments.push(sent.segment.clone());
             }
         }
+
+        // The timeout must not count the time in which nothing was in flight.
         if in_flight == 0 && !segments.is_empty() {
             self.progress_at = now;
         }
         segments
     }
 
+    /// Returns the next time at which a segment counts as lost, if any is outstanding.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let overtaken = self.window.iter().filter_map(|sent| self.lost_at(sent));
         overtaken.chain(self.timeout_at()).min()
@@ -170,10 +185,13 @@ impl Sender {
             is_repeated: false,
         });
         self.next_number += 1;
-        self.unsent = Some(rest).filter(|rest| !rest.is_empty());
+        if !rest.is_empty() {
+            self.unsent = Some(rest);
+        }
         true
     }
 
+    /// Makes the segments that count as lost due again. After a timeout, that is all in flight.
     fn detect_losses(&mut self, now: Duration) {
         let has_timed_out = self.timeout_at().is_some_and(|at| at <= now);
         for position in 0..self.window.len() {
@@ -195,11 +213,17 @@ impl Sender {
     /// Returns the time at which a segment that a later one has overtaken counts as lost.
     fn lost_at(&self, sent: &Sent) -> Option<Duration> {
         let is_overtaken = sent.state == State::InFlight && sent.transmission < self.acknowledged;
-        is_overtaken.then(|| sent.sent_at.saturating_add(self.round_trip.with_reordering()))
+        if !is_overtaken {
+            return None;
+        }
+        Some(sent.sent_at.saturating_add(self.round_trip.with_reordering()))
     }
 
     fn timeout_at(&self) -> Option<Duration> {
-        self.window.front().map(|_| self.progress_at.saturating_add(self.round_trip.timeout()))
+        if self.window.is_empty() {
+            return None;
+        }
+        Some(self.progress_at.saturating_add(self.round_trip.timeout()))
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -228,10 +252,13 @@ impl RoundTrip {
         self.timeouts = 0;
     }
 
+    /// Returns the round trip plus a margin, so that a reordered segment is not mistaken for a lost
+    /// one.
     fn with_reordering(&self) -> Duration {
         self.mean + (self.mean / 4).max(2 * self.deviation).max(REORDERING_MIN)
     }
 
+    /// Returns the retransmission timeout, which doubles with each consecutive timeout.
     fn timeout(&self) -> Duration {
         let first = self.mean + (4 * self.deviation).max(MARGIN_MIN);
         first.saturating_mul(1 << self.timeouts.min(16)).min(BACKOFF_MAX).max(first)
@@ -239,7 +266,8 @@ impl RoundTrip {
 }
 
 impl Congestion {
-    /// Counts a transmission, after which its segment has the state `outcome`.
+    /// Counts a transmission as received if `outcome` is `Received`, and otherwise as lost. Adjusts
+    /// the limit at the end of a round.
     fn count(&mut self, outcome: State) {
         if outcome == State::Received {
             self.received += 1;
@@ -249,6 +277,7 @@ impl Congestion {
         if self.received + self.lost < self.limit {
             return;
         }
+
         if self.lost > (self.limit / 8).max(1) {
             self.limit = (self.limit / 2).max(self.received / 4 * 3).max(IN_FLIGHT_MIN);
             self.has_overflowed = true;
@@ -262,9 +291,11 @@ impl Congestion {
     }
 }
 
+/// The initial and the lowest limit of segments in flight.
 const IN_FLIGHT_FIRST: usize = 16;
 const IN_FLIGHT_MIN: usize = 8;
-/// A longer handshake includes a lost packet.
+/// The highest initial estimate of the round trip. A handshake that took longer includes a lost
+/// packet.
 const ESTIMATE_MAX: Duration = Duration::from_millis(300);
 const REORDERING_MIN: Duration = Duration::from_millis(2);
 /// The least time beyond the round trip that the peer's loop gets to respond.

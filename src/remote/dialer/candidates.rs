@@ -4,18 +4,21 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{mutant::Mutant, remote::link::ReportedAddresses};
 
+/// The known addresses of members, each with its recent history.
 #[derive(Debug)]
 pub(super) struct Candidates(BTreeMap<String, Candidate>);
 
 /// The recent history of one address.
 #[derive(Debug, Default)]
 struct Candidate {
+    /// Whether the application has given the address. Such an address is never forgotten.
     is_given: bool,
     is_voter: bool,
     /// Whether a socket to it is open.
     is_dialed: bool,
-    /// The number of failures since a member last served the client, and the last of them.
+    /// The number of failures since a member last served the client.
     failures: u32,
+    /// The last of those failures, with its error message.
     failure: Option<(Failure, String)>,
     retry_at: Duration,
     /// The time until which the other addresses get their turn first.
@@ -35,8 +38,10 @@ pub(super) enum Failure {
 
 impl Candidates {
     pub(super) fn new(given: Vec<String>) -> Self {
-        let candidate = || Candidate { is_given: true, ..Candidate::default() };
-        Self(given.into_iter().map(|address| (address, candidate())).collect())
+        let candidates = given
+            .into_iter()
+            .map(|address| (address, Candidate { is_given: true, ..Candidate::default() }));
+        Self(candidates.collect())
     }
 
     /// Adds the addresses that a member has reported. A complete list replaces the earlier ones,
@@ -60,9 +65,9 @@ impl Candidates {
     /// Marks the best address that is due as dialed, and returns it with its number of failures.
     /// `random` is from 0 to 1, and spreads the clients over equally good addresses.
     pub(super) fn dial(&mut self, now: Duration, random: f64) -> Option<(String, u32)> {
-        let due = || self.waiting().filter(|(_, _, at)| *at <= now);
-        let best_rank = due().map(|(_, candidate, _)| candidate.rank()).min()?;
-        let best: Vec<&String> = due()
+        let best_rank = self.due(now).map(|(_, candidate, _)| candidate.rank()).min()?;
+        let best: Vec<&String> = self
+            .due(now)
             .filter(|(_, candidate, _)| candidate.rank() == best_rank)
             .map(|(address, ..)| address)
             .collect();
@@ -72,7 +77,7 @@ impl Candidates {
         Some((address, candidate.failures))
     }
 
-    /// Records that the socket to an address was closed through no fault of its own.
+    /// Records that the socket to an address was closed without a failure.
     pub(super) fn release(&mut self, address: &str) {
         if let Some(candidate) = self.0.get_mut(address) {
             candidate.is_dialed = false;
@@ -125,28 +130,50 @@ impl Candidates {
         self.0.len()
     }
 
+    /// Returns the entries of [`waiting`](Self::waiting) that may be dialed at `now`.
+    fn due(&self, now: Duration) -> impl Iterator<Item = (&String, &Candidate, Duration)> {
+        self.waiting().filter(move |(_, _, due_at)| *due_at <= now)
+    }
+
     /// Returns the addresses that may be dialed, each with the time from which it is due.
     fn waiting(&self) -> impl Iterator<Item = (&String, &Candidate, Duration)> {
         // Each class has its own limit, so that silent learners never hold up a voter.
-        let has_room = [false, true].map(|is_preferred| {
-            let dialed = self.0.values().filter(|candidate| candidate.is_dialed);
-            dialed.filter(|candidate| candidate.is_preferred() == is_preferred).count() < DIALS_MAX
-        });
-        // An abandoned member that is near would win every race against a sound one that is far.
+        let preferred_have_room = self.has_room(true);
+        let others_have_room = self.has_room(false);
         let has_alternative = self.0.values().any(Candidate::may_serve);
-        let waiting = self.0.iter().filter(move |(_, candidate)| {
-            !candidate.is_dialed && has_room[usize::from(candidate.is_preferred())]
-        });
-        waiting.map(move |(address, candidate)| {
-            let avoided = if has_alternative { candidate.avoided_until } else { Duration::ZERO };
-            let avoided = if candidate.may_serve() { Duration::ZERO } else { avoided };
-            (address, candidate, candidate.retry_at.max(avoided))
-        })
+        self.0
+            .iter()
+            .filter(move |(_, candidate)| {
+                let has_room =
+                    if candidate.is_preferred() { preferred_have_room } else { others_have_room };
+                has_room && !candidate.is_dialed
+            })
+            .map(move |(address, candidate)| {
+                (address, candidate, candidate.due_at(has_alternative))
+            })
+    }
+
+    /// Returns whether another socket may be opened to a preferred address, or to any other.
+    fn has_room(&self, is_preferred: bool) -> bool {
+        let dialed = self.0.values().filter(|candidate| candidate.is_dialed);
+        dialed.filter(|candidate| candidate.is_preferred() == is_preferred).count() < DIALS_MAX
     }
 }
 
 impl Candidate {
-    /// Learners come and go, and nothing answers at the address of one that has gone.
+    /// Returns the time from which the address may be dialed. `has_alternative` says whether any
+    /// address [may serve](Self::may_serve) the client.
+    fn due_at(&self, has_alternative: bool) -> Duration {
+        // An abandoned member that is near would win every race against a sound one that is far.
+        if has_alternative && !self.may_serve() {
+            self.retry_at.max(self.avoided_until)
+        } else {
+            self.retry_at
+        }
+    }
+
+    /// Returns whether the address is dialed before those of learners. Learners come and go, and
+    /// nothing answers at the address of one that has gone.
     fn is_preferred(&self) -> bool {
         self.is_given || self.is_voter || Mutant::DialsOneByOne.active()
     }

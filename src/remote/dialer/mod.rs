@@ -38,13 +38,13 @@ pub(crate) struct Dialer {
     actions: VecDeque<DialAction>,
     /// The socket that was opened last, and when.
     newest: Option<(SocketId, Duration)>,
-    /// The time of the first dial since one last succeeded.
-    unanswered_since: Option<Duration>,
+    /// The time of the first dial after the last successful one.
+    dialing_since: Option<Duration>,
     /// The number of dials that have failed since then.
     failed_dials: usize,
     /// The time that the last successful dial took.
     dial_time: Duration,
-    /// Whether the last member has declined the client from the start, as in an election.
+    /// Whether the last member declined the client right after connecting, as in an election.
     was_turned_away: bool,
     /// The time at which the last connection ended, and the share of the link's reconnect delay
     /// that must pass from then on.
@@ -58,7 +58,8 @@ pub(crate) struct SocketId(pub(crate) usize);
 /// An instruction to the owner of the sockets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum DialAction {
-    /// Connect and shake hands, within [`HANDSHAKE_TIMEOUT`] for the latter.
+    /// Connect within `connect_timeout`, and then complete the handshake within
+    /// [`HANDSHAKE_TIMEOUT`].
     Open {
         socket: SocketId,
         address: String,
@@ -69,6 +70,7 @@ pub(crate) enum DialAction {
     Close(SocketId),
 }
 
+/// A socket that is being established, is in use, or is kept as a spare.
 #[derive(Debug)]
 struct Socket {
     address: String,
@@ -94,7 +96,7 @@ impl Dialer {
             is_settled: false,
             actions: VecDeque::new(),
             newest: None,
-            unanswered_since: None,
+            dialing_since: None,
             failed_dials: 0,
             dial_time: Duration::ZERO,
             was_turned_away: false,
@@ -111,7 +113,7 @@ impl Dialer {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         self.dial_time = now.saturating_sub(socket.opened_at);
         socket.dial_time = Some(self.dial_time);
-        self.unanswered_since = None;
+        self.dialing_since = None;
         self.failed_dials = 0;
     }
 
@@ -123,12 +125,13 @@ impl Dialer {
         link: &mut Link,
         now: Duration,
     ) {
-        self.follow(link, now);
+        self.sync_with_link(link, now);
         if self.current == Some(id) {
             self.end_connection(Failure::Declined, why.to_string(), link, now);
         } else if self.sockets.contains_key(&id) {
             self.record_failure(id, Failure::Unreachable, why.to_string(), link, now);
             self.failed_dials += 1;
+            // Warn after 1, 2, 4, ... rounds over all addresses, so that an outage logs little.
             let rounds = self.failed_dials / self.candidates.len();
             if self.failed_dials % self.candidates.len() == 0 && rounds.is_power_of_two() {
                 warn!(self.logger, "no member is reachable; start one or check addresses";
@@ -140,7 +143,7 @@ impl Dialer {
     /// Returns the next action, and tells the link when its connection changes. Call this until it
     /// returns `None`, after any input to the link or the dialer, and at [`Self::next_at`].
     pub(crate) fn poll(&mut self, link: &mut Link, now: Duration) -> Option<DialAction> {
-        self.follow(link, now);
+        self.sync_with_link(link, now);
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
         }
@@ -150,12 +153,20 @@ impl Dialer {
         if now < self.next_at(link) {
             return None;
         }
+        self.start_dial(now)
+    }
+
+    /// Starts a dial to the best address that is due, if there is one.
+    fn start_dial(&mut self, now: Duration) -> Option<DialAction> {
         let (address, failures) = self.candidates.dial(now, (self.random)())?;
-        let id = SocketId(self.newest.map_or(1, |(last, _)| last.0 % SOCKET_ID_MAX + 1));
+        let id = match self.newest {
+            Some((SocketId(last), _)) => SocketId(last % SOCKET_ID_MAX + 1),
+            None => SocketId(1),
+        };
         let socket = Socket { address: address.clone(), opened_at: now, dial_time: None };
         self.sockets.insert(id, socket);
         self.newest = Some((id, now));
-        self.unanswered_since.get_or_insert(now);
+        self.dialing_since.get_or_insert(now);
         self.pause = None;
         let connect_timeout = if failures == 0 { FIRST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
         Some(DialAction::Open { socket: id, address, connect_timeout })
@@ -163,18 +174,21 @@ impl Dialer {
 
     /// Returns the time of the next dial. A new request can bring it forward.
     pub(crate) fn next_at(&self, link: &Link) -> Duration {
-        let has_spare = || {
-            let mut others = self.sockets.iter().filter(|(id, _)| Some(**id) != self.current);
-            others.any(|(_, socket)| socket.dial_time.is_some())
-        };
         let is_serial = Mutant::DialsOneByOne.active() && !self.sockets.is_empty();
-        if self.is_settled || has_spare() || is_serial {
+        if self.is_settled || self.has_spare_socket() || is_serial {
             return Duration::MAX;
         }
-        let paused_until = self.pause.map_or(Duration::ZERO, |(since, share)| {
-            since.saturating_add(link.reconnect_delay_max().mul_f64(share))
-        });
+        let paused_until = match self.pause {
+            Some((since, share)) => since.saturating_add(link.reconnect_delay_max().mul_f64(share)),
+            None => Duration::ZERO,
+        };
         self.candidates.next_due().max(self.staggered_until()).max(paused_until)
+    }
+
+    /// Returns whether a socket is established that the link does not use.
+    fn has_spare_socket(&self) -> bool {
+        let mut others = self.sockets.iter().filter(|(id, _)| Some(**id) != self.current);
+        others.any(|(_, socket)| socket.dial_time.is_some())
     }
 
     /// Returns the time until which the newest dial holds back the next.
@@ -184,19 +198,21 @@ impl Dialer {
         if !self.sockets.contains_key(&newest) {
             return earliest;
         }
-        // After a long silence, most of the known addresses are likely to be out of date.
-        let patience = (2 * self.dial_time).clamp(PATIENCE_MIN, PATIENCE_MAX);
-        let hurry_at = self.unanswered_since.map(|since| since.saturating_add(patience));
+
         // Members that are slow to turn clients away would only get slower with more handshakes.
         let stagger = if self.was_turned_away { self.dial_time / 2 * 3 } else { Duration::ZERO };
-        opened_at
-            .saturating_add(stagger.max(STAGGER))
-            .min(hurry_at.unwrap_or(Duration::MAX))
-            .max(earliest)
+        let mut until = opened_at.saturating_add(stagger.max(STAGGER));
+        // After a long silence, most of the known addresses are likely to be out of date.
+        if let Some(since) = self.dialing_since {
+            let hurry_after = (2 * self.dial_time).clamp(HURRY_AFTER_MIN, HURRY_AFTER_MAX);
+            until = until.min(since.saturating_add(hurry_after));
+        }
+        until.max(earliest)
     }
 
-    /// Acts on what the link has learned from its member.
-    fn follow(&mut self, link: &mut Link, now: Duration) {
+    /// Takes the addresses that the link has learned, and acts on its decision to leave or to
+    /// accept its member.
+    fn sync_with_link(&mut self, link: &mut Link, now: Duration) {
         if let Some(reported) = link.take_addresses() {
             self.candidates.learn(reported);
         }
@@ -208,19 +224,24 @@ impl Dialer {
             self.end_connection(failure, why, link, now);
             self.actions.push_back(DialAction::Close(current));
         } else if !self.is_settled && link.has_accepted_member() {
-            self.is_settled = true;
-            self.unanswered_since = None;
-            if link.is_up() {
-                self.candidates.reset();
-            }
-            self.sockets.retain(|&id, socket| {
-                if id != current {
-                    self.candidates.release(&socket.address);
-                    self.actions.push_back(DialAction::Close(id));
-                }
-                id == current
-            });
+            self.settle(current, link);
         }
+    }
+
+    /// Ends the search, and closes all sockets other than `current`.
+    fn settle(&mut self, current: SocketId, link: &Link) {
+        self.is_settled = true;
+        self.dialing_since = None;
+        if link.is_up() {
+            self.candidates.reset();
+        }
+        self.sockets.retain(|&id, socket| {
+            if id != current {
+                self.candidates.release(&socket.address);
+                self.actions.push_back(DialAction::Close(id));
+            }
+            id == current
+        });
     }
 
     /// Gives the link an established socket, if it has none.
@@ -236,6 +257,7 @@ impl Dialer {
         Some(id)
     }
 
+    /// Disconnects the link from its socket, and starts the random pause before the next dial.
     fn end_connection(&mut self, failure: Failure, why: String, link: &mut Link, now: Duration) {
         let Some(id) = self.current.take() else { return };
         self.was_turned_away = !self.is_settled && failure == Failure::Declined;
@@ -245,6 +267,7 @@ impl Dialer {
         self.record_failure(id, failure, why, link, now);
     }
 
+    /// Forgets a socket, and backs off from its address.
     fn record_failure(
         &mut self,
         id: SocketId,
@@ -284,7 +307,8 @@ impl Dialer {
     }
 }
 
-/// Small enough for the tokens of its attempts in the event loop, on a 32-bit platform.
+/// The highest socket number. It is small enough for the event loop to derive the tokens of a
+/// socket's connection attempts from it, even on a 32-bit platform.
 const SOCKET_ID_MAX: usize = 1 << 22;
 /// The time that a handshake gets. The kernel of a paused process still accepts connections.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -295,8 +319,9 @@ const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for which a dial, or an attempt at one address of a name, runs alone before the next
 /// one starts.
 pub(crate) const STAGGER: Duration = Duration::from_millis(250);
-/// The time between dials after a failure, or when none has been answered for a while.
+/// The time between dials after a failure, or when none has succeeded for a while.
 const STAGGER_MIN: Duration = Duration::from_millis(25);
-/// The limits of that while, which is otherwise twice the time of the last successful dial.
-const PATIENCE_MIN: Duration = Duration::from_millis(750);
-const PATIENCE_MAX: Duration = Duration::from_millis(1_500);
+/// The limits of the time without a successful dial after which `STAGGER_MIN` applies. Within them,
+/// that time is twice the duration of the last successful dial.
+const HURRY_AFTER_MIN: Duration = Duration::from_millis(750);
+const HURRY_AFTER_MAX: Duration = Duration::from_millis(1_500);

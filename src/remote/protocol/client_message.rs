@@ -1,4 +1,7 @@
-//! Messages from a client to a member.
+//! Messages from a client to a member, and their conversion to and from an `AskRecord`.
+//!
+//! A function that decodes a record returns `None` if the record is invalid. The member then closes
+//! the connection.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -80,6 +83,7 @@ pub(crate) enum ClientPayload {
 }
 
 impl ClientMessage {
+    /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
         put_delimited(out, &proto::AskRecord { number: self.number, kind });
@@ -87,10 +91,11 @@ impl ClientMessage {
 
     /// Decodes the messages in a frame.
     pub(crate) fn all(frame: Bytes) -> Records<Self> {
-        Records { rest: frame, read: Self::take }
+        Records { rest: frame, read: Self::decode_next }
     }
 
-    fn take(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
+    /// Decodes the first message of `bytes`, and advances past it.
+    fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
         let record = proto::AskRecord::decode_length_delimited(bytes);
         let record = record.map_err(|_| ProtocolError("request"))?;
         let what =
@@ -237,12 +242,12 @@ fn request_from_record(record: ask_record::Kind) -> Option<Request> {
     let identities = Identities::none();
     Some(match record {
         Record::SessionTxn(request) => Request::SessionTxn {
-            seq: seq((request.session, request.epoch, request.seq, request.acked))?,
+            seq: seq(request.session, request.epoch, request.seq, request.acked)?,
             txn: txn_from_record(request.txn).ok()?,
         },
         Record::Txn(txn) => Request::Txn { identities, txn: txn_from_record(Some(txn)).ok()? },
         Record::Close(close) => {
-            Request::CloseSession { seq: seq((close.session, close.epoch, close.seq, 0))? }
+            Request::CloseSession { seq: seq(close.session, close.epoch, close.seq, 0)? }
         }
         Record::Open(open) => Request::OpenSession {
             secret: secret_from_bytes(&open.secret)?,
@@ -286,12 +291,11 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         Consistency::AtLeast(zxid) => (1, zxid.as_u64()),
         Consistency::Linearizable => (2, 0),
     };
-    let tree = |op| Record::Tree(proto::OpRecord { kind: Some(step_to_record(&Step::from(op))) });
     let op = match read.op.clone() {
-        ReadOp::Get(path) => tree(Op::Get { path }),
-        ReadOp::Exists(path) => tree(Op::Exists { path }),
-        ReadOp::List(list) => tree(Op::List(list)),
-        ReadOp::GetAcl(path) => tree(Op::GetAcl { path }),
+        ReadOp::Get(path) => tree_read(Op::Get { path }),
+        ReadOp::Exists(path) => tree_read(Op::Exists { path }),
+        ReadOp::List(list) => tree_read(Op::List(list)),
+        ReadOp::GetAcl(path) => tree_read(Op::GetAcl { path }),
         ReadOp::Quota(path) => Record::Quota(text(path.as_str())),
         ReadOp::Lease(lease) => Record::Lease(lease.as_u64()),
         ReadOp::Owned { lease, after } => Record::Owned(proto::OwnedAsk {
@@ -318,6 +322,11 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
     }
 }
 
+/// Encodes a read that is also an operation of a transaction.
+fn tree_read(op: Op) -> read_ask::Op {
+    read_ask::Op::Tree(proto::OpRecord { kind: Some(step_to_record(&Step::from(op))) })
+}
+
 fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
     use op_record::Kind as Tree;
     use read_ask::Op as Record;
@@ -340,7 +349,10 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
         Record::Lease(lease) => ReadOp::Lease(LeaseId::new(lease)?),
         Record::Owned(owned) => ReadOp::Owned {
             lease: LeaseId::new(owned.lease)?,
-            after: owned.after.map_or(Some(None), |after| self::path(&after).map(Some))?,
+            after: match owned.after {
+                Some(after) => Some(self::path(&after)?),
+                None => None,
+            },
         },
         Record::Descendants(descendants) => {
             ReadOp::Descendants { path: path(&descendants.path)?, max: descendants.max }
@@ -373,6 +385,7 @@ fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
         session: session_number(&watch.caller),
         filter,
         path: text(path.as_str()),
+        // Each kind is one bit, beginning with the lowest for code 1.
         kinds: watch.kinds.iter().fold(0, |kinds, kind| kinds | 1 << (kind_code(*kind) - 1)),
         detail: match watch.detail {
             Detail::Path => 0,
@@ -382,9 +395,10 @@ fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
         once: watch.once,
         progress_ticks: watch.progress_ticks.map_or(0, NonZeroU32::get),
         from: watch.from.map(Zxid::as_u64),
-        lineage: watch
-            .lineage
-            .map_or(Bytes::new(), |lineage| Bytes::copy_from_slice(lineage.as_bytes())),
+        lineage: match watch.lineage {
+            Some(lineage) => Bytes::copy_from_slice(lineage.as_bytes()),
+            None => Bytes::new(),
+        },
         credit: watch.credit,
         ..proto::WatchAsk::default()
     }
@@ -411,22 +425,21 @@ fn watch_from_record(record: proto::WatchAsk) -> Option<Watch> {
         once: record.once,
         progress_ticks: NonZeroU32::new(record.progress_ticks),
         from: record.from.map(Zxid::new),
-        lineage: match record.lineage.len() {
-            0 => None,
-            _ => Some(lineage(&record.lineage)?),
-        },
+        lineage: if record.lineage.is_empty() { None } else { Some(lineage(&record.lineage)?) },
         ..Watch::of(filter, record.credit)
     })
 }
 
+/// Encodes a membership change or a leadership transfer. `change` is the wire code of its kind.
 fn member(id: NodeId, change: u32) -> ask_record::Kind {
     ask_record::Kind::Member(proto::MemberAsk { node: id.as_u64(), change })
 }
 
-fn seq((session, epoch, seq, acked): (u64, u64, u64, u64)) -> Option<Seq> {
+fn seq(session: u64, epoch: u64, seq: u64, acked: u64) -> Option<Seq> {
     Some(Seq { session: SessionId::new(session)?, epoch, seq, acked })
 }
 
+/// Encodes a caller as its session, or as 0 if it has none.
 fn session_number(caller: &Caller) -> u64 {
     caller.session().map_or(0, SessionId::as_u64)
 }

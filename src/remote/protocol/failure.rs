@@ -1,4 +1,7 @@
 //! The wire encoding of rejections and request failures.
+//!
+//! Both use a `FailureRecord`. Its `code` names the variant of the error, and its fields `a`, `b`,
+//! `c`, `text` and `nodes` hold that variant's values.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -55,24 +58,24 @@ mod refused {
 
 /// Encodes a request failure. Errors of the state machine are sent as replies instead.
 pub(super) fn failed_to_record(error: &RequestError) -> FailureRecord {
-    let record = |code| FailureRecord { code, ..FailureRecord::default() };
     match error {
         RequestError::Unknown(why) => {
-            let a = match why {
+            let reason = match why {
                 Unknown::TimedOut => unknown::TIMED_OUT,
                 Unknown::SnapshotInstalled => unknown::SNAPSHOT_INSTALLED,
                 Unknown::SessionEnded => unknown::SESSION_ENDED,
                 Unknown::NodeEnded => unknown::NODE_ENDED,
                 Unknown::ConnectionLost => unknown::CONNECTION_LOST,
             };
-            FailureRecord { a, ..record(failed::UNKNOWN) }
+            record(failed::UNKNOWN, reason, 0, 0)
         }
         RequestError::Membership(why) => membership(failed::MEMBERSHIP, *why),
-        RequestError::NoMajorityLeft { silent } => {
-            FailureRecord { nodes: nodes_to_bytes(silent), ..record(failed::NO_MAJORITY_LEFT) }
-        }
-        RequestError::NoLeader => record(failed::NO_LEADER),
-        RequestError::TimedOut | RequestError::Op(_) => record(failed::TIMED_OUT),
+        RequestError::NoMajorityLeft { silent } => FailureRecord {
+            nodes: nodes_to_bytes(silent),
+            ..record(failed::NO_MAJORITY_LEFT, 0, 0, 0)
+        },
+        RequestError::NoLeader => record(failed::NO_LEADER, 0, 0, 0),
+        RequestError::TimedOut | RequestError::Op(_) => record(failed::TIMED_OUT, 0, 0, 0),
     }
 }
 
@@ -97,7 +100,6 @@ pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError>
 }
 
 pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
-    let record = |code, a, b, c| FailureRecord { code, a, b, c, ..FailureRecord::default() };
     match error {
         SubmitError::NotAttached { session, epoch } => {
             record(refused::NOT_ATTACHED, session.as_u64(), *epoch, 0)
@@ -157,7 +159,6 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
 
 pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError> {
     let &FailureRecord { code, a, b, c, .. } = record;
-    let message = || String::from_utf8_lossy(&record.text).into_owned();
     Some(match code {
         refused::NOT_ATTACHED => SubmitError::NotAttached { session: SessionId::new(a)?, epoch: b },
         refused::NO_LEASE => {
@@ -167,10 +168,12 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
         refused::LIMIT => {
             SubmitError::Limit { limit: limit_named(&record.text)?, value: a, max: b }
         }
-        refused::OVERLOADED => SubmitError::Overloaded { what: known(&record.text), max: a },
+        refused::OVERLOADED => {
+            SubmitError::Overloaded { what: static_limit_name(&record.text), max: a }
+        }
         refused::RATE_LIMITED => SubmitError::RateLimited {
             session: SessionId::new(a)?,
-            what: known(&record.text),
+            what: static_limit_name(&record.text),
             max: b,
             retry_after: Duration::from_micros(c),
         },
@@ -187,18 +190,29 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
             needed: Release::from_u32(u32::try_from(a).ok()?)?,
             held_back_by: nodes_from_bytes(&record.nodes)?,
         },
-        refused::ENDED => SubmitError::Ended(message()),
+        refused::ENDED => SubmitError::Ended(message(record)),
         // `refused::OTHER`, or a code that a later release has added.
-        _ => SubmitError::Refused { why: message() },
+        _ => SubmitError::Refused { why: message(record) },
     })
 }
 
-/// Returns the static name of a limit, as it appears in the application's configuration.
-fn known(name: &[u8]) -> &'static str {
+/// Returns a record with a code and three numbers.
+fn record(code: u32, a: u64, b: u64, c: u64) -> FailureRecord {
+    FailureRecord { code, a, b, c, ..FailureRecord::default() }
+}
+
+fn message(record: &FailureRecord) -> String {
+    String::from_utf8_lossy(&record.text).into_owned()
+}
+
+/// Returns the name of a limit as the `&'static str` that the error needs. An unknown name is
+/// replaced with a general description.
+fn static_limit_name(name: &[u8]) -> &'static str {
     let known = LIMITS.iter().find(|limit| limit.as_bytes() == name);
     known.copied().unwrap_or("a limit of the member")
 }
 
+/// The limits that a member can name in `Overloaded` and `RateLimited`.
 const LIMITS: [&str; 7] = [
     "pending_count_max",
     "pending_bytes_max",
@@ -220,7 +234,9 @@ fn membership_from(record: &FailureRecord) -> Option<MembershipError> {
 
 fn nodes_to_bytes(nodes: &BTreeSet<NodeId>) -> Bytes {
     let mut bytes = BytesMut::with_capacity(nodes.len() * 8);
-    nodes.iter().for_each(|node| bytes.extend_from_slice(&node.as_u64().to_le_bytes()));
+    for node in nodes {
+        bytes.extend_from_slice(&node.as_u64().to_le_bytes());
+    }
     bytes.freeze()
 }
 

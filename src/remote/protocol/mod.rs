@@ -40,6 +40,7 @@ impl<T> Iterator for Records<T> {
         }
         let read = (self.read)(&mut self.rest);
         if read.is_err() {
+            // The start of the next record is unknown, so the iteration ends here.
             self.rest.clear();
         }
         Some(read)

@@ -1,4 +1,7 @@
-//! Messages from a member to a client.
+//! Messages from a member to a client, and their conversion to and from a `TellRecord`.
+//!
+//! A function that decodes a record returns `None` if the record is invalid. The client then closes
+//! the connection.
 
 use std::time::Duration;
 
@@ -16,8 +19,7 @@ use crate::{
     command::access::{quota_from_record, quota_to_record},
     id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
     namespace::{ScanPage, reply_from_record, reply_to_record, stat_from_record, stat_to_record},
-    op::EventList,
-    op::{Content, Event, LeaseStat, Outcome, Owned, Reply, Usage},
+    op::{Content, Event, EventList, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
     proto::{self, found_record, tell_record},
     record::put_delimited,
@@ -33,6 +35,7 @@ pub(crate) struct ServerMessage {
     pub(crate) what: ServerPayload,
 }
 
+/// The content of a response or notification.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ServerPayload {
     /// The response to a transaction, a session close, a membership change or a read.
@@ -51,7 +54,8 @@ pub(crate) enum ServerPayload {
     Refused(SubmitError),
     /// A keep-alive was committed, or a later one of the same session or lease.
     Renewed,
-    /// The same for a session whose TTL has been lowered to this since it was attached.
+    /// Like `Renewed`, for a session whose TTL has been lowered to this value since it was
+    /// attached.
     RenewedFor(Duration),
     /// The response to the request to track a claim.
     ClaimChecked(ClaimStatus),
@@ -81,6 +85,7 @@ pub(crate) enum ServerPayload {
         base: Zxid,
         event: Box<Event>,
     },
+    /// The watch has delivered all events up to this zxid.
     Progress(Zxid),
     /// A chunk of an administrative response.
     Chunk {
@@ -88,6 +93,7 @@ pub(crate) enum ServerPayload {
         last: bool,
     },
     WatchEnded(WatchEnd),
+    /// The member has registered the watch, in the state with this zxid and lineage.
     Armed {
         zxid: Zxid,
         lineage: Lineage,
@@ -98,6 +104,7 @@ pub(crate) enum ServerPayload {
         nodes: Vec<ZnodeEntry>,
         last: bool,
     },
+    /// The first message on a connection. It is repeated when the state changes.
     State(MemberState),
 }
 
@@ -129,6 +136,7 @@ pub(crate) struct MemberState {
 }
 
 impl ServerMessage {
+    /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
         put_delimited(out, &proto::TellRecord { number: self.number, kind });
@@ -136,10 +144,11 @@ impl ServerMessage {
 
     /// Decodes the messages in a frame.
     pub(crate) fn all(frame: Bytes) -> Records<Self> {
-        Records { rest: frame, read: Self::take }
+        Records { rest: frame, read: Self::decode_next }
     }
 
-    fn take(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
+    /// Decodes the first message of `bytes`, and advances past it.
+    fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
         let record = proto::TellRecord::decode_length_delimited(bytes);
         let record = record.map_err(|_| ProtocolError("answer"))?;
         let what =
@@ -221,25 +230,13 @@ impl ServerPayload {
             }),
             Self::Content { zxid, nodes, last } => Record::Content(proto::ContentRecord {
                 zxid: zxid.as_u64(),
-                nodes: delimited(nodes.iter().map(|placed| proto::PlacedRecord {
-                    path: text(placed.path.as_str()),
-                    node: Some(content_to_record(&placed.content)),
+                nodes: delimited(nodes.iter().map(|entry| proto::PlacedRecord {
+                    path: text(entry.path.as_str()),
+                    node: Some(content_to_record(&entry.content)),
                 })),
                 last: *last,
             }),
-            Self::State(state) => Record::State(proto::MemberState {
-                zxid: state.zxid.as_u64(),
-                lineage: Bytes::copy_from_slice(state.lineage.as_bytes()),
-                led: state.led,
-                version: state.version,
-                addresses: text(&state.addresses.join("\n")),
-                voters: u32::try_from(state.voters).unwrap_or(u32::MAX),
-                cluster: state
-                    .cluster
-                    .map_or(Bytes::new(), |cluster| Bytes::copy_from_slice(cluster.as_bytes())),
-                predecessors: Lineage::encode_list(&state.predecessors).into(),
-                refusal: text(state.refusal.as_deref().unwrap_or_default()),
-            }),
+            Self::State(state) => Record::State(state_to_record(state)),
         }
     }
 
@@ -296,32 +293,19 @@ impl ServerPayload {
                     _ => return None,
                 },
             },
-            Record::State(state) => Self::State(MemberState {
-                zxid: Zxid::new(state.zxid),
-                lineage: lineage(&state.lineage)?,
-                led: state.led,
-                version: state.version,
-                addresses: std::str::from_utf8(&state.addresses)
-                    .ok()?
-                    .lines()
-                    .map(str::to_owned)
-                    .collect(),
-                voters: usize::try_from(state.voters).ok()?,
-                cluster: state.cluster[..].try_into().ok().map(ClusterId::from_bytes),
-                predecessors: Lineage::decode_list(&state.predecessors)?,
-                refusal: (!state.refusal.is_empty())
-                    .then(|| String::from_utf8_lossy(&state.refusal).into_owned()),
-            }),
-            of_watch => return Self::of_watch(of_watch),
+            Record::State(state) => Self::State(state_from_record(&state)?),
+            other => return Self::from_watch_record(other),
         })
     }
 
-    fn of_watch(record: tell_record::Kind) -> Option<Self> {
+    /// Decodes the records that belong to a watch.
+    fn from_watch_record(record: tell_record::Kind) -> Option<Self> {
         use tell_record::Kind as Record;
         Some(match record {
             Record::Events(batch) => {
                 let zxid = Zxid::new(batch.zxid);
-                let events = all(batch.events, |event| event_from_record(event, zxid))?;
+                let events =
+                    decode_delimited(batch.events, |event| event_from_record(event, zxid))?;
                 if let Some(base) = batch.base_zxid {
                     let [event] = <[Event; 1]>::try_from(events).ok()?;
                     Self::EditedEvent { base: Zxid::new(base), event: Box::new(event) }
@@ -344,10 +328,10 @@ impl ServerPayload {
             }
             Record::Content(content) => Self::Content {
                 zxid: Zxid::new(content.zxid),
-                nodes: all(content.nodes, |placed: proto::PlacedRecord| {
+                nodes: decode_delimited(content.nodes, |entry: proto::PlacedRecord| {
                     Some(ZnodeEntry {
-                        path: path(&placed.path)?,
-                        content: content_from_record(placed.node?)?,
+                        path: path(&entry.path)?,
+                        content: content_from_record(entry.node?)?,
                     })
                 })?,
                 last: content.last,
@@ -357,13 +341,54 @@ impl ServerPayload {
     }
 }
 
+fn state_to_record(state: &MemberState) -> proto::MemberState {
+    proto::MemberState {
+        zxid: state.zxid.as_u64(),
+        lineage: Bytes::copy_from_slice(state.lineage.as_bytes()),
+        led: state.led,
+        version: state.version,
+        addresses: text(&state.addresses.join("\n")),
+        voters: u32::try_from(state.voters).unwrap_or(u32::MAX),
+        cluster: match state.cluster {
+            Some(cluster) => Bytes::copy_from_slice(cluster.as_bytes()),
+            None => Bytes::new(),
+        },
+        predecessors: Lineage::encode_list(&state.predecessors).into(),
+        refusal: text(state.refusal.as_deref().unwrap_or_default()),
+    }
+}
+
+fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
+    let addresses = std::str::from_utf8(&record.addresses).ok()?;
+    let refusal = if record.refusal.is_empty() {
+        None
+    } else {
+        Some(String::from_utf8_lossy(&record.refusal).into_owned())
+    };
+    Some(MemberState {
+        zxid: Zxid::new(record.zxid),
+        lineage: lineage(&record.lineage)?,
+        led: record.led,
+        version: record.version,
+        addresses: addresses.lines().map(str::to_owned).collect(),
+        voters: usize::try_from(record.voters).ok()?,
+        cluster: record.cluster[..].try_into().ok().map(ClusterId::from_bytes),
+        predecessors: Lineage::decode_list(&record.predecessors)?,
+        refusal,
+    })
+}
+
+/// Encodes a reply. A result of the state machine has the same record as in a snapshot.
 fn reply(zxid: Zxid, result: &Result<Option<Outcome>, RequestError>) -> tell_record::Kind {
     use tell_record::Kind as Record;
-    let kept = |result| Record::Reply(reply_to_record(&Reply { zxid, result }));
     match result {
         Ok(None) => Record::Changed(zxid.as_u64()),
-        Ok(Some(outcome)) => kept(Ok(outcome.clone())),
-        Err(RequestError::Op(error)) => kept(Err(error.clone())),
+        Ok(Some(outcome)) => {
+            Record::Reply(reply_to_record(&Reply { zxid, result: Ok(outcome.clone()) }))
+        }
+        Err(RequestError::Op(error)) => {
+            Record::Reply(reply_to_record(&Reply { zxid, result: Err(error.clone()) }))
+        }
         Err(error) => {
             let zxid = zxid.as_u64();
             Record::Failed(proto::FailureRecord { zxid, ..failed_to_record(error) })
@@ -371,7 +396,8 @@ fn reply(zxid: Zxid, result: &Result<Option<Outcome>, RequestError>) -> tell_rec
     }
 }
 
-/// Encodes a read result. The other kinds are sent as replies: see `ReadOutcome::into_outcome`.
+/// Encodes a read result. The kinds that are also outcomes of a transaction do not get here,
+/// because the member sends them as replies.
 fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
     use found_record::Kind as Record;
     match outcome {
@@ -425,7 +451,10 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
             let paths = page.paths.split(|byte| *byte == 0).filter(|path| !path.is_empty());
             ReadOutcome::Owned(Owned {
                 paths: paths.map(path).collect::<Option<_>>()?,
-                resume: page.resume.map_or(Some(None), |resume| path(&resume).map(Some))?,
+                resume: match page.resume {
+                    Some(resume) => Some(path(&resume)?),
+                    None => None,
+                },
             })
         }
         Record::Descendants(count) => {
@@ -450,17 +479,19 @@ fn event_to_record(event: &Event) -> proto::EventRecord {
 }
 
 fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
-    let content = |node: Option<proto::NodeOutcome>| match node {
-        Some(node) => content_from_record(node).map(|content| Some(Box::new(content))),
-        None => Some(None),
-    };
     Some(Event {
         zxid,
         kind: kind_from_code(record.kind)?,
         path: path(&record.path)?,
         czxid: Zxid::new(record.czxid),
-        before: content(record.before)?,
-        after: content(record.after)?,
+        before: match record.before {
+            Some(before) => Some(Box::new(content_from_record(before)?)),
+            None => None,
+        },
+        after: match record.after {
+            Some(after) => Some(Box::new(content_from_record(after)?)),
+            None => None,
+        },
         acl: None,
         acl_above: None,
     })
@@ -476,13 +507,17 @@ fn content_from_record(record: proto::NodeOutcome) -> Option<Content> {
     Some(Content { data, stat: stat_from_record(&record.stat?)? })
 }
 
+/// Encodes a list of records, each with its length.
 fn delimited<T: prost::Message>(records: impl Iterator<Item = T>) -> Bytes {
     let mut bytes = BytesMut::new();
-    records.for_each(|record| put_delimited(&mut bytes, &record));
+    for record in records {
+        put_delimited(&mut bytes, &record);
+    }
     bytes.freeze()
 }
 
-fn all<R: prost::Message + Default, T>(
+/// Decodes the output of [`delimited`], and converts each record with `read`.
+fn decode_delimited<R: prost::Message + Default, T>(
     mut bytes: Bytes,
     read: impl Fn(R) -> Option<T>,
 ) -> Option<Vec<T>> {

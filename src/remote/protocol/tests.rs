@@ -279,12 +279,16 @@ fn every_message_round_trips() {
     let asks: Vec<ClientMessage> =
         asks().into_iter().zip(1..).map(|(what, number)| ClientMessage { number, what }).collect();
     let mut frame = BytesMut::new();
-    asks.iter().for_each(|ask| ask.put(&mut frame));
+    for ask in &asks {
+        ask.put(&mut frame);
+    }
     assert_eq!(ClientMessage::all(frame.freeze()).collect::<Result<Vec<_>, _>>(), Ok(asks));
     let tells: Vec<ServerMessage> =
         tells().into_iter().zip(0..).map(|(what, number)| ServerMessage { number, what }).collect();
     let mut frame = BytesMut::new();
-    tells.iter().for_each(|tell| tell.put(&mut frame));
+    for tell in &tells {
+        tell.put(&mut frame);
+    }
     let read: Result<Vec<_>, _> = ServerMessage::all(frame.freeze()).collect();
     for (read, tell) in read.expect("a member has written it").iter().zip(&tells) {
         assert_eq!(read, tell);

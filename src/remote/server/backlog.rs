@@ -1,5 +1,10 @@
 //! The messages that wait for one client, and the backpressure that follows from them
 //! (docs/design/flow-control.md, "From a member to a client").
+//!
+//! The transport passes each request to [`Backlog::received`] and each response to
+//! [`Backlog::push`], and builds its frames with [`Backlog::fill`]. A response waits in one of
+//! three queues, so that the confirmation of a keep-alive never waits behind data, and events and
+//! small responses need not wait behind large values.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -20,22 +25,24 @@ use crate::{
     request::{ReadOutcome, Request},
 };
 
-/// A member's account of one connection.
+/// The messages that a member has yet to send on one connection, and the number of requests that it
+/// has yet to answer.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// The messages on which leases depend. They go first, whatever the window.
     control: VecDeque<ServerMessage>,
-    /// The other messages in the member's order, each with the size of its events.
+    /// The ordinary messages in the member's order, each with its share of `event_bytes`.
     ordered: VecDeque<(ServerMessage, usize)>,
-    /// The rest of a message that is being sent in parts. It precedes `ordered`.
+    /// The rest of a message that is being sent in parts. It is sent before anything in `ordered`.
     rest: Option<Parts>,
     /// The number of messages that have left `ordered`.
     ordered_sent: u64,
-    /// Large values, and the later responses of their sessions. Those in `ordered` may pass them.
+    /// Large values, and the later responses of their sessions. The messages in `ordered` may
+    /// overtake them.
     values: VecDeque<Value>,
     /// The number of entries in `values` for each session.
     values_of: BTreeMap<SessionId, usize>,
-    /// The value of `sent` from which it is the turn of `values` again.
+    /// The value of `sent` from which the next value may be sent although `ordered` has messages.
     values_due: u64,
     /// The session of each unanswered request and of each watch that has one, by number.
     sessions: HashMap<u64, SessionId, FixedState>,
@@ -43,20 +50,21 @@ pub(crate) struct Backlog {
     claims: BTreeSet<u64>,
     /// The size of the events in `ordered`.
     event_bytes: usize,
-    /// The transaction of the last list of events that several watches share.
+    /// The zxid of the last list of events that several watches share.
     last_shared: Option<Zxid>,
-    /// The part of that sum that is in large messages, by transaction.
+    /// The part of `event_bytes` that is in large messages, by transaction.
     large: BTreeMap<Zxid, usize>,
     /// Whether the client takes the events of a transaction in several messages.
     takes_parts: bool,
     edits: EditEncoder,
-    /// The size of all frames so far, and the size up to which the client takes data. Clients
-    /// before release 0.5 have no window, and get all messages in order.
+    /// The size of all messages that were sent so far.
     sent: u64,
+    /// The value of `sent` up to which the client takes data. Clients before release 0.5 have no
+    /// window, and get all messages in order.
     window_end: Option<u64>,
     /// The number of requests whose response has not been sent.
     unanswered: usize,
-    /// The same for the checks of claims.
+    /// The number of checks of claims whose result has not been sent.
     unanswered_checks: usize,
 }
 
@@ -66,9 +74,11 @@ struct Parts {
     number: u64,
     zxid: Zxid,
     events: EventList,
+    /// The index of the first event that has not been sent.
     next: usize,
 }
 
+/// An entry of [`Backlog::values`].
 #[derive(Debug)]
 struct Value {
     message: ServerMessage,
@@ -85,6 +95,7 @@ impl Backlog {
             Traffic::ClaimCheck => self.unanswered_checks += 1,
             Traffic::Uncounted => {}
         }
+
         let session = match &message.what {
             ClientPayload::Request(
                 Request::SessionTxn { seq, .. } | Request::CloseSession { seq },
@@ -95,17 +106,25 @@ impl Backlog {
                     self.edits.begin(message.number);
                 }
                 self.takes_parts |= in_parts;
-                self.claims.extend(is_claim.then_some(message.number));
+                if *is_claim {
+                    self.claims.insert(message.number);
+                }
                 watch.caller.session()
             }
-            ClientPayload::Unwatch => return self.forget(message.number),
+            ClientPayload::Unwatch => {
+                self.forget(message.number);
+                None
+            }
             ClientPayload::WindowEnd(end) => {
                 self.edits.window_moved();
-                return self.window_end = Some(*end);
+                self.window_end = Some(*end);
+                None
             }
             _ => None,
         };
-        self.sessions.extend(session.map(|session| (message.number, session)));
+        if let Some(session) = session {
+            self.sessions.insert(message.number, session);
+        }
     }
 
     /// Queues a message to the client.
@@ -130,14 +149,20 @@ impl Backlog {
         if is_result || matches!(message.what, ServerPayload::WatchEnded(_)) {
             self.forget(message.number);
         }
+
         let may_reorder = self.window_end.is_some();
-        let is_behind = session.is_some_and(|session| self.values_of.contains_key(&session));
+        let follows_value = session.is_some_and(|session| self.values_of.contains_key(&session));
         if is_control && may_reorder && !Mutant::ConfirmationWaits.active() {
             self.control.push_back(message);
-        } else if is_result && (is_behind || may_reorder && is_large_value(&message.what)) {
+        } else if is_result && (follows_value || (may_reorder && is_large_value(&message.what))) {
             self.push_value(message, session);
         } else {
-            session.filter(|_| is_behind).into_iter().for_each(|own| self.order_values_of(own));
+            // An event or a notice must not overtake the earlier responses of its own session.
+            if follows_value {
+                if let Some(session) = session {
+                    self.order_values_of(session);
+                }
+            }
             let bytes = match &message.what {
                 ServerPayload::Events { zxid, events } => self.charge(*zxid, events),
                 _ => 0,
@@ -165,8 +190,8 @@ impl Backlog {
 
     /// Returns whether [`fill`](Self::fill) would append anything.
     pub(crate) fn has_sendable(&self) -> bool {
-        let has_data = !(self.ordered.is_empty() && self.rest.is_none() && self.values.is_empty());
-        !self.control.is_empty() || has_data && self.has_room()
+        let has_data = !self.ordered.is_empty() || self.rest.is_some() || !self.values.is_empty();
+        !self.control.is_empty() || (has_data && self.has_room())
     }
 
     /// Returns whether more requests may be read. Waiting events do not count, because keep-alives
@@ -181,7 +206,8 @@ impl Backlog {
     /// resumes its watches on a new one.
     pub(crate) fn has_too_many_events(&self) -> bool {
         // One transaction of any size must get through, or its watch could never pass it.
-        let exempt = self.large.values().max().filter(|_| self.takes_parts).unwrap_or(&0);
+        let exempt =
+            if self.takes_parts { self.large.values().copied().max().unwrap_or(0) } else { 0 };
         self.event_bytes - exempt > EVENT_BYTES_MAX
     }
 
@@ -190,12 +216,14 @@ impl Backlog {
         self.control.len() + self.ordered.len() + self.values.len() > OUTGOING_MAX
     }
 
+    /// Returns whether the client's window allows more data to be sent.
     fn has_room(&self) -> bool {
         // While unanswered requests stop the reading, the next end of the window is not read
         // either, so their responses would wait for ever.
         self.window_end.is_none_or(|end| self.sent < end) || self.unanswered >= UNANSWERED_MAX
     }
 
+    /// Forgets a request that was answered, or a watch that has ended.
     fn forget(&mut self, number: u64) {
         self.sessions.remove(&number);
         self.claims.remove(&number);
@@ -203,12 +231,15 @@ impl Backlog {
     }
 
     fn push_value(&mut self, message: ServerMessage, session: Option<SessionId>) {
-        session.into_iter().for_each(|session| *self.values_of.entry(session).or_default() += 1);
+        if let Some(session) = session {
+            *self.values_of.entry(session).or_default() += 1;
+        }
         let after = self.ordered_sent + self.ordered.len() as u64;
         self.values.push_back(Value { message, session, after });
     }
 
-    /// Lets nothing further pass the responses of `session`.
+    /// Moves the responses of `session` from `values` to `ordered`, where no later message can
+    /// overtake them.
     fn order_values_of(&mut self, session: SessionId) {
         self.values_of.remove(&session);
         let (own, others): (VecDeque<Value>, _) =
@@ -220,12 +251,16 @@ impl Backlog {
     /// Counts `events` against the limit, and returns their size.
     fn charge(&mut self, zxid: Zxid, events: &EventList) -> usize {
         // Further watches of a transaction add no copy of a shared list.
-        let is_shared = matches!(events, EventList::Shared(_));
-        let is_counted = is_shared && self.last_shared.replace(zxid) == Some(zxid);
+        let mut is_counted = false;
+        if matches!(events, EventList::Shared(_)) {
+            is_counted = self.last_shared == Some(zxid);
+            self.last_shared = Some(zxid);
+        }
         // A client that takes no parts has no exemption, and must pass any transaction of paths.
         let other_max = if self.takes_parts { usize::MAX } else { EVENT_BYTES_MAX / 8 };
         let other_bytes = if is_counted { 0 } else { events.other_bytes().min(other_max) };
         let bytes = events.data_bytes() + other_bytes;
+
         self.event_bytes += bytes;
         if bytes > LARGE_BYTES {
             *self.large.entry(zxid).or_default() += bytes;
@@ -233,17 +268,24 @@ impl Backlog {
         bytes
     }
 
+    /// Reverses [`charge`](Self::charge) for a message that leaves the queue.
     fn discharge(&mut self, zxid: Zxid, bytes: usize) {
         self.event_bytes -= bytes;
         if bytes > LARGE_BYTES {
             let rest = self.large.remove(&zxid).expect("the message was charged") - bytes;
-            self.large.extend((rest > 0).then_some((zxid, rest)));
+            if rest > 0 {
+                self.large.insert(zxid, rest);
+            }
         }
     }
 
+    /// Takes the next message from the queue whose turn it is, if the window allows one.
     fn next_message(&mut self) -> Option<ServerMessage> {
-        if !(self.control.is_empty() && self.has_room()) {
-            return self.control.pop_front();
+        if let Some(message) = self.control.pop_front() {
+            return Some(message);
+        }
+        if !self.has_room() {
+            return None;
         }
         if let Some(parts) = self.rest.take() {
             return Some(self.next_part(parts));
@@ -252,8 +294,14 @@ impl Backlog {
         if is_due && self.values.front().is_some_and(|value| value.after <= self.ordered_sent) {
             return self.next_value();
         }
+        self.next_ordered()
+    }
+
+    /// Takes the next message of `ordered`. Its events may be replaced with edits, or be split.
+    fn next_ordered(&mut self) -> Option<ServerMessage> {
         let (ServerMessage { number, what }, bytes) = self.ordered.pop_front()?;
         self.ordered_sent += 1;
+
         if let ServerPayload::Events { zxid, events } = &what {
             self.discharge(*zxid, bytes);
             if let Some(what) = self.edits.encode(number, events) {
@@ -266,6 +314,7 @@ impl Backlog {
                 self.edits.replace(number, Base::of_content(*zxid, nodes));
             }
         }
+
         Some(match what {
             ServerPayload::Events { zxid, events } if self.takes_parts && events.len() > 1 => {
                 self.next_part(Parts { number, zxid, events, next: 0 })
@@ -282,22 +331,28 @@ impl Backlog {
         let Value { message, session, .. } = self.values.pop_front()?;
         if let Some(session) = session {
             let count = self.values_of.remove(&session).expect("`push_value` has counted it") - 1;
-            self.values_of.extend((count > 0).then_some((session, count)));
+            if count > 0 {
+                self.values_of.insert(session, count);
+            }
         }
-        // The other messages get as many bytes.
+        // After this value, the messages in `ordered` get as many bytes before the next one.
         self.values_due = self.sent + 2 * value_bytes(&message.what) as u64;
         Some(message)
     }
 
+    /// Returns a message with the next events of `parts`, and keeps the others in `rest`.
     fn next_part(&mut self, mut parts: Parts) -> ServerMessage {
         let Parts { number, zxid, next: start, .. } = parts;
         let mut bytes = 0;
-        while let Some(event) = parts.events.get(parts.next).filter(|_| bytes < PART_BYTES) {
+        while bytes < PART_BYTES {
+            let Some(event) = parts.events.get(parts.next) else { break };
             bytes += event.data_bytes() + event.path.as_str().len() + EVENT_OVERHEAD;
             parts.next += 1;
         }
         cost::count(Unit::Event, parts.next - start);
+
         let is_last = parts.next == parts.events.len();
+        // If all events fit into one message, the list need not be copied.
         if is_last && start == 0 {
             return ServerMessage {
                 number,
@@ -313,7 +368,7 @@ impl Backlog {
     }
 }
 
-/// Returns whether nothing follows a message under its number.
+/// Returns whether a message is the last one that carries its request's number.
 fn is_result(what: &ServerPayload) -> bool {
     matches!(
         what,
@@ -328,8 +383,8 @@ fn is_large_value(what: &ServerPayload) -> bool {
     value_bytes(what) >= VALUE_BYTES_MIN
 }
 
-/// Returns the size of a result that later events may pass. Recipes combine lists with events, so
-/// those do not count.
+/// Returns the size of a result that later events may overtake, and 0 for any other message. Lists
+/// must not be overtaken, because recipes combine them with events.
 fn value_bytes(what: &ServerPayload) -> usize {
     match what {
         ServerPayload::Reply { result: Ok(Some(Outcome::Node { data, .. })), .. } => data.len(),
@@ -352,8 +407,8 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 /// The event data above which a message can be exempt from that limit. Tracking every message
 /// would slow down the usual ones.
 const LARGE_BYTES: usize = EVENT_BYTES_MAX / 512;
-/// The size from which a value may be passed. A connection's smaller ones take at most 3 s together
-/// on the slowest link.
+/// The size from which a value may be overtaken. All smaller values of a connection take at most 3
+/// s together on the slowest link.
 const VALUE_BYTES_MIN: usize = 4 << 10;
 /// The size after which the events of a transaction continue in another message.
 const PART_BYTES: usize = 128 << 10;

@@ -11,11 +11,12 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Messages in the node's order, which are passed on in batches.
+/// A bounded queue of messages in the node's order. The host adds them in batches, and the
+/// consumer, which may be on another thread, takes all of them at once.
 pub(crate) struct Outgoing<T> {
     messages: Mutex<Vec<T>>,
     messages_max: usize,
-    over: AtomicBool,
+    has_ended: AtomicBool,
     wake: Mutex<Arc<dyn Fn() + Send + Sync>>,
 }
 
@@ -25,12 +26,13 @@ impl<T> Outgoing<T> {
         Self {
             messages: Mutex::default(),
             messages_max,
-            over: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
             wake: Mutex::new(Arc::new(wake)),
         }
     }
 
-    /// Replaces the waker, for a new consumer. That must look for messages without being woken.
+    /// Replaces the waker, for a new consumer. That consumer must check for messages once, because
+    /// it is not woken for those that are already queued.
     pub(crate) fn set_waker(&self, wake: impl Fn() + Send + Sync + 'static) {
         *self.wake.lock() = Arc::new(wake);
     }
@@ -44,6 +46,7 @@ impl<T> Outgoing<T> {
         if messages.len().saturating_add(batch.len()) > self.messages_max {
             return false;
         }
+        // If messages are waiting, the consumer has already been woken for them.
         if messages.is_empty() {
             mem::swap(&mut *messages, batch);
             drop(messages);
@@ -54,9 +57,9 @@ impl<T> Outgoing<T> {
         true
     }
 
-    /// Ends the queue, once, with an optional `last` message.
+    /// Ends the queue, with an optional `last` message. Further calls have no effect.
     pub(crate) fn end(&self, last: Option<T>) {
-        if !self.over.swap(true, Ordering::AcqRel) {
+        if !self.has_ended.swap(true, Ordering::AcqRel) {
             self.messages.lock().extend(last);
             self.wake();
         }
@@ -67,8 +70,9 @@ impl<T> Outgoing<T> {
         mem::swap(&mut *self.messages.lock(), empty);
     }
 
+    /// Returns whether the queue has ended. It may still have messages.
     pub(crate) fn is_over(&self) -> bool {
-        self.over.load(Ordering::Acquire)
+        self.has_ended.load(Ordering::Acquire)
     }
 
     fn wake(&self) {

@@ -18,19 +18,20 @@ use crate::{
 pub(crate) enum ConnectionEvent {
     /// The connection was established with these identities.
     Connected(Identities),
-    /// Names the address of the client, for an operator.
+    /// The address of the client, for the report of the load.
     Address(String),
-    /// The client has authenticated further identities.
+    /// The client has logged in. These are all of its identities from now on.
     Authenticated(Identities),
     Message(Box<ClientMessage>),
     Disconnected,
 }
 
-/// The state that the sockets and the host share.
+/// The state that a transport of remote clients shares with the host of one node.
 pub(crate) struct RemoteQueue {
+    /// The number that distinguishes this queue's connections from those of other queues.
     pub(crate) id: u64,
-    /// The messages, each with the number of its connection. The queue ends with its node, and the
-    /// clients must then use another.
+    /// The messages to the clients, each with the number of its connection. The queue ends when its
+    /// node stops, and the clients must then reconnect.
     pub(crate) outgoing: Outgoing<(u64, ServerMessage)>,
     /// The address at which the transport dials each peer.
     pub(crate) addresses: Mutex<BTreeMap<NodeId, String>>,

@@ -75,7 +75,9 @@ fn deletion(zxid: u64, count: usize, bytes: usize) -> ServerMessage {
 fn the_largest_transaction_is_exempt_from_the_limit_wherever_it_stands() {
     for sizes in [[2, 45, 2], [45, 2, 2], [2, 2, 45]] {
         let mut backlog = backlog();
-        (1..).zip(sizes).for_each(|(zxid, count)| backlog.push(deletion(zxid, count, MIB)));
+        for (zxid, count) in (1..).zip(sizes) {
+            backlog.push(deletion(zxid, count, MIB));
+        }
         assert!(!backlog.has_too_many_events(), "{sizes:?}");
         backlog.push(deletion(4, 29, MIB));
         assert!(backlog.has_too_many_events(), "{sizes:?}");
@@ -88,7 +90,9 @@ fn the_largest_transaction_is_exempt_from_the_limit_wherever_it_stands() {
 #[test]
 fn one_transaction_passes_many_watches() {
     let mut backlog = backlog();
-    (0..100).for_each(|_| backlog.push(deletion(1, 1, MIB / 2)));
+    for _ in 0..100 {
+        backlog.push(deletion(1, 1, MIB / 2));
+    }
     assert!(!backlog.has_too_many_events());
 }
 
@@ -109,7 +113,9 @@ fn only_a_renewal_overtakes_the_rest_of_a_transaction() {
 fn data_waits_for_the_window_and_confirmations_do_not() {
     let mut backlog = backlog();
     receive(&mut backlog, 0, ClientPayload::WindowEnd(1_500));
-    (1..=3).for_each(|zxid| backlog.push(deletion(zxid, 1, 1_000)));
+    for zxid in 1..=3 {
+        backlog.push(deletion(zxid, 1, 1_000));
+    }
     assert_eq!(sent(&mut backlog), [1, 1]);
     assert!(!backlog.has_sendable());
     backlog.push(renewal(9));
@@ -121,7 +127,9 @@ fn data_waits_for_the_window_and_confirmations_do_not() {
 #[test]
 fn keep_alives_are_read_behind_any_number_of_events() {
     let mut backlog = backlog();
-    (1..5_000).for_each(|zxid| backlog.push(deletion(zxid, 1, 1)));
+    for zxid in 1..5_000 {
+        backlog.push(deletion(zxid, 1, 1));
+    }
     assert!(backlog.takes_more());
 }
 
@@ -129,7 +137,9 @@ fn keep_alives_are_read_behind_any_number_of_events() {
 fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
     let mut backlog = backlog();
     receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
-    (2..2_000).for_each(|number| answer(&mut backlog, number, 0, 1));
+    for number in 2..2_000 {
+        answer(&mut backlog, number, 0, 1);
+    }
     assert!(!backlog.takes_more());
     sent(&mut backlog);
     assert!(backlog.takes_more());
@@ -196,7 +206,9 @@ fn a_client_that_cannot_name_its_claims_gets_everything_in_order() {
 #[test]
 fn other_flows_pass_large_values_but_no_value_passes_an_event() {
     let mut backlog = backlog();
-    (1..=2).for_each(|zxid| backlog.push(deletion(zxid, 1, 1)));
+    for zxid in 1..=2 {
+        backlog.push(deletion(zxid, 1, 1));
+    }
     answer(&mut backlog, 2, 7, MIB);
     answer(&mut backlog, 3, 7, MIB);
     answer(&mut backlog, 4, 7, 1);
@@ -207,7 +219,9 @@ fn other_flows_pass_large_values_but_no_value_passes_an_event() {
 #[test]
 fn the_end_of_a_session_follows_its_responses() {
     let mut backlog = backlog();
-    (2..=4).for_each(|number| answer(&mut backlog, number, 7, MIB));
+    for number in 2..=4 {
+        answer(&mut backlog, number, 7, MIB);
+    }
     let (session, cause) = (SessionId::new(7).unwrap(), crate::request::Detach::Expired);
     backlog.push(ServerMessage {
         number: 0,
