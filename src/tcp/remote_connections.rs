@@ -1,5 +1,9 @@
 //! The connections of remote clients, between this member's sockets and its node.
 //!
+//! In each turn of the event loop, [`RemoteConnections`] moves the node's responses from the
+//! [`RemoteQueue`] to the [`Backlog`] of their connections, writes and reads the sockets that have
+//! work, and passes the decoded requests to the node's inbox.
+//!
 //! Invariants: no requests are read from a client that does not read its responses. An idle
 //! connection holds no large buffer. A connection that stays silent is closed.
 
@@ -33,19 +37,23 @@ use crate::{
     },
 };
 
+/// The sockets of all remote clients of a member.
 #[derive(Debug, Default)]
 pub(super) struct RemoteConnections {
-    /// By socket number.
+    /// The connections, by socket number.
     connections: HashMap<usize, RemoteConnection, FixedState>,
     /// The connections that may have work to do.
     touched: Vec<usize>,
     /// The queue to the current node.
     remote_queue: Option<Arc<RemoteQueue>>,
-    remote_queues: u64,
+    /// The id of the latest queue. Each node gets a new one.
+    last_queue_id: u64,
+    /// The buffer into which the queue's messages are taken, kept for its allocation.
     responses: Vec<(u64, ServerMessage)>,
     connection_events: Vec<(u64, ConnectionEvent)>,
     /// The read buffer that all connections share.
     buffer: Vec<u8>,
+    /// The time of the next check for idle connections.
     next_check: Duration,
     /// Whether the node's copy of the peers' addresses is to be refreshed.
     needs_addresses: bool,
@@ -63,6 +71,7 @@ struct RemoteConnection {
     out: Vec<u8>,
     written: usize,
     last_received: Duration,
+    /// Whether the connection is listed in `RemoteConnections::touched`.
     touched: bool,
 }
 
@@ -107,6 +116,7 @@ impl RemoteConnections {
         Ok(())
     }
 
+    /// Starts to serve a client that has completed its handshake.
     pub(super) fn admit(
         &mut self,
         accepted_client: AcceptedClient,
@@ -131,7 +141,8 @@ impl RemoteConnections {
         connection.touch(number, &mut self.touched);
         self.connections.insert(number, connection);
         self.needs_addresses = true;
-        self.connection_events.push((number as u64, ConnectionEvent::Connected(all(who, local))));
+        self.connection_events
+            .push((number as u64, ConnectionEvent::Connected(with_superuser(who, local))));
         self.connection_events.push((number as u64, ConnectionEvent::Address(address.to_string())));
     }
 
@@ -147,29 +158,10 @@ impl RemoteConnections {
         if self.buffer.is_empty() && !self.connections.is_empty() {
             self.buffer = vec![0; READ_BYTES];
         }
-        let began = Spent::now();
-        let mut touched = mem::take(&mut self.touched).into_iter();
-        while let Some(number) = (began.elapsed() < TURN_WORK_MAX).then(|| touched.next()).flatten()
-        {
-            let Some(connection) = self.connections.get_mut(&number) else { continue };
-            connection.touched = false;
-            let buffer = &mut self.buffer;
-            let connection_events = &mut self.connection_events;
-            let served = connection
-                .write(WRITES_PER_TURN)
-                .and_then(|()| connection.read(number, buffer, connection_events, local, now));
-            let served = served.and_then(|()| connection.check_events());
-            match served {
-                Ok(()) if connection.has_work() => {
-                    connection.touch(number, &mut self.touched);
-                }
-                Ok(()) => {}
-                Err(error) => self.close(number, &error.to_string(), local),
-            }
-        }
-        // The connections that have not had their turn go first in the next.
-        self.touched.splice(..0, touched);
+        self.serve_touched(local, now);
+
         if now >= self.next_check {
+            // If the limit was reached, there may be more to close, so the next turn checks again.
             if self.close_idle(local, now) < IDLE_CLOSES_MAX {
                 self.next_check = now.saturating_add(CHECK_INTERVAL);
             }
@@ -180,15 +172,36 @@ impl RemoteConnections {
         (!self.touched.is_empty(), next)
     }
 
+    /// Writes to and reads from the connections that may have work, within the budget of a turn.
+    fn serve_touched(&mut self, local: &LocalContext, now: Duration) {
+        let began = Spent::now();
+        let mut touched = mem::take(&mut self.touched).into_iter();
+        while began.elapsed() < TURN_WORK_MAX {
+            let Some(number) = touched.next() else { break };
+            let Some(connection) = self.connections.get_mut(&number) else { continue };
+            connection.touched = false;
+            let events = &mut self.connection_events;
+            match connection.serve(number, &mut self.buffer, events, local, now) {
+                Ok(()) if connection.has_work() => connection.touch(number, &mut self.touched),
+                Ok(()) => {}
+                Err(error) => self.close(number, &error.to_string(), local),
+            }
+        }
+        // The connections that have not had their turn go first in the next.
+        self.touched.splice(..0, touched);
+    }
+
+    /// Moves the node's messages to their connections. Closes all of them if the node has stopped.
     fn take_responses(&mut self, local: &LocalContext) {
         let Some(remote_queue) = self.remote_queue.clone() else { return };
         remote_queue.outgoing.take(&mut self.responses);
         for (number, message) in self.responses.drain(..) {
-            let Some(number) = usize::try_from(number).ok() else { continue };
+            let Ok(number) = usize::try_from(number) else { continue };
             let Some(connection) = self.connections.get_mut(&number) else { continue };
             connection.backlog.push(message);
             connection.touch(number, &mut self.touched);
         }
+
         if remote_queue.outgoing.is_over() {
             // The clients reconnect to another member, or to the next node of this one.
             self.remote_queue = None;
@@ -206,16 +219,10 @@ impl RemoteConnections {
     /// Closes up to [`IDLE_CLOSES_MAX`] connections that are silent or do not read their responses,
     /// and returns their number.
     fn close_idle(&mut self, local: &LocalContext, now: Duration) -> usize {
-        let reason = |connection: &RemoteConnection| {
-            let is_silent = now.saturating_sub(connection.last_received) >= CLIENT_SILENCE_MAX;
-            let why =
-                if is_silent { "idle timeout" } else { "the client is not reading its responses" };
-            (is_silent || connection.backlog.is_overlong()).then_some(why)
-        };
         let idle = self
             .connections
             .iter()
-            .filter_map(|(&number, connection)| Some((number, reason(connection)?)));
+            .filter_map(|(&number, connection)| Some((number, connection.idle_reason(now)?)));
         let idle: Vec<_> = idle.take(IDLE_CLOSES_MAX).collect();
         for &(number, why) in &idle {
             self.close(number, why, local);
@@ -240,11 +247,11 @@ impl RemoteConnections {
         if self.connection_events.is_empty() && self.connections.is_empty() {
             return;
         }
-        let remote_queues = &mut self.remote_queues;
+        let last_queue_id = &mut self.last_queue_id;
         let remote_queue = self.remote_queue.get_or_insert_with(|| {
-            *remote_queues += 1;
+            *last_queue_id += 1;
             let service_waker = local.registration.service_waker().clone();
-            Arc::new(RemoteQueue::new(*remote_queues, move || service_waker.wake()))
+            Arc::new(RemoteQueue::new(*last_queue_id, move || service_waker.wake()))
         });
         if mem::take(&mut self.needs_addresses) {
             *remote_queue.addresses.lock() = addresses();
@@ -256,19 +263,44 @@ impl RemoteConnections {
 }
 
 impl RemoteConnection {
+    /// Adds the connection to `touched`, unless it is already there.
     fn touch(&mut self, number: usize, touched: &mut Vec<usize>) {
-        if !mem::replace(&mut self.touched, true) {
+        if !self.touched {
+            self.touched = true;
             touched.push(number);
         }
     }
 
+    /// Returns whether the connection can read or write more without a new readiness event.
     fn has_work(&self) -> bool {
-        self.stream.is_readable() && self.backlog.takes_more()
-            || self.written == self.out.len() && self.backlog.has_sendable()
+        (self.stream.is_readable() && self.backlog.takes_more())
+            || (self.written == self.out.len() && self.backlog.has_sendable())
     }
 
-    /// Fails if too much event data is queued. The client resumes its watches on a new connection.
-    fn check_events(&self) -> io::Result<()> {
+    /// Returns the reason to close a connection that is silent or does not read its responses.
+    fn idle_reason(&self, now: Duration) -> Option<&'static str> {
+        if now.saturating_sub(self.last_received) >= CLIENT_SILENCE_MAX {
+            Some("idle timeout")
+        } else if self.backlog.is_overlong() {
+            Some("the client is not reading its responses")
+        } else {
+            None
+        }
+    }
+
+    /// Writes and reads the connection's share of a turn. An error means that it must be closed.
+    fn serve(
+        &mut self,
+        number: usize,
+        buffer: &mut [u8],
+        connection_events: &mut Vec<(u64, ConnectionEvent)>,
+        local: &LocalContext,
+        now: Duration,
+    ) -> io::Result<()> {
+        self.write(WRITES_PER_TURN)?;
+        self.read(number, buffer, connection_events, local, now)?;
+        // Queued events keep old values in memory. The client resumes its watches on a new
+        // connection.
         if self.backlog.has_too_many_events() {
             return Err(io::Error::other("the client is not reading its watch events"));
         }
@@ -294,6 +326,7 @@ impl RemoteConnection {
             Err(error) => return Err(error),
         }
         self.last_received = now;
+
         while let Some(frame) = self.next_frame(local.options.frame_bytes_max)? {
             for message in ClientMessage::all(frame) {
                 let message = message.map_err(|error| {
@@ -302,28 +335,32 @@ impl RemoteConnection {
                         "address" => %self.address, "why" => %error);
                     io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;
-                if let ClientPayload::Login { user, password } = &message.what {
-                    let id = DigestId::of_password(user, password.expose());
-                    self.who.extend(id.ok().map(Identity::Digest));
-                    self.who.truncate(Identities::MAX - 1);
-                    connection_events.push((
-                        number as u64,
-                        ConnectionEvent::Authenticated(all(self.who.clone(), local)),
-                    ));
-                    continue;
-                }
-                self.backlog.received(&message);
-                connection_events
-                    .push((number as u64, ConnectionEvent::Message(Box::new(message))));
+                connection_events.push((number as u64, self.handle_message(message, local)));
             }
         }
+
         if self.rest.is_empty() {
-            // Free the buffer, because most of thousands of clients are idle.
+            // Free the buffer, because a member may have thousands of idle clients.
             self.rest = BytesMut::new();
         }
         Ok(())
     }
 
+    /// Returns the event for a message. A login is handled here, so the node gets no password.
+    fn handle_message(&mut self, message: ClientMessage, local: &LocalContext) -> ConnectionEvent {
+        if let ClientPayload::Login { user, password } = &message.what {
+            if let Ok(id) = DigestId::of_password(user, password.expose()) {
+                self.who.push(Identity::Digest(id));
+            }
+            // Leave room for the superuser identity.
+            self.who.truncate(Identities::MAX - 1);
+            return ConnectionEvent::Authenticated(with_superuser(self.who.clone(), local));
+        }
+        self.backlog.received(&message);
+        ConnectionEvent::Message(Box::new(message))
+    }
+
+    /// Splits off the next frame, without its prefix, if all of it has arrived.
     fn next_frame(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let Some(prefix) = self.rest.first_chunk() else { return Ok(None) };
         let length = length_of(*prefix, bytes_max)
@@ -391,7 +428,7 @@ fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
 }
 
 /// Adds the superuser identity if one of `who` is a superuser.
-fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
+fn with_superuser(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
     if who.iter().any(|identity| local.options.superusers.contains(identity)) {
         who.push(Identity::Super);
     }
@@ -400,8 +437,9 @@ fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
 
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
-/// The size of one write, and the buffer capacity that an idle connection keeps.
+/// The size up to which queued messages are batched into one frame.
 const OUT_BYTES: usize = 64 << 10;
+/// The capacity of the write buffer that an idle connection keeps.
 const OUT_BYTES_KEPT: usize = 1 << 10;
 /// The frames that one turn writes to a connection, so that the others get their turns.
 const WRITES_PER_TURN: usize = 8;

@@ -1,6 +1,10 @@
 //! The channels of the remote clients that use the host's own transport (docs/design/remote.md,
 //! "Over a message transport").
 //!
+//! This module is to such clients what `tcp::remote_connections` is to those on TCP. It turns their
+//! packets into [`ConnectionEvent`]s, and the messages of a [`RemoteQueue`] into packets. The
+//! member gives each connection a *token*, which all of its later packets carry.
+//!
 //! Invariants: a token is never reused, so a delayed packet cannot repeat a request. A connection
 //! that stays silent is closed. No requests are read from a client that does not read its
 //! responses.
@@ -37,12 +41,13 @@ pub(in crate::driver) struct ClientPacket {
     pub(in crate::driver) bytes: Bytes,
 }
 
+/// The connections of all clients on the host's transport.
 #[derive(Debug)]
 pub(super) struct Channels {
     /// The size limit of the transport.
     bytes_max: usize,
     next_token: u64,
-    /// The queue from the node, which is replaced with it.
+    /// The queue of the node's responses. Each node gets a new one.
     queue: Arc<RemoteQueue>,
     connections: BTreeMap<u64, Connection>,
     /// The token of each connection, by its client and nonce.
@@ -53,7 +58,9 @@ pub(super) struct Channels {
     first_unserved: u64,
     events: Events,
     outgoing: Vec<(Route, Bytes)>,
+    /// The time of the next retransmission.
     deadline: Duration,
+    /// The time of the next check for dead connections.
     next_check: Duration,
 }
 
@@ -62,12 +69,13 @@ type Events = Vec<(u64, ConnectionEvent)>;
 
 #[derive(Debug)]
 struct Connection {
-    /// The route of its latest message.
+    /// The route by which the client's latest packet has arrived.
     client: Route,
     nonce: u64,
     bytes_max: usize,
-    heard_at: Duration,
-    /// `None` until the client has used the token, which shows that it is at its address.
+    last_received: Duration,
+    /// `None` until the client has sent the token back. A forged source address therefore receives
+    /// only one small packet.
     channel: Option<Channel>,
     backlog: Backlog,
 }
@@ -96,12 +104,14 @@ impl Channels {
         match Packet::decode(&bytes) {
             Some(Packet::Open { nonce, bytes_max }) => self.accept(from, nonce, bytes_max, now),
             Some(Packet::Data { token, ack, segment }) => {
-                let connection = self.connections.get_mut(&token);
-                let Some(connection) = connection.filter(|open| open.client.name() == from.name())
-                else {
-                    return self.send(from, &Packet::Close { token });
+                let connection = match self.connections.get_mut(&token) {
+                    Some(connection) if connection.belongs_to(&from) => connection,
+                    // This lets a client notice at once that the member has restarted.
+                    _ => return self.send(from, &Packet::Close { token }),
                 };
-                let silence = now.saturating_sub(mem::replace(&mut connection.heard_at, now));
+                // For the first packet, this is the round trip since the channel was accepted.
+                let silence = now.saturating_sub(connection.last_received);
+                connection.last_received = now;
                 let channel = connection.channel.get_or_insert_with(|| {
                     self.events.push((token, ConnectionEvent::Connected(identities)));
                     self.events.push((token, ConnectionEvent::Address(from.to_string())));
@@ -112,11 +122,7 @@ impl Channels {
                 self.active.insert(token);
             }
             Some(Packet::Close { token }) => {
-                if self
-                    .connections
-                    .get(&token)
-                    .is_some_and(|open| open.client.name() == from.name())
-                {
+                if self.connections.get(&token).is_some_and(|open| open.belongs_to(&from)) {
                     self.remove(token);
                 }
             }
@@ -129,7 +135,7 @@ impl Channels {
         let mut failed = Vec::new();
         for &token in &self.active {
             let connection = self.connections.get_mut(&token).expect("it is active while open");
-            if connection.read(token, &mut self.events).is_none() {
+            if !connection.read(token, &mut self.events) {
                 failed.push(token);
             }
         }
@@ -138,8 +144,14 @@ impl Channels {
             let dead = self.connections.iter().filter(|(_, connection)| connection.is_dead(now));
             failed.extend(dead.map(|(token, _)| *token));
         }
-        failed.into_iter().for_each(|token| self.close(token));
-        (!self.events.is_empty()).then(|| (&self.queue, mem::take(&mut self.events)))
+        for token in failed {
+            self.close(token);
+        }
+
+        if self.events.is_empty() {
+            return None;
+        }
+        Some((&self.queue, mem::take(&mut self.events)))
     }
 
     /// Sends the responses and retransmissions that are due, within the budget of a turn. Returns
@@ -150,20 +162,15 @@ impl Channels {
         has_more
     }
 
-    /// Serves the connections in turn, until that has taken `work_max`.
+    /// Serves the connections in turn, until that has taken `work_max`. Returns whether work
+    /// remains.
     fn queue_packets(&mut self, now: Duration, work_max: Duration) -> bool {
         self.deadline = Duration::MAX;
         if self.connections.is_empty() && self.outgoing.is_empty() {
             return false;
         }
-        let mut responses = Vec::new();
-        self.queue.outgoing.take(&mut responses);
-        for (token, response) in responses {
-            if let Some(connection) = self.connections.get_mut(&token) {
-                connection.backlog.push(response);
-                self.active.insert(token);
-            }
-        }
+        self.take_responses();
+
         let began = Spent::now();
         let mut can_read = false;
         let first = mem::take(&mut self.first_unserved);
@@ -179,6 +186,18 @@ impl Channels {
         can_read
     }
 
+    /// Moves the node's messages to the backlogs of their connections.
+    fn take_responses(&mut self) {
+        let mut responses = Vec::new();
+        self.queue.outgoing.take(&mut responses);
+        for (token, response) in responses {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.backlog.push(response);
+                self.active.insert(token);
+            }
+        }
+    }
+
     /// Queues the packets of one connection. Returns whether it has requests that can now be read.
     fn transmit_to(&mut self, token: u64, now: Duration) -> bool {
         let connection = self.connections.get_mut(&token).expect("it is active while open");
@@ -189,13 +208,14 @@ impl Channels {
         let packets = channel.transmit(now, || {
             let mut frame = Vec::new();
             backlog.fill(&mut frame, FRAME_BYTES);
-            (!frame.is_empty()).then(|| frame.into())
+            if frame.is_empty() { None } else { Some(frame.into()) }
         });
         for packet in packets {
             // Retransmissions and the rest of a large frame are copied without being encoded.
             cost::count(Unit::Byte, packet.len());
             self.outgoing.push((client.clone(), packet));
         }
+
         let deadline = channel.deadline();
         self.deadline = self.deadline.min(deadline.unwrap_or(Duration::MAX));
         if deadline.is_none() && !channel.is_readable() {
@@ -222,32 +242,37 @@ impl Channels {
         self.deadline
     }
 
+    /// Answers a request to open a channel, unless the member has too many.
     fn accept(&mut self, client: Route, nonce: u64, bytes_max: usize, now: Duration) {
         let bytes_max = bytes_max.min(self.bytes_max);
         let name = client.name();
+        // The client repeats its request until it gets an answer, which must name the same token.
         if let Some(&token) = self.tokens.get(&(name.clone(), nonce)) {
             return self.send(client, &Packet::Accept { nonce, bytes_max, token });
         }
-        // A client that restarts leaves its connections behind.
+
+        // A client that restarts leaves its connections behind, so the stalest one makes room.
         let own = self.tokens.range((name.clone(), 0)..=(name.clone(), u64::MAX));
         let own = own.map(|(_, token)| *token);
         if own.clone().count() >= CONNECTIONS_PER_CLIENT_MAX {
-            let stalest = own.min_by_key(|token| self.connections[token].heard_at);
+            let stalest = own.min_by_key(|token| self.connections[token].last_received);
             self.close(stalest.expect("the client has connections"));
         }
         if self.connections.len() >= CONNECTIONS_MAX {
             return;
         }
+
         let token = self.next_token;
         self.next_token = token.wrapping_add(1);
         self.send(client.clone(), &Packet::Accept { nonce, bytes_max, token });
         let backlog = Backlog::default();
         let connection =
-            Connection { client, nonce, bytes_max, heard_at: now, channel: None, backlog };
+            Connection { client, nonce, bytes_max, last_received: now, channel: None, backlog };
         self.connections.insert(token, connection);
         self.tokens.insert((name, nonce), token);
     }
 
+    /// Forgets a connection, and tells its client.
     fn close(&mut self, token: u64) {
         if let Some(client) = self.remove(token) {
             self.send(client, &Packet::Close { token });
@@ -271,7 +296,9 @@ impl Channels {
 
     fn flush(&mut self, transport: &mut dyn Transport) {
         if !self.outgoing.is_empty() {
-            self.outgoing.drain(..).for_each(|(client, bytes)| client.send(bytes, transport));
+            for (client, bytes) in self.outgoing.drain(..) {
+                client.send(bytes, transport);
+            }
             transport.flush();
         }
     }
@@ -285,35 +312,45 @@ impl Channels {
             ensure!(self.connections.contains_key(token), "closed connection {token} is active");
         }
         for Connection { client, channel, .. } in self.connections.values().take(SCAN_MAX) {
-            let result = channel.as_ref().map_or(Ok(()), Channel::check_invariants);
-            result.map_err(|why| format!("the channel to {client}: {why}"))?;
+            let Some(channel) = channel else { continue };
+            channel.check_invariants().map_err(|why| format!("the channel to {client}: {why}"))?;
         }
         Ok(())
     }
 }
 
 impl Connection {
-    /// Decodes requests while the backlog has room. Returns `None` if the connection must close.
-    fn read(&mut self, token: u64, events: &mut Events) -> Option<()> {
-        let channel = self.channel.as_mut()?;
+    fn belongs_to(&self, client: &Route) -> bool {
+        self.client.name() == client.name()
+    }
+
+    /// Decodes requests while the backlog has room. Returns `false` if the connection must close.
+    fn read(&mut self, token: u64, events: &mut Events) -> bool {
+        let Some(channel) = &mut self.channel else { return false };
         while self.backlog.takes_more() {
-            let Some(frame) = channel.next_frame(FRAME_BYTES_MAX).ok()? else { break };
+            let frame = match channel.next_frame(FRAME_BYTES_MAX) {
+                Ok(Some(frame)) => frame,
+                Ok(None) => break,
+                Err(_) => return false,
+            };
             for message in ClientMessage::all(frame) {
-                let message = message.ok()?;
+                let Ok(message) = message else { return false };
                 self.backlog.received(&message);
                 events.push((token, ConnectionEvent::Message(Box::new(message))));
             }
         }
-        (!self.backlog.has_too_many_events()).then_some(())
+        !self.backlog.has_too_many_events()
     }
 
+    /// Returns whether the client is silent, or does not read its responses.
     fn is_dead(&self, now: Duration) -> bool {
-        now.saturating_sub(self.heard_at) >= CLIENT_SILENCE_MAX || self.backlog.is_overlong()
+        now.saturating_sub(self.last_received) >= CLIENT_SILENCE_MAX || self.backlog.is_overlong()
     }
 }
 
-/// The host takes the responses in the turn that produces them, so the queue wakes no one. The
-/// queues of the TCP transport count up from 1.
+/// Creates the queue for the channels. It has no waker, because the host takes the responses in the
+/// turn that produces them. Its id is `u64::MAX`, because the ids of the TCP transport's queues
+/// count up from 1.
 fn new_queue() -> Arc<RemoteQueue> {
     Arc::new(RemoteQueue::new(u64::MAX, || {}))
 }

@@ -1,5 +1,10 @@
 //! The clients of gateways: their requests, in order, and the events for each gateway.
 //!
+//! A gateway serves another protocol, such as ZooKeeper's, on behalf of its own clients. Each
+//! client has one session, and gets its responses in the order of its requests. The gateway itself
+//! gets all changes of the tree. While the node is crowded, requests wait here instead of being
+//! refused, and the clients take turns.
+//!
 //! Invariant: each request that expects a response gets exactly one, unless its gateway has ended.
 
 use std::{
@@ -28,18 +33,20 @@ use crate::{
     path::Path,
     request::{
         Attachment, Caller, ClientKind, ClientLoad, Detach, Endpoint, Load, Output, Read, Request,
-        RequestError, SubmitError, Ticket, Watch, WatchId,
+        RequestError, Seq, SubmitError, Ticket, Watch, WatchId,
     },
 };
 
+/// The open gateways of a member.
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
     open: BTreeMap<u64, OpenGateway>,
     /// The clients whose requests wait for capacity, in round-robin order.
     queue: VecDeque<ConnectionId>,
-    /// Those of them whose last request in flight has just been answered.
+    /// The clients in `queue` whose last request in flight has just been answered. Their next
+    /// request may fit into the node's reserve.
     idle: Vec<ConnectionId>,
-    /// The sum of the clients that have left.
+    /// The total load of the clients that have left.
     pub(super) closed_load: Load,
 }
 
@@ -53,6 +60,7 @@ struct OpenGateway {
     events: Vec<GatewayEvent>,
 }
 
+/// A client of a gateway.
 #[derive(Debug, Default)]
 struct Client {
     attachment: Option<Attachment>,
@@ -66,13 +74,14 @@ struct Client {
     requested: u64,
     answered: u64,
     /// Refusals that wait for the responses to earlier requests, with their request numbers.
-    late: VecDeque<(u64, GatewayAnswer)>,
+    held_refusals: VecDeque<(u64, GatewayAnswer)>,
     /// The requests that wait for capacity.
     waiting: VecDeque<GatewayRequest>,
     /// Whether the client is in `Gateways::queue`. It is if any request waits.
     is_queued: bool,
 }
 
+/// A request to attach a session, without its epoch.
 #[derive(Clone, Debug)]
 struct Attaching {
     session: SessionId,
@@ -107,14 +116,16 @@ impl Gateways {
     pub(super) fn pump(&mut self, node: &mut Node, routes: &mut Routes) -> bool {
         let mut submitted = false;
         for id in mem::take(&mut self.idle) {
-            let client = self.client(id).filter(|client| {
-                client.waiting.front().is_some_and(|next| client.has_reserve(id, next, node))
-            });
-            if let Some(request) = client.and_then(|client| client.waiting.pop_front()) {
+            let Some(client) = self.client(id) else { continue };
+            if !client.waiting.front().is_some_and(|next| client.has_reserve(id, next, node)) {
+                continue;
+            }
+            if let Some(request) = client.waiting.pop_front() {
                 submitted = true;
                 self.submit(id, request, node, routes);
             }
         }
+
         while !self.queue.is_empty() && !node.is_crowded() {
             let Some(id) = self.queue.pop_front() else {
                 break;
@@ -144,10 +155,11 @@ impl Gateways {
         for gateway in self.open.values_mut() {
             let OpenGateway { clients, events, .. } = gateway;
             clients.retain(|&id, client| {
-                let refusal = || GatewayAnswer::Session(Err(Error::Submit(SubmitError::NoLeader)));
-                let waits = client.is_opening;
-                events.extend(waits.then(|| GatewayEvent::Guest(id, refusal())));
-                !waits
+                if client.is_opening {
+                    let refusal = GatewayAnswer::Session(Err(Error::Submit(SubmitError::NoLeader)));
+                    events.push(GatewayEvent::Guest(id, refusal));
+                }
+                !client.is_opening
             });
         }
     }
@@ -168,7 +180,7 @@ impl Gateways {
             Routed::Detached { cause, .. } => self.detached(id, cause),
             Routed::Changes(_, changes) => self.changed(id.queue, changes.into_changes()),
             Routed::WatchEnded(_, cause) => {
-                self.end_one(id.queue, Error::WatchEnded(cause), node, routes);
+                self.end_gateway(id.queue, Error::WatchEnded(cause), node, routes);
             }
             // Gateways have no additional leases, claims or progress notifications, and only
             // transactions without a session are refused late.
@@ -187,9 +199,11 @@ impl Gateways {
         }
         let answer = match output {
             Output::Reply { zxid, result, .. } => {
-                let outcome =
-                    |outcome: Option<_>| outcome.ok_or_else(|| Error::unexpected_response(true));
-                let result = result.map_err(Error::from).and_then(outcome);
+                let result = match result {
+                    Ok(Some(outcome)) => Ok(outcome),
+                    Ok(None) => Err(Error::unexpected_response(true)),
+                    Err(error) => Err(Error::from(error)),
+                };
                 GatewayAnswer::Reply { zxid, result }
             }
             Output::Read { zxid, result, .. } => {
@@ -211,15 +225,17 @@ impl Gateways {
             }
             _ => return,
         };
+
         let Some(gateway) = self.open.get_mut(&id.queue) else {
             return;
         };
         if let Some(client) = gateway.clients.get_mut(&id.number) {
             gateway.events.push(GatewayEvent::Guest(id.number, answer));
             client.answered += 1;
-            client.deliver_late(id.number, &mut gateway.events);
-            let is_idle = client.answered == client.requested && !client.waiting.is_empty();
-            self.idle.extend(is_idle.then_some(id));
+            client.deliver_held_refusals(id.number, &mut gateway.events);
+            if client.answered == client.requested && !client.waiting.is_empty() {
+                self.idle.push(id);
+            }
         }
     }
 
@@ -251,11 +267,14 @@ impl Gateways {
 
     /// Passes the queued events to the gateways, and ends those that cannot keep up.
     pub(super) fn hand_over(&mut self, node: &mut Node, routes: &mut Routes) {
-        let is_late =
-            |gateway: &mut OpenGateway| !gateway.cell.outgoing.deliver(&mut gateway.events);
-        let late = self.open.iter_mut().filter_map(|(&id, gateway)| is_late(gateway).then_some(id));
-        for id in late.collect::<Vec<_>>() {
-            self.end_one(id, Error::Full { max: 0 }, node, routes);
+        let mut overflowed = Vec::new();
+        for (&id, gateway) in &mut self.open {
+            if !gateway.cell.outgoing.deliver(&mut gateway.events) {
+                overflowed.push(id);
+            }
+        }
+        for id in overflowed {
+            self.end_gateway(id, Error::Full { max: 0 }, node, routes);
         }
     }
 
@@ -271,7 +290,7 @@ impl Gateways {
     }
 
     /// Ends a gateway, and with it all pending requests of its clients.
-    fn end_one(&mut self, id: u64, why: Error, node: &mut Node, routes: &mut Routes) {
+    fn end_gateway(&mut self, id: u64, why: Error, node: &mut Node, routes: &mut Routes) {
         if let Some(gateway) = self.open.get_mut(&id) {
             gateway.end(why);
         }
@@ -345,10 +364,9 @@ impl Gateways {
         }
         let clients = &mut self.open.get_mut(&id.queue)?.clients;
         let client = match request {
-            GatewayRequest::Open { .. } | GatewayRequest::Attach { .. } => {
-                let first = || Client { is_opening: true, ..Client::default() };
-                clients.entry(id.number).or_insert_with(first)
-            }
+            GatewayRequest::Open { .. } | GatewayRequest::Attach { .. } => clients
+                .entry(id.number)
+                .or_insert_with(|| Client { is_opening: true, ..Client::default() }),
             _ => clients.get_mut(&id.number)?,
         };
         if client.waiting.is_empty()
@@ -356,7 +374,9 @@ impl Gateways {
         {
             return Some(request);
         }
-        if !mem::replace(&mut client.is_queued, true) {
+
+        if !client.is_queued {
+            client.is_queued = true;
             self.queue.push_back(id);
         }
         client.waiting.push_back(request);
@@ -390,10 +410,12 @@ impl Gateways {
             }
             return;
         }
+
         client.count(&request);
         node.set_source(id.source());
         let submitted = client.submit(request, node, &mut routes.sessions);
         node.set_source(Source::Local);
+
         match submitted.map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
@@ -404,8 +426,8 @@ impl Gateways {
             }
             Err(refusal) => {
                 client.requested += 1;
-                client.late.push_back((client.requested, refusal));
-                client.deliver_late(id.number, &mut gateway.events);
+                client.held_refusals.push_back((client.requested, refusal));
+                client.deliver_held_refusals(id.number, &mut gateway.events);
             }
         }
     }
@@ -442,6 +464,7 @@ impl Client {
         self.attachment.map(|attachment| attachment.session)
     }
 
+    /// Adds a request to the client's load, and records the address that it names.
     fn count(&mut self, request: &GatewayRequest) {
         match request {
             GatewayRequest::Open { identities, .. } => {
@@ -463,7 +486,10 @@ impl Client {
             GatewayRequest::Txn(txn) => (self.session(), txn.bytes()),
             _ => (self.session(), 0),
         };
-        let flow = session.map_or(Flow::Openings(id.source()), Flow::Session);
+        let flow = match session {
+            Some(session) => Flow::Session(session),
+            None => Flow::Openings(id.source()),
+        };
         // The encoded command is larger than its paths and data.
         self.answered == self.requested && node.has_reserve_for(flow, 4 * bytes + (1 << 10))
     }
@@ -475,66 +501,80 @@ impl Client {
         node: &mut Node,
         sessions: &mut Sessions,
     ) -> Result<(Ticket, Option<SessionWrite>), Box<GatewayAnswer>> {
-        let session = self.session().ok_or_else(|| Box::new(GatewayAnswer::Over(Detach::Moved)));
-        let unattached = |error| Box::new(GatewayAnswer::Session(Err(Error::Submit(error))));
-        let zxid = node.zxid();
-        let others_have_room = node.others_have_room();
-        let unwritten = |error| {
-            let error = match (error, self.session()) {
-                // Another member has disk space, so make the client move there.
-                (SubmitError::DiskFull, Some(session)) if others_have_room => {
-                    Error::SessionOver { session, cause: Detach::Moved }
-                }
-                (error, _) => Error::Submit(error),
-            };
-            Box::new(GatewayAnswer::Reply { zxid, result: Err(error) })
-        };
-        let (ticket, write) = match request {
+        match request {
             GatewayRequest::Open { secret, ttl, identities, seen } => {
-                check_seen(seen, zxid).map_err(unattached)?;
+                check_seen(seen, node.zxid()).map_err(session_refusal)?;
                 let request = Request::OpenSession { secret, ttl, identities };
-                (Endpoint::submit(node, request).map_err(unattached)?, None)
+                let ticket = Endpoint::submit(node, request).map_err(session_refusal)?;
+                Ok((ticket, None))
             }
             GatewayRequest::Attach { session, secret, identities, seen } => {
-                check_seen(seen, zxid).map_err(unattached)?;
-                // A client that reattaches its own session must fail if the session has moved.
-                // Otherwise its delayed writes could follow those of the session's next owner.
-                let (previous, retries_left) = match self.attachment {
-                    Some(own) if own.session == session => (own.epoch, 0),
-                    _ => (node.session_epoch(session).unwrap_or(0), RETRIES_MAX),
-                };
-                let attaching = Attaching { session, secret, identities, retries_left };
-                let epoch = previous.saturating_add(1);
+                check_seen(seen, node.zxid()).map_err(session_refusal)?;
                 let ticket =
-                    Endpoint::submit(node, attaching.request(epoch)).map_err(unattached)?;
-                self.attaching = Some(attaching);
-                (ticket, None)
+                    self.attach(session, secret, identities, node).map_err(session_refusal)?;
+                Ok((ticket, None))
             }
             GatewayRequest::Txn(txn) => {
-                let request = |seq| Request::SessionTxn { seq, txn };
-                let taken = sessions.submit(node, session?, request);
-                taken.map(|(ticket, write)| (ticket, Some(write))).map_err(unwritten)?
+                self.submit_write(|seq| Request::SessionTxn { seq, txn }, node, sessions)
             }
             GatewayRequest::Close => {
-                let request = |seq| Request::CloseSession { seq };
-                let taken = sessions.submit(node, session?, request);
-                taken.map(|(ticket, write)| (ticket, Some(write))).map_err(unwritten)?
+                self.submit_write(|seq| Request::CloseSession { seq }, node, sessions)
             }
             GatewayRequest::Read(op, consistency) => {
-                let read = Read { caller: Caller::Session(session?), op, consistency };
-                let unread = |error| {
-                    let zxid = Zxid::ZERO;
-                    let result = Err(Error::Submit(error));
-                    Box::new(GatewayAnswer::Read { zxid, result })
-                };
-                (Endpoint::read(node, read).map_err(unread)?, None)
+                let session = self.session().ok_or_else(no_session)?;
+                let read = Read { caller: Caller::Session(session), op, consistency };
+                match Endpoint::read(node, read) {
+                    Ok(ticket) => Ok((ticket, None)),
+                    Err(error) => {
+                        let result = Err(Error::Submit(error));
+                        Err(Box::new(GatewayAnswer::Read { zxid: Zxid::ZERO, result }))
+                    }
+                }
             }
-            // These have no response.
-            GatewayRequest::KeepAlive | GatewayRequest::Leave => {
-                return Err(Box::new(GatewayAnswer::Over(Detach::Moved)));
-            }
+            // `Gateways::submit` handles these, which have no response.
+            GatewayRequest::KeepAlive | GatewayRequest::Leave => Err(no_session()),
+        }
+    }
+
+    /// Submits a request to attach `session`, and keeps it for retries.
+    fn attach(
+        &mut self,
+        session: SessionId,
+        secret: Secret,
+        identities: Identities,
+        node: &mut Node,
+    ) -> Result<Ticket, SubmitError> {
+        // A client that reattaches its own session must fail if the session has moved. Otherwise
+        // its delayed writes could follow those of the session's next owner.
+        let (previous, retries_left) = match self.attachment {
+            Some(own) if own.session == session => (own.epoch, 0),
+            _ => (node.session_epoch(session).unwrap_or(0), RETRIES_MAX),
         };
-        Ok((ticket, write))
+        let attaching = Attaching { session, secret, identities, retries_left };
+        let ticket = Endpoint::submit(node, attaching.request(previous.saturating_add(1)))?;
+        self.attaching = Some(attaching);
+        Ok(ticket)
+    }
+
+    /// Submits the write that `request` builds from the session's next sequence number.
+    fn submit_write(
+        &self,
+        request: impl FnOnce(Seq) -> Request,
+        node: &mut Node,
+        sessions: &mut Sessions,
+    ) -> Result<(Ticket, Option<SessionWrite>), Box<GatewayAnswer>> {
+        let session = self.session().ok_or_else(no_session)?;
+        let zxid = node.zxid();
+        let others_have_room = node.others_have_room();
+        let error = match sessions.submit(node, session, request) {
+            Ok((ticket, write)) => return Ok((ticket, Some(write))),
+            // Another member has disk space, so make the client move there.
+            Err(SubmitError::DiskFull) if others_have_room => {
+                Error::SessionOver { session, cause: Detach::Moved }
+            }
+            Err(error) => Error::Submit(error),
+        };
+        Err(Box::new(GatewayAnswer::Reply { zxid, result: Err(error) }))
     }
 
     /// Retries with the next epoch if the session's epoch was newer than this member knew.
@@ -548,11 +588,15 @@ impl Client {
     }
 
     /// Delivers the refusals whose earlier requests have all been answered.
-    fn deliver_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
-        while self.late.front().is_some_and(|(requested, _)| *requested == self.answered + 1) {
+    fn deliver_held_refusals(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
+        while let Some(&(request_number, _)) = self.held_refusals.front() {
+            if request_number != self.answered + 1 {
+                break;
+            }
             self.answered += 1;
-            let refusal = self.late.pop_front();
-            events.extend(refusal.map(|(_, answer)| GatewayEvent::Guest(number, answer)));
+            if let Some((_, refusal)) = self.held_refusals.pop_front() {
+                events.push(GatewayEvent::Guest(number, refusal));
+            }
         }
     }
 
@@ -571,6 +615,18 @@ impl Attaching {
     }
 }
 
+/// Returns the response to an open or attach request that was refused.
+fn session_refusal(error: SubmitError) -> Box<GatewayAnswer> {
+    Box::new(GatewayAnswer::Session(Err(Error::Submit(error))))
+}
+
+/// Returns the response to a request from a client that has no session here.
+fn no_session() -> Box<GatewayAnswer> {
+    Box::new(GatewayAnswer::Over(Detach::Moved))
+}
+
+/// Refuses a client that has seen a newer state than this member has applied, because its reads
+/// would go back in time.
 fn check_seen(seen: Zxid, applied: Zxid) -> Result<(), SubmitError> {
     if seen > applied {
         return Err(SubmitError::Behind { from: seen, applied });

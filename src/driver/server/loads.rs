@@ -24,41 +24,59 @@ impl Server {
         if requests.is_empty() {
             return;
         }
-        let row = |kind, name, sessions, load| ClientLoad {
-            kind,
-            connection: (0, 0),
-            address: String::new(),
-            name,
-            sessions,
-            load,
-        };
+        let report = self.client_loads(node, routes, own_name).encode();
+        for (id, number) in requests {
+            self.remote.send_report(id, number, report.clone());
+        }
+    }
+
+    /// Lists the busiest clients, followed by the sums for this process and for closed connections.
+    fn client_loads(
+        &self,
+        node: &Node,
+        routes: &Routes,
+        own_name: &Mutex<Option<String>>,
+    ) -> ClientLoads {
         let mut local = node.local_load();
         local += routes.local_load;
         let mut closed = self.remote.closed_load;
         closed += self.gateways.closed_load;
+
         let mut clients: Vec<_> = self.remote.loads().chain(self.gateways.loads()).collect();
         clients.sort_unstable_by_key(|client| (Reverse(client.load.messages()), client.connection));
         clients.truncate(CLIENTS_MAX);
         for client in clients.iter_mut().skip(NAMES_MAX) {
             client.name = None;
         }
+
         let sessions = routes.sessions.of_handles(SESSIONS_MAX);
-        clients.push(row(ClientKind::Local, own_name.lock().clone(), sessions, local));
-        clients.push(row(ClientKind::Closed, None, Vec::new(), closed));
-        let report = ClientLoads { member: node.id(), clients }.encode();
-        for (id, number) in requests {
-            self.remote.send_report(id, number, report.clone());
-        }
+        let name = own_name.lock().clone();
+        clients.push(ClientLoad { name, sessions, ..summary(ClientKind::Local, local) });
+        clients.push(summary(ClientKind::Closed, closed));
+        ClientLoads { member: node.id(), clients }
     }
 }
 
 impl Load {
+    /// Counts an output that is sent to a client.
     pub(super) fn count_routed(&mut self, routed: &Routed) {
         match routed {
             Routed::Answer(_, output) => self.count_response(output),
             Routed::Changes(_, delivery) => self.events += delivery.events.len() as u64,
             _ => {}
         }
+    }
+}
+
+/// Returns a row of the report that belongs to no single connection.
+fn summary(kind: ClientKind, load: Load) -> ClientLoad {
+    ClientLoad {
+        kind,
+        connection: (0, 0),
+        address: String::new(),
+        name: None,
+        sessions: Vec::new(),
+        load,
     }
 }
 
@@ -71,7 +89,10 @@ pub(super) fn ip_address(identities: &Identities) -> String {
     address.unwrap_or_default()
 }
 
-/// With these limits, a report is smaller than a chunk of an image.
+/// The most clients in a report. With this and the next two limits, a report is smaller than a
+/// chunk of an image.
 const CLIENTS_MAX: usize = 4_096;
+/// The most clients whose names are reported.
 const NAMES_MAX: usize = 1_024;
+/// The most sessions that are listed for one client.
 pub(super) const SESSIONS_MAX: usize = 16;

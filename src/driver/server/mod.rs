@@ -28,10 +28,12 @@ use crate::{
     request::Output,
 };
 
+/// The part of a host that serves the clients of gateways, and remote clients.
 #[derive(Debug)]
 pub(super) struct Server {
     gateways: Gateways,
     remote: RemoteServer,
+    /// The connections of the remote clients that use the host's own transport instead of TCP.
     channels: Channels,
 }
 
@@ -52,18 +54,21 @@ impl Server {
         node: &mut Node,
         routes: &mut Routes,
     ) {
-        packets.for_each(|packet| self.channels.receive(packet, routes.now));
+        for packet in packets {
+            self.channels.receive(packet, routes.now);
+        }
         if let Some((queue, events)) = self.channels.take_events(routes.now) {
             self.remote.connection_events(queue, events, node, routes);
         }
     }
 
-    /// Sends the messages to those clients. Returns whether another turn has work for them.
+    /// Sends the messages to the clients that use the host's transport. Returns whether another
+    /// turn has work for them.
     pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
         self.channels.transmit(transport, now)
     }
 
-    /// Returns the time of the next retransmission to one of those clients.
+    /// Returns the time of the next retransmission to a client on the host's transport.
     pub(super) fn deadline(&self) -> Duration {
         self.channels.deadline()
     }
@@ -93,6 +98,7 @@ impl Server {
     pub(super) fn deliver(&mut self, node: &mut Node, dispatcher: &mut Dispatcher) {
         while let Some((id, routed)) = dispatcher.routes.next_routed() {
             if let Routed::Answer(_, Output::Session { result: Ok(attachment), .. }) = &routed {
+                // A client that has left would never release the session again.
                 if self.is_connected(id) {
                     dispatcher.attach_connection(id, attachment, node);
                 }
@@ -106,6 +112,7 @@ impl Server {
         }
     }
 
+    /// Tells clients if this member cannot serve them, or if the members' addresses have changed.
     pub(super) fn tick(&mut self, node: &Node, now: Duration) {
         self.gateways.tick(node);
         self.remote.tick(node, now);

@@ -1,4 +1,4 @@
-//! The way back to a client that uses the application's transport.
+//! How a member identifies and replies to a client that uses the application's transport.
 
 use std::{fmt, sync::Arc};
 
@@ -16,12 +16,10 @@ pub(super) enum ClientName {
 /// A client, and the means to send to it.
 #[derive(Clone)]
 pub(in crate::driver) enum Route {
-    /// Its messages travel with those for members.
+    /// The client has a node id, and the transport carries its messages like those for members.
     Transport(NodeId),
-    Callback {
-        address: Arc<str>,
-        reply: Arc<dyn Fn(Bytes) + Send + Sync>,
-    },
+    /// The application has named the client by an address, and delivers the replies itself.
+    Callback { address: Arc<str>, reply: Arc<dyn Fn(Bytes) + Send + Sync> },
 }
 
 impl Route {

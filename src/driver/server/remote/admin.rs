@@ -14,8 +14,11 @@ use crate::{
 };
 
 impl RemoteServer {
-    /// Handles an admin request. An image requires a superuser, because it contains all data
-    /// regardless of ACLs, and so does a transfer. The load names the addresses of other clients.
+    /// Handles an admin request, if the client may make it.
+    ///
+    /// An image requires a superuser, because it contains all data regardless of ACLs. So does a
+    /// leadership transfer. The load requires the admin right on the root, because it names the
+    /// addresses of other clients.
     pub(super) fn admin_request(
         &mut self,
         id: ConnectionId,
@@ -36,6 +39,7 @@ impl RemoteServer {
             let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };
             return self.fail(id, number, error, node);
         }
+
         if what == AdminRequest::Loads {
             // A client gets one report in a turn, however often it asks.
             if let Some(earlier) = self.load_requests.insert(id, number) {
@@ -53,6 +57,7 @@ impl RemoteServer {
         }
     }
 
+    /// Returns the load of each connected client.
     pub(in crate::driver::server) fn loads(&self) -> impl Iterator<Item = ClientLoad> {
         self.clients.iter().map(|(id, client)| ClientLoad {
             kind: ClientKind::Remote,
@@ -64,6 +69,7 @@ impl RemoteServer {
         })
     }
 
+    /// Answers a request for the load, in one chunk.
     pub(in crate::driver::server) fn send_report(
         &mut self,
         id: ConnectionId,

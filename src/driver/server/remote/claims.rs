@@ -64,10 +64,12 @@ impl RemoteServer {
         }
     }
 
-    /// Tells a client of release 0.5 that the watch on its claim has missed nothing, if that is so.
+    /// Tells a client of release 0.5 that the watch on its claim has missed nothing, unless the
+    /// claim has ended.
     pub(super) fn report_claim_progress(&mut self, id: ConnectionId, number: u64, node: &Node) {
         let claim = self.clients.get(&id).and_then(|client| client.claims.get(&number));
-        // The client reports its renewals again after this, so it must not pass the removal.
+        // This message makes the client report its renewals again, so it must not overtake the
+        // notice of a removal.
         if claim.is_some_and(|claim| node.tracks_claim(claim.id)) {
             self.send(id, number, ServerPayload::Progress(node.zxid()));
         }
@@ -95,7 +97,7 @@ impl RemoteServer {
         }
     }
 
-    /// Sends what a one-shot watch would send for the deletion of a claim by `zxid`. The client
+    /// Sends the messages of a one-shot watch for the deletion of a claim by `zxid`. The client
     /// looks only at the kind and the path of the event.
     fn send_deletion(&mut self, id: ConnectionId, number: u64, claim: Claim, zxid: Zxid) {
         let event = Event {
@@ -121,6 +123,7 @@ impl RemoteClient {
         }
     }
 
+    /// Checks a claim, and has the node track it if it is present.
     fn track_claim(
         &mut self,
         connection: ConnectionId,

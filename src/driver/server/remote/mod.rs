@@ -39,30 +39,35 @@ use crate::{
     },
     request::{
         Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
-        RequestError, SubmitError, Watch, WatchEnd, WatchId,
+        RequestError, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
 
+/// The remote clients of a member, on all transports.
 #[derive(Debug, Default)]
 pub(super) struct RemoteServer {
     remote_queues: BTreeMap<u64, OpenQueue>,
     clients: HashMap<ConnectionId, RemoteClient, FixedState>,
     announcer: Announcer,
-    /// The sum of the clients that have disconnected.
+    /// The total load of the clients that have disconnected.
     pub(super) closed_load: Load,
-    /// The number of each client's latest request for the load of all clients.
+    /// The unanswered requests for the report of the load: the latest request number of each
+    /// client.
     pub(super) load_requests: BTreeMap<ConnectionId, u64>,
 }
 
+/// The queue to one transport.
 #[derive(Debug)]
 struct OpenQueue {
     remote_queue: Arc<RemoteQueue>,
     /// The messages that were not yet passed to the queue.
     outgoing: Vec<(u64, ServerMessage)>,
-    /// The addresses that all of its clients have been sent, if that is the same list.
+    /// The addresses that were last sent to this queue's clients, or `None` if those differ between
+    /// clients.
     announced: Option<AddressList>,
 }
 
+/// The member's state for one connection.
 #[derive(Debug, Default)]
 struct RemoteClient {
     who: Identities,
@@ -72,33 +77,38 @@ struct RemoteClient {
     /// The number of its requests that the node has accepted and not answered.
     unanswered: usize,
     sessions: BTreeMap<SessionId, RemoteSession>,
-    /// By the client's request number.
+    /// The node's id of each watch, by the client's number for it.
     watches: HashMap<u64, WatchId, FixedState>,
-    /// By the client's request number.
+    /// The tracked claims, by the client's number for them.
     claims: BTreeMap<u64, RemoteClaim>,
     /// The watches whose initial content is still being sent, with the credit that they get
     /// afterwards.
     contents: HashMap<u64, (Contents, u32), FixedState>,
     /// The responses to admin requests that are still being sent.
     chunks: HashMap<u64, Chunks, FixedState>,
-    /// The latest snapshots from which it has read a page that has a successor.
+    /// The latest snapshots in which the client has begun a scan of several pages. It may end only
+    /// these.
     scanned: BTreeSet<Zxid>,
 }
 
+/// A session that a client has attached.
 #[derive(Debug)]
 struct RemoteSession {
     epoch: u64,
     ttl: Duration,
-    /// The uncommitted keep-alives, each with the deadline that it will guarantee.
+    /// The keep-alives that were submitted and are not confirmed yet.
     renewals: VecDeque<Renewal>,
 }
 
+/// A keep-alive that waits for its commit.
 #[derive(Debug)]
 struct Renewal {
     number: u64,
+    /// The lease that is renewed, or `None` for the session itself.
     lease: Option<LeaseId>,
-    /// The time at which the node has taken it.
+    /// The time at which the node accepted the keep-alive.
     asked: Duration,
+    /// The deadline that the keep-alive will guarantee.
     until: Duration,
 }
 
@@ -111,12 +121,12 @@ impl RemoteServer {
         node: &mut Node,
         routes: &mut Routes,
     ) {
-        let open = || OpenQueue {
+        self.remote_queues.entry(remote_queue.id).or_insert_with(|| OpenQueue {
             remote_queue: Arc::clone(remote_queue),
             outgoing: Vec::new(),
             announced: None,
-        };
-        self.remote_queues.entry(remote_queue.id).or_insert_with(open);
+        });
+
         for (connection, connection_event) in connection_events {
             let id = ConnectionId::remote(remote_queue.id, connection);
             match connection_event {
@@ -140,7 +150,7 @@ impl RemoteServer {
                     self.handle_request(id, number, what, node, routes);
                     node.set_source(Source::Local);
                 }
-                ConnectionEvent::Disconnected => self.gone(id, node, routes),
+                ConnectionEvent::Disconnected => self.remove_client(id, node, routes),
             }
         }
     }
@@ -163,8 +173,8 @@ impl RemoteServer {
     }
 
     fn send(&mut self, id: ConnectionId, number: u64, what: ServerPayload) {
-        if let Some(its) = self.remote_queues.get_mut(&id.queue) {
-            its.outgoing.push((id.number, ServerMessage { number, what }));
+        if let Some(queue) = self.remote_queues.get_mut(&id.queue) {
+            queue.outgoing.push((id.number, ServerMessage { number, what }));
         }
     }
 
@@ -179,14 +189,14 @@ impl RemoteServer {
                 self.respond(id, number, ServerPayload::Refused(error))
             }
             Routed::Renewed { session, asked, ttl, .. } => {
-                let is_covered =
-                    |renewal: &Renewal| renewal.lease.is_none() && renewal.asked <= asked;
-                self.renewed(id, session, Some(ttl), is_covered);
+                self.renewed(id, session, Some(ttl), |renewal| {
+                    renewal.lease.is_none() && renewal.asked <= asked
+                });
             }
             Routed::LeaseRenewed { session, lease, until } => {
-                let is_covered =
-                    |renewal: &Renewal| renewal.lease == Some(lease) && renewal.until <= until;
-                self.renewed(id, session, None, is_covered);
+                self.renewed(id, session, None, |renewal| {
+                    renewal.lease == Some(lease) && renewal.until <= until
+                });
             }
             Routed::LeaseEnded { session, lease } => {
                 self.send(id, 0, ServerPayload::LeaseEnded { session, lease });
@@ -209,11 +219,14 @@ impl RemoteServer {
         self.send(id, number, what);
     }
 
+    /// Converts the node's response to a message, and sends it.
     fn answer(&mut self, id: ConnectionId, number: u64, output: Output) {
         let payload = match output {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
             Output::Read { zxid, result: Ok(found), .. } => {
-                self.client(id).into_iter().for_each(|client| client.record_page(&found));
+                if let Some(client) = self.client(id) {
+                    client.record_page(&found);
+                }
                 found_at(zxid, found)
             }
             Output::Read { zxid, result: Err(error), .. } => {
@@ -239,13 +252,16 @@ impl RemoteServer {
     /// Records that a client has attached a session.
     fn attached(&mut self, id: ConnectionId, attachment: &Attachment) {
         let &Attachment { session, epoch, ttl, .. } = attachment;
-        let its = RemoteSession { epoch, ttl, renewals: VecDeque::new() };
         if let Some(client) = self.clients.get_mut(&id) {
-            client.sessions.insert(session, its);
+            client
+                .sessions
+                .insert(session, RemoteSession { epoch, ttl, renewals: VecDeque::new() });
         }
     }
 
-    /// Confirms committed keep-alives: the session or lease cannot expire before `until`.
+    /// Handles a committed renewal, which confirms the keep-alives for which `is_covered` holds.
+    /// Only the newest of them is answered. `session_ttl` is the current TTL if the session itself
+    /// was renewed.
     fn renewed(
         &mut self,
         id: ConnectionId,
@@ -253,28 +269,31 @@ impl RemoteServer {
         session_ttl: Option<Duration>,
         is_covered: impl Fn(&Renewal) -> bool,
     ) {
-        let its = self.clients.get_mut(&id).and_then(|client| client.sessions.get_mut(&session));
-        let Some(its) = its else { return };
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let Some(attached) = client.sessions.get_mut(&session) else { return };
         let mut newest = None;
-        its.renewals.retain(|renewal| {
+        attached.renewals.retain(|renewal| {
             let covered = is_covered(renewal);
-            newest = if covered { Some(renewal.number) } else { newest };
+            if covered {
+                newest = Some(renewal.number);
+            }
             !covered
         });
-        if let Some(number) = newest {
-            let shortened = session_ttl.filter(|ttl| *ttl < its.ttl);
-            self.send(
-                id,
-                number,
-                shortened.map_or(ServerPayload::Renewed, ServerPayload::RenewedFor),
-            );
-        }
+        let Some(number) = newest else { return };
+
+        // The client computes its deadline from the TTL, so it must learn of a shorter one.
+        let confirmation = match session_ttl {
+            Some(ttl) if ttl < attached.ttl => ServerPayload::RenewedFor(ttl),
+            _ => ServerPayload::Renewed,
+        };
+        self.send(id, number, confirmation);
     }
 
+    /// Tells a client that its attachment of a session has ended.
     fn detached(&mut self, id: ConnectionId, session: SessionId, cause: Detach) {
-        let client = self.clients.get_mut(&id);
-        if let Some(its) = client.and_then(|client| client.sessions.remove(&session)) {
-            self.send(id, 0, ServerPayload::Detached { session, epoch: its.epoch, cause });
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        if let Some(RemoteSession { epoch, .. }) = client.sessions.remove(&session) {
+            self.send(id, 0, ServerPayload::Detached { session, epoch, cause });
         }
     }
 
@@ -287,6 +306,7 @@ impl RemoteServer {
         self.send(id, number, ServerPayload::WatchEnded(cause));
     }
 
+    /// Handles a message from a client.
     fn handle_request(
         &mut self,
         id: ConnectionId,
@@ -303,68 +323,80 @@ impl RemoteServer {
             }
             _ => {}
         }
-        let taken = match what {
-            ClientPayload::Request(request) => client.request(number, request, node),
-            ClientPayload::Read(Read { caller, op, consistency }) => {
-                client.caller(&caller).and_then(|caller| {
-                    Endpoint::read(node, Read { caller, op, consistency }).map(Some)
-                })
+
+        match what {
+            ClientPayload::Request(request) => {
+                let submitted = client.request(number, request, node);
+                self.record_submission(id, number, submitted, node, routes);
             }
-            ClientPayload::Watch { watch, content, is_claim, .. } => {
-                return match watched_claim(&watch) {
-                    Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
-                    _ => self.watch(id, number, watch, content, node, routes),
-                };
+            ClientPayload::Read(read) => {
+                let submitted = client.read(read, node).map(Some);
+                self.record_submission(id, number, submitted, node, routes);
             }
-            ClientPayload::Claim(claim) => {
-                return self.track_claim(id, number, claim, node, routes);
-            }
+            ClientPayload::Watch { watch, content, is_claim, .. } => match watched_claim(&watch) {
+                Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
+                _ => self.watch(id, number, watch, content, node, routes),
+            },
+            ClientPayload::Claim(claim) => self.track_claim(id, number, claim, node, routes),
             ClientPayload::More => {
                 if !self.send_chunk(id, number) {
                     self.send_contents(id, number, node);
                 }
-                return;
             }
-            ClientPayload::Admin(what) => return self.admin_request(id, number, what, node),
+            ClientPayload::Admin(what) => self.admin_request(id, number, what, node),
             ClientPayload::Credit(events) => {
-                let watch = client.watches.get(&number);
-                return watch.into_iter().for_each(|&watch| node.credit(watch, events));
+                if let Some(&watch) = client.watches.get(&number) {
+                    node.credit(watch, events);
+                }
             }
-            ClientPayload::Progress => {
-                return match client.watches.get(&number) {
-                    Some(&watch) => node.progress(watch),
-                    None => self.report_claim_progress(id, number, node),
-                };
-            }
+            ClientPayload::Progress => match client.watches.get(&number) {
+                Some(&watch) => node.progress(watch),
+                None => self.report_claim_progress(id, number, node),
+            },
             ClientPayload::Unwatch => {
                 client.forget_claim(number, node, routes);
                 client.contents.remove(&number);
-                let watch = client.watches.remove(&number);
-                return watch.into_iter().for_each(|watch| routes.unwatch(watch, node));
+                if let Some(watch) = client.watches.remove(&number) {
+                    routes.unwatch(watch, node);
+                }
             }
             ClientPayload::EndScan(zxid) => {
-                // After a failover, the snapshot with that zxid belongs to other scans.
-                return client.scanned.get(&zxid).into_iter().for_each(|zxid| node.end_scan(*zxid));
+                // If the client's scan began on another member, this member's snapshot with the
+                // same zxid belongs to other scans.
+                if client.scanned.contains(&zxid) {
+                    node.end_scan(zxid);
+                }
             }
             ClientPayload::Shorten { session, epoch, ttl } => {
                 if client.has(session, epoch) {
                     node.shorten_session(session, ttl);
                 }
-                return;
             }
-            ClientPayload::Name(name) => {
-                client.name = Some(name);
-                return;
-            }
+            ClientPayload::Name(name) => client.name = Some(name),
             // The transport handles these.
-            ClientPayload::Login { .. } | ClientPayload::WindowEnd(_) => return,
-        };
-        match taken {
+            ClientPayload::Login { .. } | ClientPayload::WindowEnd(_) => {}
+        }
+    }
+
+    /// Routes the future response to a request that the node has accepted, or sends the refusal.
+    fn record_submission(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        submitted: Result<Option<Ticket>, SubmitError>,
+        node: &Node,
+        routes: &mut Routes,
+    ) {
+        match submitted {
             Ok(Some(ticket)) => {
-                client.unanswered += 1;
+                if let Some(client) = self.client(id) {
+                    client.unanswered += 1;
+                }
                 routes.expect(ticket, None, Waiter::Connection(id, number));
             }
+            // A keep-alive is answered by `renewed`.
             Ok(None) => {}
+            // `RemoteClient::request` returns this for a request that needs a superuser.
             Err(SubmitError::Refused { .. }) => {
                 let right = Rights::ADMIN;
                 self.fail(id, number, OpError::NoAuth { path: Path::root(), right }, node);
@@ -383,6 +415,7 @@ impl RemoteServer {
         self.send(id, number, ServerPayload::Reply { zxid, result });
     }
 
+    /// Registers a watch. With `content`, the client first gets the znodes that the watch covers.
     fn watch(
         &mut self,
         id: ConnectionId,
@@ -395,17 +428,19 @@ impl RemoteServer {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let credit = watch.credit;
         let filter = watch.filter.clone();
-        let armed = client.caller(&watch.caller).and_then(|caller| {
+        let registered = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
             node.arm(Watch { caller, credit, ..watch }, content)
         });
-        let (watch, view) = match armed {
+        let (watch, view) = match registered {
             Ok((watch, view)) => (watch, view.expect("a node has the tree")),
             Err(error) => return self.send(id, number, ServerPayload::Refused(error)),
         };
-        if let Some(before) = client.watches.insert(number, watch) {
-            routes.unwatch(before, node);
+
+        // A follower that reloads its content uses the number of its previous watch.
+        if let Some(previous) = client.watches.insert(number, watch) {
+            routes.unwatch(previous, node);
         }
         routes.watch(watch, Watching::Connection(id, number));
         let zxid = view.zxid();
@@ -425,6 +460,7 @@ impl RemoteServer {
         let Some((contents, credit)) = client.contents.get_mut(&number) else { return };
         let zxid = contents.zxid();
         let credit = *credit;
+
         let mut nodes = Vec::new();
         let mut bytes = 0;
         let last = loop {
@@ -438,6 +474,7 @@ impl RemoteServer {
             nodes.push(ZnodeEntry { path, content });
         };
         client.load.read_bytes += bytes as u64;
+
         if last {
             client.contents.remove(&number);
             if let Some(&watch) = client.watches.get(&number) {
@@ -448,13 +485,15 @@ impl RemoteServer {
     }
 
     /// Removes a disconnected client. Its sessions stay open, but get no more keep-alives.
-    fn gone(&mut self, id: ConnectionId, node: &mut Node, routes: &mut Routes) {
+    fn remove_client(&mut self, id: ConnectionId, node: &mut Node, routes: &mut Routes) {
         let Some(client) = self.clients.remove(&id) else { return };
         self.closed_load += client.load;
         for session in client.sessions.into_keys() {
             routes.sessions.release(session, id);
         }
-        client.watches.into_values().for_each(|watch| routes.unwatch(watch, node));
+        for watch in client.watches.into_values() {
+            routes.unwatch(watch, node);
+        }
         for claim in client.claims.into_values() {
             routes.unwatch(claim.id, node);
         }
@@ -468,7 +507,7 @@ impl RemoteClient {
         number: u64,
         request: Request,
         node: &mut Node,
-    ) -> Result<Option<crate::request::Ticket>, SubmitError> {
+    ) -> Result<Option<Ticket>, SubmitError> {
         let identities = self.who.clone();
         let request = match request {
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
@@ -502,6 +541,13 @@ impl RemoteClient {
         Endpoint::submit(node, request).map(Some)
     }
 
+    /// Submits a read with the client's identities, or in one of its sessions.
+    fn read(&self, read: Read, node: &mut Node) -> Result<Ticket, SubmitError> {
+        let caller = self.caller(&read.caller)?;
+        Endpoint::read(node, Read { caller, ..read })
+    }
+
+    /// Submits a keep-alive, and remembers its number until a renewal confirms it.
     fn keep_alive(
         &mut self,
         number: u64,
@@ -509,45 +555,39 @@ impl RemoteClient {
         lease: Option<LeaseId>,
         request: Request,
         node: &mut Node,
-    ) -> Result<Option<crate::request::Ticket>, SubmitError> {
-        let its = self.sessions.get_mut(&session).filter(|attached| attached.epoch == epoch);
-        let its = its.ok_or(not_attached(session, epoch))?;
+    ) -> Result<Option<Ticket>, SubmitError> {
+        let attached = match self.sessions.get_mut(&session) {
+            Some(attached) if attached.epoch == epoch => attached,
+            _ => return Err(not_attached(session, epoch)),
+        };
         let ttl = match lease {
-            None => its.ttl,
+            None => attached.ttl,
             Some(lease) => node.lease_ttl(lease).ok_or(SubmitError::NoLease { session, lease })?,
         };
         Endpoint::submit(node, request)?;
-        if its.renewals.len() >= RENEWALS_MAX {
-            // A later keep-alive of a lease covers the earlier ones, but not those of other leases.
-            let is_own = |renewal: &Renewal| renewal.lease == lease;
-            let mut excess = its
-                .renewals
-                .iter()
-                .filter(|renewal| is_own(renewal))
-                .count()
-                .saturating_sub(LEASE_RENEWALS_MAX - 1);
-            its.renewals.retain(|renewal| {
-                let is_excess = excess > 0 && is_own(renewal);
-                excess -= usize::from(is_excess);
-                !is_excess && renewal.lease.is_none_or(|lease| node.lease_ttl(lease).is_some())
-            });
+
+        if attached.renewals.len() >= RENEWALS_MAX {
+            attached.prune_renewals(lease, node);
         }
         let asked = node.now();
         let until = node.earliest_end(asked, ttl);
-        its.renewals.push_back(Renewal { number, lease, asked, until });
+        attached.renewals.push_back(Renewal { number, lease, asked, until });
         Ok(None)
     }
 
+    /// Remembers the snapshot of a scan that has further pages.
     fn record_page(&mut self, found: &ReadOutcome) {
         let ReadOutcome::Scanned { page, snapshot: (_, zxid) } = found else { return };
-        if page.head.resume.is_some()
-            && self.scanned.insert(*zxid)
-            && self.scanned.len() > SNAPSHOTS_MAX
-        {
+        if page.head.resume.is_none() {
+            return;
+        }
+        let is_new = self.scanned.insert(*zxid);
+        if is_new && self.scanned.len() > SNAPSHOTS_MAX {
             self.scanned.pop_first();
         }
     }
 
+    /// Returns whether the client has attached `session` with this epoch.
     fn has(&self, session: SessionId, epoch: u64) -> bool {
         self.sessions.get(&session).is_some_and(|attached| attached.epoch == epoch)
     }
@@ -559,6 +599,23 @@ impl RemoteClient {
             Caller::Session(session) if self.sessions.contains_key(session) => Ok(caller.clone()),
             Caller::Session(session) => Err(not_attached(*session, 0)),
         }
+    }
+}
+
+impl RemoteSession {
+    /// Makes room for a keep-alive of `lease`. Forgets the oldest ones of that lease, and all of
+    /// the leases that have ended.
+    fn prune_renewals(&mut self, lease: Option<LeaseId>, node: &Node) {
+        // A later keep-alive of a lease covers the earlier ones, but not those of other leases.
+        let count = self.renewals.iter().filter(|renewal| renewal.lease == lease).count();
+        let mut excess = count.saturating_sub(LEASE_RENEWALS_MAX - 1);
+        self.renewals.retain(|renewal| {
+            if excess > 0 && renewal.lease == lease {
+                excess -= 1;
+                return false;
+            }
+            renewal.lease.is_none_or(|lease| node.lease_ttl(lease).is_some())
+        });
     }
 }
 

@@ -10,15 +10,15 @@ use crate::{
     request::Endpoint as _,
 };
 
-/// The record of what the clients have been told, and when.
+/// The record of which states were sent to the clients, and when.
 #[derive(Debug, Default)]
 pub(super) struct Announcer {
     /// The last time at which there was a leader, or at which clients were notified of its absence.
     led_at: Duration,
     /// Whether the clients have been told that this member has lost its quorum.
-    told_of_isolation: bool,
+    has_announced_isolation: bool,
     /// Whether all watches have been asked for their positions, because this member is stopping.
-    has_asked_watches: bool,
+    has_requested_progress: bool,
     /// The time at which the clients were told that this member is stopping.
     stopping_since: Option<Duration>,
     /// The last time since then at which a client was waiting for a response.
@@ -34,24 +34,32 @@ pub(super) struct AddressList {
     voters: usize,
 }
 
+/// The condition under which the state is sent to a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Announce {
+    Always,
+    IfAddressesChanged,
+}
+
 impl RemoteServer {
     /// Tells the clients of changed addresses. Also tells them if this member has lost its quorum
     /// or has had no leader for a while, so that they try another.
     pub(in crate::driver::server) fn tick(&mut self, node: &Node, now: Duration) {
         let announcer = &mut self.announcer;
         let is_isolated = node.has_lost_quorum();
-        let was_isolated = mem::replace(&mut announcer.told_of_isolation, is_isolated);
+        let was_isolated = mem::replace(&mut announcer.has_announced_isolation, is_isolated);
         let is_overdue = now.saturating_sub(announcer.led_at) >= LEADERLESS_MAX;
+
         if node.has_leader() && node.refusal().is_none() {
             announcer.led_at = now;
-            // Without a leader, the same message would make the clients leave.
+            // Addresses are announced only with a leader. A state without one makes clients leave.
             if now >= announcer.next_refresh {
                 announcer.next_refresh = now.saturating_add(REFRESH_INTERVAL);
-                self.announce(node, |announced, current| announced != Some(current));
+                self.announce(node, Announce::IfAddressesChanged);
             }
-        } else if is_overdue || is_isolated && !was_isolated {
+        } else if is_overdue || (is_isolated && !was_isolated) {
             announcer.led_at = now;
-            self.announce(node, |_, _| true);
+            self.announce(node, Announce::Always);
         }
     }
 
@@ -65,20 +73,25 @@ impl RemoteServer {
         if self.clients.is_empty() {
             return false;
         }
-        // The last position that a quiet watch has reported may have left the history. The new one
-        // takes a turn, and must precede the state, at which the client leaves.
-        if !mem::replace(&mut self.announcer.has_asked_watches, true) {
+
+        // The last position that a quiet watch has reported may have left the history. The node
+        // takes a turn to report a new one, which must precede the state that makes clients leave.
+        if !self.announcer.has_requested_progress {
+            self.announcer.has_requested_progress = true;
             let watches = self.clients.values().flat_map(|client| client.watches.values());
             let watches = BTreeSet::from_iter(watches.copied());
-            watches.iter().for_each(|watch| node.progress(*watch));
+            for &watch in &watches {
+                node.progress(watch);
+            }
             if !watches.is_empty() {
                 return true;
             }
         }
+
         let is_first = self.announcer.stopping_since.is_none();
         let since = *self.announcer.stopping_since.get_or_insert(now);
         if is_first {
-            self.announce(node, |_, _| true);
+            self.announce(node, Announce::Always);
         }
         if is_first || self.clients.values().any(|client| client.unanswered > 0) {
             self.announcer.busy_at = now;
@@ -93,18 +106,15 @@ impl RemoteServer {
         let current = AddressList::new(&queue.remote_queue, node);
         if self.clients.len() == 1 {
             queue.announced = Some(current.clone());
+        } else if queue.announced.as_ref() != Some(&current) {
+            // The clients now have different lists, so the next refresh goes to all of them.
+            queue.announced = None;
         }
-        queue.announced.take_if(|announced| *announced != current);
         self.send(id, 0, self.state(current, node));
     }
 
-    /// Sends the state to the clients of each queue for which `is_due` holds, given the addresses
-    /// that they have and the current ones.
-    fn announce(
-        &mut self,
-        node: &Node,
-        is_due: impl Fn(Option<&AddressList>, &AddressList) -> bool,
-    ) {
+    /// Sends the state to the clients. Each queue has its own list of addresses.
+    fn announce(&mut self, node: &Node, when: Announce) {
         let mut clients: Vec<ConnectionId> = self.clients.keys().copied().collect();
         clients.sort_unstable();
         for clients in clients.chunk_by(|one, next| one.queue == next.queue) {
@@ -112,17 +122,22 @@ impl RemoteServer {
                 continue;
             };
             let current = AddressList::new(&queue.remote_queue, node);
-            if is_due(queue.announced.as_ref(), &current) {
+            if when == Announce::Always || queue.announced.as_ref() != Some(&current) {
                 queue.announced = Some(current.clone());
                 let state = self.state(current, node);
-                clients.iter().for_each(|&id| self.send(id, 0, state.clone()));
+                for &id in clients {
+                    self.send(id, 0, state.clone());
+                }
             }
         }
     }
 
     fn state(&self, list: AddressList, node: &Node) -> ServerPayload {
-        let stopping = self.announcer.stopping_since.map(|_| "it is stopping".to_owned());
-        let refusal = stopping.or_else(|| node.refusal());
+        let refusal = if self.announcer.stopping_since.is_some() {
+            Some("it is stopping".to_owned())
+        } else {
+            node.refusal()
+        };
         let (lineage, predecessors) = node.lineages();
         ServerPayload::State(MemberState {
             zxid: node.zxid(),
@@ -148,13 +163,19 @@ impl AddressList {
             // A joining node does not know the members yet.
             return Self { addresses: known.values().cloned().collect(), voters: 0 };
         }
-        let of_kind = |voters: bool| {
-            let members = members.iter().filter(move |(_, is_voter)| *is_voter == voters);
-            members.filter_map(|(id, _)| known.get(id).cloned())
-        };
-        let mut addresses: Vec<String> = of_kind(true).collect();
+
+        let mut addresses = Vec::new();
+        let mut learners = Vec::new();
+        for (id, is_voter) in members {
+            let Some(address) = known.get(&id) else { continue };
+            if is_voter {
+                addresses.push(address.clone());
+            } else {
+                learners.push(address.clone());
+            }
+        }
         let voters = addresses.len();
-        addresses.extend(of_kind(false));
+        addresses.append(&mut learners);
         Self { addresses, voters }
     }
 }
@@ -163,7 +184,7 @@ impl AddressList {
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 /// The time for which a member that is stopping waits for its clients to move.
 const DISMISSAL_MAX: Duration = Duration::from_secs(2);
-/// It stops earlier if no request is in progress for this time, which exceeds a round trip.
+/// That wait ends early if no request is in progress for this time, which exceeds a round trip.
 const DISMISSAL_QUIET: Duration = Duration::from_millis(400);
 /// The shortest time between two announcements of addresses, which go to every client.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
