@@ -1,4 +1,7 @@
-//! The bound on the work of one turn.
+//! The bound on the work of one turn (docs/design/flow-control.md, "The budget of a turn").
+//!
+//! A turn is one iteration of the host's loop. Heartbeats and keep-alives are not served while it
+//! runs, so work beyond the budget is left for the next turn.
 
 use std::time::Duration;
 
@@ -7,17 +10,19 @@ use crate::mutant::Mutant;
 /// A part of a turn whose work depends on what clients have asked for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
-    /// Applying commands, with the events for the watches that are up to date.
+    /// Applying commands, including the events for the watches that are up to date.
     Apply,
-    /// Delivering events later than that.
+    /// Delivering events after their command was applied: from the history to lagging watches, or
+    /// as copies of shared lists.
     Events,
-    /// Reading pages.
+    /// Reading pages, such as those of lists and scans.
     Reads,
 }
 
 /// The work that each stage has done in this turn, as [`cost`](crate::cost) counts it.
 ///
-/// A stage asks before each step, so it can exceed the budget by one step.
+/// A stage checks the budget before each step, so it can exceed the budget by one step. Both arrays
+/// are indexed by [`Stage`].
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     used: [Duration; 3],
@@ -25,14 +30,22 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// Returns whether `stage` may take another step, after it has done the work `uncharged`.
+    /// Returns whether `stage` may take another step. `uncharged` is work that the stage has done,
+    /// but has not passed to [`charge`](Self::charge) yet.
     #[inline]
     pub(crate) fn allows(&self, stage: Stage, uncharged: Duration) -> bool {
-        let has_room = self.used[stage as usize] + uncharged < SHARE_MIN
-            || self.used.iter().sum::<Duration>() + uncharged < TURN_WORK_MAX;
-        has_room && !self.is_closed[stage as usize] || Mutant::TurnsUnbounded.active()
+        if Mutant::TurnsUnbounded.active() {
+            return true;
+        }
+        if self.is_closed[stage as usize] {
+            return false;
+        }
+        // The minimum share keeps one busy stage from starving the others.
+        self.used[stage as usize] + uncharged < SHARE_MIN
+            || self.used.iter().sum::<Duration>() + uncharged < TURN_WORK_MAX
     }
 
+    /// Adds `work` to the work that `stage` has done in this turn.
     pub(crate) fn charge(&mut self, stage: Stage, work: Duration) {
         self.used[stage as usize] += work;
     }

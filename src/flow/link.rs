@@ -11,18 +11,20 @@ impl LinkSpeed {
     pub(crate) const SLOWEST: Self = Self(128_000);
     /// The slowest link on which clients are isolated from each other, 10 Mbit/s.
     pub(crate) const ISOLATING: Self = Self(1_250_000);
-    /// The pace of repetitions, about 5 Mbit/s. They leave half of an isolating link to new data.
+    /// The speed of retransmissions. They use at most about 5 Mbit/s, so a 10 Mbit/s link still
+    /// carries new data.
     pub(crate) const REPETITIONS: Self = Self(640 << 10);
 
-    /// Returns the time that `bytes` take.
+    /// Returns the time that the link takes to carry `bytes`.
     pub(crate) fn time(self, bytes: u64) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.0 as f64)
     }
 
-    /// Returns the bytes that it carries in a default tick.
+    /// Returns the number of bytes that the link carries in one tick of the default length.
     pub(crate) const fn bytes_per_tick(self) -> usize {
         (self.0 / TICKS_PER_SECOND) as usize
     }
 }
 
+/// The number of ticks per second with the default tick interval.
 const TICKS_PER_SECOND: u64 = 20;

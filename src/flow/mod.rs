@@ -1,4 +1,8 @@
 //! The parts of flow control that members and remote clients share (docs/design/flow-control.md).
+//!
+//! Flow control keeps one client's load from delaying heartbeats, renewals and the requests of
+//! other clients. [`Budget`] bounds the work of one turn, [`FairQueue`] shares a queue among
+//! [`Flow`]s, and [`Throughput`] sizes the windows that keep the queues in the network short.
 
 mod budget;
 mod link;
@@ -17,12 +21,15 @@ pub(crate) use self::{
 };
 use crate::id::SessionId;
 
-/// Requests that keep their order, and take turns with those of other flows.
+/// A group of requests that keep their order among themselves. When requests have to wait, each
+/// flow gets an equal share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Flow {
+    /// The requests of one session.
     Session(SessionId),
+    /// The requests of one sender that belong to no session.
     Sessionless(Source),
-    /// The requests that open sessions. Thousands of them are still one flow.
+    /// The requests by which one sender opens sessions. They form one flow however many there are.
     Openings(Source),
 }
 

@@ -1,4 +1,4 @@
-//! A queue in which flows take turns.
+//! A queue that gives each flow an equal share (docs/design/flow-control.md, "Flows").
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,23 +16,27 @@ use crate::mutant::Mutant;
 /// flows were served at once.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
-    /// The items that have not had to wait yet. They follow those in `backlogs`.
+    /// The items that have not had to wait yet, in the order of arrival. They come after the items
+    /// in `backlogs`.
     arrivals: VecDeque<(Flow, Item<T>)>,
+    /// The items that have had to wait, by flow.
     backlogs: BTreeMap<Flow, Backlog<T>>,
-    /// The flows of `backlogs` that are not parked.
-    turns: BTreeMap<Turn, Flow>,
+    /// The flows of `backlogs` that are not parked, in the order in which they are served.
+    schedule: BTreeMap<Tag, Flow>,
+    /// The flows that are left out of `schedule` until [`unpark`](Self::unpark).
     parked: Vec<Flow>,
-    /// The finish of the last item that was taken.
-    clock: u64,
-    last_turn: u64,
+    /// The highest [`Tag::finish`] of the items that were taken.
+    virtual_time: u64,
+    last_tag_number: u64,
     len: usize,
 }
 
 /// The decision about the next item of a flow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
+    /// The item is removed and returned.
     Take,
-    /// The item is obsolete.
+    /// The item is obsolete, and is dropped.
     Discard,
     /// The flow has to wait until [`FairQueue::unpark`], but others may go on.
     Park,
@@ -50,37 +54,46 @@ struct Item<T> {
 #[derive(Debug)]
 struct Backlog<T> {
     items: VecDeque<Item<T>>,
-    turn: Turn,
+    /// The tag of the first item.
+    tag: Tag,
 }
 
+/// The place of a flow's first item in the order of service. The lowest tag goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-struct Turn {
+struct Tag {
+    /// The virtual time at which the item became the first of its flow, plus the item's cost.
     finish: u64,
     /// Orders equal finishes by arrival.
     number: u64,
 }
 
 impl<T> FairQueue<T> {
+    /// Adds an item at the end of `flow`. An item with a higher `cost` uses more of the flow's
+    /// share.
     pub(crate) fn push(&mut self, flow: Flow, cost: u64, value: T) {
         self.len += 1;
         self.arrivals.push_back((flow, Item { cost, value }));
     }
 
-    /// Adds an item that has had its turn before, ahead of all that have not.
+    /// Puts an item that was taken before back at the front of its flow. The item costs nothing,
+    /// because the flow was charged for it the first time.
     pub(crate) fn push_front(&mut self, flow: Flow, value: T) {
         self.len += 1;
         let item = Item { cost: 0, value };
         if Mutant::FlowsInOneLine.active() {
-            return self.arrivals.push_front((flow, item));
+            self.arrivals.push_front((flow, item));
+            return;
         }
-        self.separate();
-        let mut items = self.remove(flow);
+        self.separate_flows();
+        let mut items = self.take_backlog(flow);
         items.push_front(item);
-        self.insert(flow, items);
+        self.insert_backlog(flow, items);
     }
 
-    /// Removes and returns the next item that `decide` takes.
+    /// Offers items to `decide` in the order of service, and removes and returns the first that it
+    /// takes.
     pub(crate) fn pop(&mut self, mut decide: impl FnMut(Flow, &T) -> Admission) -> Option<T> {
+        // While no item has had to wait, serve the items in the order of arrival.
         while self.backlogs.is_empty() {
             let (flow, item) = self.arrivals.front()?;
             match decide(*flow, &item.value) {
@@ -89,56 +102,63 @@ impl<T> FairQueue<T> {
                 Admission::Park | Admission::Stop => break,
             }
         }
-        self.separate();
+
+        self.separate_flows();
         loop {
-            let (&turn, &flow) = self.turns.first_key_value()?;
+            let (&tag, &flow) = self.schedule.first_key_value()?;
             match decide(flow, &self.backlogs[&flow].items[0].value) {
                 Admission::Take => {
-                    self.clock = self.clock.max(turn.finish);
+                    self.virtual_time = self.virtual_time.max(tag.finish);
                     return self.pop_of(flow);
                 }
                 Admission::Discard => drop(self.pop_of(flow)),
-                Admission::Park => self.parked.extend(self.turns.remove(&turn)),
+                Admission::Park => {
+                    self.schedule.remove(&tag);
+                    self.parked.push(flow);
+                }
                 Admission::Stop => return None,
             }
         }
     }
 
-    /// Removes and returns the first item of `flow`, out of turn.
+    /// Removes and returns the first item of `flow`, even if other flows are ahead of it.
     pub(crate) fn pop_of(&mut self, flow: Flow) -> Option<T> {
-        self.separate();
-        let mut items = self.remove(flow);
+        self.separate_flows();
+        let mut items = self.take_backlog(flow);
         let Some(first) = items.pop_front() else {
             let at = self.arrivals.iter().position(|(own, _)| *own == flow)?;
             self.len -= 1;
             return self.arrivals.remove(at).map(|(_, item)| item.value);
         };
         self.len -= 1;
-        self.insert(flow, items);
+        self.insert_backlog(flow, items);
         Some(first.value)
     }
 
-    /// Lets the parked flows take part again, each with the turn that it had.
+    /// Schedules the parked flows again, each with the tag that it had.
     pub(crate) fn unpark(&mut self) {
         for flow in self.parked.drain(..) {
-            self.turns.extend(self.backlogs.get(&flow).map(|backlog| (backlog.turn, flow)));
+            if let Some(backlog) = self.backlogs.get(&flow) {
+                self.schedule.insert(backlog.tag, flow);
+            }
         }
     }
 
-    /// Treats all items as having had to wait.
-    pub(crate) fn separate(&mut self) {
+    /// Moves all arrivals to the backlogs of their flows, so that they are served by share and no
+    /// longer in the order of arrival.
+    pub(crate) fn separate_flows(&mut self) {
         if Mutant::FlowsInOneLine.active() {
             return;
         }
         while let Some((flow, item)) = self.arrivals.pop_front() {
             match self.backlogs.get_mut(&flow) {
                 Some(backlog) => backlog.items.push_back(item),
-                None => self.insert(flow, VecDeque::from([item])),
+                None => self.insert_backlog(flow, VecDeque::from([item])),
             }
         }
     }
 
-    /// Removes and returns the items for which `is_removed` holds. The flows keep their turns.
+    /// Removes and returns the items for which `is_removed` holds. The flows keep their tags.
     pub(crate) fn extract(&mut self, mut is_removed: impl FnMut(&T) -> bool) -> Vec<T> {
         let mut removed = Vec::new();
         for backlog in self.backlogs.values_mut() {
@@ -150,10 +170,11 @@ impl<T> FairQueue<T> {
                 }
             }
             if backlog.items.is_empty() {
-                self.turns.remove(&backlog.turn);
+                self.schedule.remove(&backlog.tag);
             }
         }
         self.backlogs.retain(|_, backlog| !backlog.items.is_empty());
+
         for (flow, item) in mem::take(&mut self.arrivals) {
             if is_removed(&item.value) {
                 removed.push(item.value);
@@ -161,11 +182,12 @@ impl<T> FairQueue<T> {
                 self.arrivals.push_back((flow, item));
             }
         }
+
         self.len -= removed.len();
         removed
     }
 
-    /// Returns the number of items of `flow`. It is slow unless they have all had to wait.
+    /// Returns the number of items of `flow`. This scans all items that have not had to wait.
     pub(crate) fn len_of(&self, flow: Flow) -> usize {
         let arrived = self.arrivals.iter().filter(|(own, _)| *own == flow).count();
         arrived + self.backlogs.get(&flow).map_or(0, |backlog| backlog.items.len())
@@ -185,19 +207,23 @@ impl<T> FairQueue<T> {
         Some(item.value)
     }
 
-    fn remove(&mut self, flow: Flow) -> VecDeque<Item<T>> {
+    /// Removes the backlog of `flow` and its tag, and returns its items.
+    fn take_backlog(&mut self, flow: Flow) -> VecDeque<Item<T>> {
         let Some(backlog) = self.backlogs.remove(&flow) else { return VecDeque::new() };
-        self.turns.remove(&backlog.turn);
+        self.schedule.remove(&backlog.tag);
         backlog.items
     }
 
-    /// Gives `flow` a turn for the first of `items`, if there is one.
-    fn insert(&mut self, flow: Flow, items: VecDeque<Item<T>>) {
+    /// Stores `items` as the backlog of `flow` under a new tag, unless `items` is empty.
+    fn insert_backlog(&mut self, flow: Flow, items: VecDeque<Item<T>>) {
         let Some(first) = items.front() else { return };
-        self.last_turn += 1;
-        let turn = Turn { finish: self.clock.saturating_add(first.cost), number: self.last_turn };
-        self.turns.insert(turn, flow);
-        self.backlogs.insert(flow, Backlog { items, turn });
+        self.last_tag_number += 1;
+        let tag = Tag {
+            finish: self.virtual_time.saturating_add(first.cost),
+            number: self.last_tag_number,
+        };
+        self.schedule.insert(tag, flow);
+        self.backlogs.insert(flow, Backlog { items, tag });
     }
 }
 
@@ -206,10 +232,10 @@ impl<T> Default for FairQueue<T> {
         Self {
             arrivals: VecDeque::new(),
             backlogs: BTreeMap::new(),
-            turns: BTreeMap::new(),
+            schedule: BTreeMap::new(),
             parked: Vec::new(),
-            clock: 0,
-            last_turn: 0,
+            virtual_time: 0,
+            last_tag_number: 0,
             len: 0,
         }
     }
@@ -226,7 +252,9 @@ mod tests {
 
     fn queue(items: &[(u64, u64, &'static str)]) -> FairQueue<&'static str> {
         let mut queue = FairQueue::default();
-        items.iter().for_each(|&(number, cost, name)| queue.push(flow(number), cost, name));
+        for &(number, cost, name) in items {
+            queue.push(flow(number), cost, name);
+        }
         queue
     }
 

@@ -4,25 +4,28 @@ use std::time::Duration;
 
 use crate::mutant::Mutant;
 
-/// The longest time that a keep-alive or its confirmation should spend in the queue of one hop.
+/// The longest time that a keep-alive or its confirmation should spend in the queue of one hop,
+/// such as the link from a client to its member.
 ///
-/// Neither can pass the data that a window has admitted, so the time follows from the shortest TTL
-/// that depends on the hop. The default is that of a hop without leases.
+/// Neither message can pass the data that a window has already admitted, so the time is a fraction
+/// of the shortest TTL whose renewals cross the hop. The default is for a hop without leases, and
+/// limits nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct QueueTime(Duration);
 
 impl QueueTime {
-    /// Returns the time for a hop on which the leases with a TTL of `shortest_ttl` or more depend.
+    /// Returns the queue time for a hop that carries the renewals of leases with TTLs of at least
+    /// `shortest_ttl`.
     pub(crate) fn for_ttl(shortest_ttl: Duration) -> Self {
         Self(shortest_ttl / QUEUES_PER_TTL)
     }
 
-    /// Returns `usual`, or this time if it is shorter.
+    /// Returns the shorter of `usual` and this queue time.
     pub(crate) fn limit(self, usual: Duration) -> Duration {
         if Mutant::QueuesIgnoreTtl.active() { usual } else { usual.min(self.0) }
     }
 
-    /// Returns the time for each of `senders` whose windows fill the same queue.
+    /// Divides the queue time evenly among `senders` whose windows fill the same queue.
     pub(crate) fn shared_by(self, senders: u32) -> Self {
         Self(self.0 / senders)
     }
@@ -34,6 +37,9 @@ impl Default for QueueTime {
     }
 }
 
-/// A renewal has two thirds of the TTL, and waits for up to a third of it for the leader's next
-/// batch. The rest must hold a full queue in each direction, and the round trips.
+/// The ratio of the TTL to the queue time.
+///
+/// A renewal must complete within two thirds of the TTL, and waits for up to a third of the TTL for
+/// the leader's next batch. The remaining third must cover a full queue in each direction, and the
+/// round trips.
 const QUEUES_PER_TTL: u32 = 8;

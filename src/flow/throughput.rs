@@ -1,20 +1,25 @@
-//! The size of a window that keeps the queue on one hop short, whatever the speed of that hop.
+//! Sizes a window from the measured throughput of its hop (docs/design/flow-control.md, "Windows").
+//!
+//! A window limits the bytes that a sender has in flight. The size keeps the queue on the hop
+//! short, whatever the speed of that hop.
 
 use std::{collections::VecDeque, time::Duration};
 
 use super::{LinkSpeed, QueueTime};
 
-/// The bytes that a hop has recently carried.
+/// The bytes that a hop has carried within the [horizon](Self::horizon), which is usually the last
+/// 0.3 s.
 ///
-/// A sender that has no more than that in flight causes a queue of about that recent time. The
-/// window doubles with each round trip until there is such a queue.
+/// If a sender has no more than that many bytes in flight, they queue for about as long as the
+/// horizon. Until such a queue has formed, the window doubles with each round trip.
 #[derive(Debug, Default)]
 pub(crate) struct Throughput {
-    /// The bytes that arrived from each time on, oldest first.
+    /// The start time of each interval of [`RESOLUTION`], and the bytes that arrived in that
+    /// interval, oldest first.
     recent: VecDeque<(Duration, u64)>,
     /// The sum of `recent`.
     bytes: u64,
-    /// The time of a round trip without a queue.
+    /// The estimated time of a round trip without a queue, or `None` before the first measurement.
     latency: Option<Duration>,
 }
 
@@ -24,7 +29,8 @@ impl Throughput {
         WINDOW_BYTES_MIN + self.bytes
     }
 
-    /// Returns the time that counts as recent. It exceeds a round trip by at most `queue`.
+    /// Returns the time for which arrived bytes count towards the window. It exceeds a round trip
+    /// by at most `queue`.
     pub(crate) fn horizon(&self, queue: QueueTime) -> Duration {
         let latency = self.latency.unwrap_or_default();
         // On a long link, the window doubles only if two round trips fit. With a short TTL it grows
@@ -42,29 +48,39 @@ impl Throughput {
         }
     }
 
-    /// Records a round trip that took `time` while `in_flight` bytes were on their way.
+    /// Updates the latency from a round trip that took `time` while `in_flight` bytes were on their
+    /// way.
     ///
-    /// The part of that time which the sender's own queue cannot explain is latency. Otherwise a
-    /// disk that has become slow would leave the window at its minimum. The queue may cross two
-    /// links, as a follower's command does.
+    /// The part of `time` that the sender's own queue cannot explain counts as latency. Otherwise a
+    /// disk that has become slow would leave the window at its minimum.
     pub(crate) fn observe(&mut self, time: Duration, in_flight: u64) {
-        let least = time.saturating_sub(2 * LinkSpeed::ISOLATING.time(in_flight.max(self.bytes)));
-        self.latency = Some(self.latency.map_or(time, |latency| latency.clamp(least, time)));
+        // The queued bytes may cross two links, as a follower's command does.
+        let queueing_max = 2 * LinkSpeed::ISOLATING.time(in_flight.max(self.bytes));
+        let latency_min = time.saturating_sub(queueing_max);
+        self.latency = Some(match self.latency {
+            Some(latency) => latency.clamp(latency_min, time),
+            None => time,
+        });
     }
 
-    /// Forgets the bytes that are no longer recent, so that the window queues for at most `queue`.
+    /// Forgets the bytes that arrived before the horizon, so that the data of a full window queues
+    /// for at most `queue`.
     pub(crate) fn expire(&mut self, now: Duration, queue: QueueTime) {
         let horizon = self.horizon(queue);
-        let is_old = |(since, _): &&(Duration, u64)| now.saturating_sub(*since) > horizon;
-        while let Some(&(_, bytes)) = self.recent.front().filter(is_old) {
+        while let Some(&(since, bytes)) = self.recent.front() {
+            if now.saturating_sub(since) <= horizon {
+                break;
+            }
             self.bytes -= bytes;
             self.recent.pop_front();
         }
     }
 
-    /// Halves the window, because something was lost.
+    /// Halves the part of the window above its minimum. The sender calls this when data was lost.
     pub(crate) fn halve(&mut self) {
-        self.recent.iter_mut().for_each(|(_, bytes)| *bytes /= 2);
+        for (_, bytes) in &mut self.recent {
+            *bytes /= 2;
+        }
         self.bytes = self.recent.iter().map(|(_, bytes)| bytes).sum();
     }
 
@@ -76,11 +92,13 @@ impl Throughput {
 
 /// The window of an idle hop. It takes 0.1 s on an [isolating](super::LinkSpeed::ISOLATING) link.
 pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
-/// A write can meet two full windows, and must still take less than a second longer.
+/// The horizon on a short link without short TTLs. A write can queue behind two full windows, and
+/// must still be delayed by less than a second.
 const HORIZON_USUAL: Duration = Duration::from_millis(300);
-/// Twice the time of a follower's write with the longest supported round trip and commit.
+/// The longest horizon: twice the time of a follower's write with the longest supported round trip
+/// and commit.
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
-/// The time within which arrivals share a record.
+/// The interval within which arrivals are added up in one record.
 const RESOLUTION: Duration = Duration::from_millis(10);
 
 #[cfg(test)]

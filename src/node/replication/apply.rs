@@ -1,13 +1,14 @@
-//! Applying commands, and responding to the requests that they complete.
+//! Applies commands to the replicated state, and responds to the requests that they complete.
 //!
-//! Outputs are in log order, and a transaction's events precede its reply.
+//! Every member applies every command, but only the member to which a request was submitted
+//! responds to it. Outputs are in log order, and a transaction's events precede its reply.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use crate::{
     command::{Command, KeepAlive},
     consensus::MembershipChange,
-    id::{LeaseId, Origin as OriginId, SessionId},
+    id::{LeaseId, Origin as OriginId, SessionId, Zxid},
     mutant::Mutant,
     namespace::{Applied, SessionState},
     node::{
@@ -22,42 +23,57 @@ use crate::{
 };
 
 impl Node {
-    /// Times out requests, and retries membership changes that were lost with a
-    /// leader.
+    /// Runs the timers of all pending work: times out and resends requests, retries a membership
+    /// change that was lost with a leader, and expires what is kept for watches and scans.
     pub(in crate::node) fn tick_waiting(&mut self) {
         let zxid = self.namespace.zxid();
-        let give_up = u64::from(self.config.limits.request_ticks_max);
-        let election = u64::from(self.config.election_ticks);
-        // A forwarded write takes as many round trips as a read, and a commit.
-        let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election);
-        let resend = Resend {
-            first_ticks: election,
-            answer_ticks,
-            confirmed_tick: self.reads.rounds.confirmed_tick(),
-            tick_interval: self.config.tick_interval,
-        };
-        let resend = (!self.is_leader()).then_some(resend);
+        let timeout_ticks = u64::from(self.config.limits.request_ticks_max);
+        let election_ticks = u64::from(self.config.election_ticks);
+
+        let resend = self.resend_timing();
         self.pending.set_queue_time(self.namespace.queue_time());
-        self.pending.tick(&self.clock, resend, give_up, zxid, &mut self.drain.outputs);
-        for waiting in self.reads.tick(self.clock.tick, give_up) {
-            self.drain.outputs.push(Output::Read {
-                ticket: waiting.ticket,
-                zxid,
-                result: Err(RequestError::TimedOut),
-            });
-            waiting.session().into_iter().for_each(|session| self.unblock(session));
-        }
-        self.tick_change(election, give_up);
+        self.pending.tick(&self.clock, resend, timeout_ticks, zxid, &mut self.drain.outputs);
+        self.time_out_reads(timeout_ticks, zxid);
+        self.tick_change(election_ticks, timeout_ticks);
+
         self.watches.tick(self.clock.tick, zxid, &mut self.drain.outputs);
-        self.drain.garbage.add(self.namespace.expire_overflow(self.clock.tick, give_up));
+        self.drain.garbage.add(self.namespace.expire_overflow(self.clock.tick, timeout_ticks));
         self.scans.tick(self.clock.now.mono);
         self.drain.garbage.add(self.scans.take_dropped());
+
         self.pin_members();
         if self.consensus.leader().is_some() {
             self.following.led_tick = self.clock.tick;
         }
         if self.identity.is_recovering() && self.consensus.may_vote() {
             self.identity.set_recovering(false);
+        }
+    }
+
+    /// Returns the times after which unanswered commands are resent, or `None` on the leader, which
+    /// cannot lose its own commands.
+    fn resend_timing(&self) -> Option<Resend> {
+        if self.is_leader() {
+            return None;
+        }
+        let election_ticks = u64::from(self.config.election_ticks);
+        // A forwarded write takes as many round trips as a read round, plus a commit.
+        let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election_ticks);
+        Some(Resend {
+            first_ticks: election_ticks,
+            answer_ticks,
+            confirmed_tick: self.reads.rounds.confirmed_tick(),
+            tick_interval: self.config.tick_interval,
+        })
+    }
+
+    fn time_out_reads(&mut self, timeout_ticks: u64, zxid: Zxid) {
+        for read in self.reads.tick(self.clock.tick, timeout_ticks) {
+            let result = Err(RequestError::TimedOut);
+            self.drain.outputs.push(Output::Read { ticket: read.ticket, zxid, result });
+            if let Some(session) = read.session() {
+                self.unblock(session);
+            }
         }
     }
 
@@ -88,13 +104,14 @@ impl Node {
 
     /// Returns the earliest local time at which a session or lease can expire, given that the
     /// request that opened, granted or renewed it was made at `sent`.
-    pub(crate) fn until(&self, sent: Duration, ttl_us: u64) -> Duration {
+    pub(crate) fn earliest_expiry(&self, sent: Duration, ttl_us: u64) -> Duration {
         lease_deadline(sent, Duration::from_micros(ttl_us), self.config.max_drift_ppm)
     }
 
-    /// Applies a command. `covered` is set if the state already includes its entry. Returns whether
-    /// the command does more than request a state comparison.
-    pub(super) fn take_command(&mut self, command: &Command, covered: bool) -> bool {
+    /// Handles one committed command. `is_covered` is set if the state, which was copied from a
+    /// peer, already includes the command's entry. Returns whether the command counts as a change
+    /// for the comparison of digests.
+    pub(super) fn process_command(&mut self, command: &Command, is_covered: bool) -> bool {
         if let Some(leadership) = &mut self.leadership {
             if matches!(command, Command::ReapNode { .. }) {
                 leadership.reaper.record_reap();
@@ -103,13 +120,13 @@ impl Node {
         match *command {
             Command::PinStore { node, store } => {
                 self.membership.pin(node, store);
-                if !covered {
+                if !is_covered {
                     self.apply_command(command);
                 }
                 false
             }
             // The state already includes its effect.
-            _ if covered => false,
+            _ if is_covered => false,
             Command::CompareStates { index, version, digest } => {
                 self.compare_states(DigestReport { index, version, digest });
                 false
@@ -125,10 +142,12 @@ impl Node {
         if let Command::SessionTxn { session, .. } | Command::CloseSession { session, .. } =
             *command
         {
+            // A deferred read that the session has submitted earlier must not see this write.
             if self.reads.resume_before_write(session) {
                 self.answer_reads_before(Some(session));
             }
         }
+
         let before = self.namespace.zxid();
         let applied = self.namespace.apply_telling(command, |changes, namespace| {
             self.watches.fire(changes, namespace, &mut self.drain.outputs);
@@ -142,6 +161,12 @@ impl Node {
         if zxid != before {
             self.integrity.digests.push_mark(zxid, self.namespace.mark());
         }
+        self.respond(applied, zxid);
+    }
+
+    /// Produces the outputs that a command owes to the clients of this member. `zxid` is the last
+    /// transaction after the command was applied.
+    fn respond(&mut self, applied: Applied, zxid: Zxid) {
         match applied {
             // The session is attached to another member.
             Applied::Sequenced { session, .. } if self.pending.session(session).is_none() => {}
@@ -165,18 +190,7 @@ impl Node {
             }
             Applied::KeepAlives { accepted, .. } => {
                 for keep_alive in accepted {
-                    let ttl_us = || self.namespace.session_ttl_us(keep_alive.session);
-                    let committed = self.pending.keep_alives.committed(&keep_alive, ttl_us);
-                    if let Some((sent, ttl_us)) = committed {
-                        let late = Mutant::PromiseFromArrival.active();
-                        let until =
-                            self.until(if late { self.clock.now.mono } else { sent }, ttl_us);
-                        let KeepAlive { session, lease, epoch, .. } = keep_alive;
-                        self.drain.outputs.push(match lease {
-                            None => Output::Renewed { session, epoch, until },
-                            Some(lease) => Output::LeaseRenewed { session, epoch, lease, until },
-                        });
-                    }
+                    self.report_renewal(keep_alive);
                 }
             }
             Applied::Expired { session, .. } => self.detach(session, Detach::Expired),
@@ -185,6 +199,27 @@ impl Node {
         }
     }
 
+    /// Reports the new deadline of a session or lease, if this member has submitted `keep_alive`.
+    fn report_renewal(&mut self, keep_alive: KeepAlive) {
+        let KeepAlive { session, lease, epoch, .. } = keep_alive;
+        let committed = self
+            .pending
+            .keep_alives
+            .committed(&keep_alive, || self.namespace.session_ttl_us(session));
+        let Some((submitted_at, ttl_us)) = committed else { return };
+
+        // The TTL counts from the submission. If it counted from now, any delay since the commit
+        // would let the holder go on after the cluster has expired its lease.
+        let since =
+            if Mutant::PromiseFromArrival.active() { self.clock.now.mono } else { submitted_at };
+        let until = self.earliest_expiry(since, ttl_us);
+        self.drain.outputs.push(match lease {
+            None => Output::Renewed { session, epoch, until },
+            Some(lease) => Output::LeaseRenewed { session, epoch, lease, until },
+        });
+    }
+
+    /// Handles the reply to a session command: responds to the client, or has the command resent.
     fn answer_seq(&mut self, session: SessionId, epoch: u64, seq: u64, reply: Reply) {
         let is_attached = self.pending.session(session).is_some_and(|queue| queue.epoch == epoch);
         match &reply.result {
@@ -208,16 +243,24 @@ impl Node {
                 }
                 return;
             }
-            Err(OpError::SessionEnded { .. }) => return self.detach(session, Detach::Expired),
+            Err(OpError::SessionEnded { .. }) => {
+                self.detach(session, Detach::Expired);
+                return;
+            }
             _ => {}
         }
+
         if self.pending.installed_at.is_some()
             && self.namespace.cached_reply(session, seq).is_some()
         {
-            // It is answered from the cached reply, after the events that precede it.
+            // The watches are still catching up with an installed snapshot. The command is answered
+            // from the cached reply afterwards, so that the reply follows the earlier events.
             return;
         }
-        revoked(&reply, |lease| self.end_lease(session, lease));
+
+        for lease in revoked_leases(&reply) {
+            self.end_lease(session, lease);
+        }
         let zxid = reply.zxid;
         let result = reply.result.map_err(RequestError::Op);
         let answer = self.pending.answer_seq(session, epoch, seq, zxid, result);
@@ -229,64 +272,88 @@ impl Node {
         }
     }
 
+    /// Handles the result of opening or attaching a session, whichever member has requested it.
     fn answer_session(&mut self, origin: &OriginId, result: Result<SessionState, OpError>) {
+        // A newer attachment ends the one on this member.
         if let Ok(state) = &result {
             let older = self.pending.session(state.id).map(|queue| queue.epoch);
             if older.is_some_and(|epoch| epoch < state.epoch) {
                 self.detach(state.id, Detach::Moved);
             }
         }
+
         let plain = self.take_plain(origin);
-        let Some(PlainCommand { ticket, session: Some(asked), .. }) = plain else {
+        let Some(PlainCommand { ticket, session_requested_at: Some(requested_at), .. }) = plain
+        else {
             return;
         };
-        let result = result.map_err(RequestError::Op).map(|state| {
-            if self.pending.session(state.id).is_none() {
-                let SessionState { id, epoch, ttl_us, last_seq, .. } = state;
-                self.pending.attach(id, epoch, ttl_us, last_seq);
-            }
-            let base_us = self.namespace.parameters().with_margin(self.namespace.clock_us());
-            let fresh = base_us.saturating_add(state.ttl_us);
-            // A repeated open that did not renew the session guarantees no additional time.
-            let until =
-                if state.deadline_us == fresh { self.until(asked, state.ttl_us) } else { asked };
-            let ttl = Duration::from_micros(state.ttl_us);
-            Attachment {
-                session: state.id,
-                epoch: state.epoch,
-                ttl,
-                until,
-                last_seq: state.last_seq,
-                lineage: self.namespace.lineage(),
-            }
-        });
+        let result = match result {
+            Ok(state) => Ok(self.attach_session(&state, requested_at)),
+            Err(error) => Err(RequestError::Op(error)),
+        };
         self.drain.outputs.push(Output::Session { ticket, result });
+    }
+
+    /// Attaches a session to this member, unless it is attached already, and describes the
+    /// attachment for the client.
+    fn attach_session(&mut self, state: &SessionState, requested_at: Duration) -> Attachment {
+        let &SessionState { id, epoch, ttl_us, last_seq, .. } = state;
+        if self.pending.session(id).is_none() {
+            self.pending.attach(id, epoch, ttl_us, last_seq);
+        }
+
+        // A repeated open that did not renew the session guarantees no additional time.
+        let base_us = self.namespace.parameters().with_margin(self.namespace.clock_us());
+        let was_renewed = state.deadline_us == base_us.saturating_add(ttl_us);
+        let until =
+            if was_renewed { self.earliest_expiry(requested_at, ttl_us) } else { requested_at };
+        Attachment {
+            session: id,
+            epoch,
+            ttl: Duration::from_micros(ttl_us),
+            until,
+            last_seq,
+            lineage: self.namespace.lineage(),
+        }
     }
 
     /// Removes and returns a pending sessionless command, if this boot of this member submitted it.
     fn take_plain(&mut self, origin: &OriginId) -> Option<PlainCommand> {
         let ours =
             origin.node == self.config.id && origin.boot_nonce == self.identity.own.boot.nonce;
-        ours.then(|| self.pending.take_plain(origin.counter)).flatten()
+        if !ours {
+            return None;
+        }
+        self.pending.take_plain(origin.counter)
     }
 
+    /// Starts the reads of `session` that were waiting for its earlier writes or reads.
     pub(in crate::node) fn unblock(&mut self, session: SessionId) {
         if self.reads.len() == 0 {
             return;
         }
-        let position = self.pending.session(session).map(|queue| queue.position());
-        self.reads.unblock(session, position.map_or(u64::MAX, |position| position.answered));
+        let answered = match self.pending.session(session) {
+            Some(queue) => queue.position().answered,
+            // A session that is not attached has no writes left to wait for.
+            None => u64::MAX,
+        };
+        self.reads.unblock(session, answered);
     }
 
+    /// Applies an entry with a membership change, and responds if this member has requested the
+    /// change.
     pub(in crate::node) fn apply_change(&mut self, entry: &LogEntry) {
         let applied = match self.consensus.applied_change(entry) {
             Ok(applied) => applied,
             Err(error) => {
                 let why = error.to_string();
-                return self.end(Ended::Consensus { why });
+                self.end(Ended::Consensus { why });
+                return;
             }
         };
-        applied.change.into_iter().for_each(|change| self.membership.apply(change));
+        if let Some(change) = applied.change {
+            self.membership.apply(change);
+        }
         if let Some(MembershipChange::Remove(id)) = applied.change {
             self.identity.forget(&BTreeSet::from([id]));
             self.integrity.digests.forget(id);
@@ -294,6 +361,7 @@ impl Node {
             self.drain.garbage.add(self.transfers.outgoing.remove(&id));
             self.drain.garbage.add(self.transfers.states.remove(&id));
         }
+
         let pending = self.pending.change.as_ref();
         if let Some(asked) = pending.filter(|pending| pending.was_sent_under(&applied.context)) {
             self.end_change(match applied.change {
@@ -306,16 +374,15 @@ impl Node {
     }
 }
 
-/// Calls `each` for every lease that the reply reports as revoked.
-fn revoked(reply: &Reply, mut each: impl FnMut(LeaseId)) {
+/// Returns the leases that the reply reports as revoked.
+fn revoked_leases(reply: &Reply) -> impl Iterator<Item = LeaseId> {
     let outcomes = match &reply.result {
         Ok(Outcome::Txn { results, .. }) => &results[..],
         Ok(outcome) => std::slice::from_ref(outcome),
         Err(_) => &[],
     };
-    for outcome in outcomes {
-        if let Outcome::Revoked { lease, .. } = outcome {
-            each(*lease);
-        }
-    }
+    outcomes.iter().filter_map(|outcome| match outcome {
+        Outcome::Revoked { lease, .. } => Some(*lease),
+        _ => None,
+    })
 }

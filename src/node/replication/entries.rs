@@ -1,8 +1,12 @@
-//! Applying committed entries within the budget of a turn (docs/design/flow-control.md, "The
-//! budget of a turn").
+//! Applies committed entries within the budget of a turn (docs/design/flow-control.md, "The budget
+//! of a turn").
 //!
 //! Applying can pause between two commands of an entry. The state then belongs to no index, so
 //! nothing may copy it or take its digest; see [`Node::is_within_entry`].
+//!
+//! After a divergence, a member's state is replaced by a copy from a peer, which can be ahead of
+//! the log. An entry that such a copy already includes is *covered*, and is not applied to the tree
+//! again.
 
 use std::{collections::VecDeque, iter, mem};
 
@@ -24,7 +28,7 @@ use crate::{
 pub(in crate::node) struct Unapplied {
     entries: VecDeque<LogEntry>,
     /// The rest of the first entry, if applying has paused in it.
-    paused: Option<Rest>,
+    paused: Option<Remainder>,
     /// The next commands of the first entry, which are decoded ahead.
     commands: VecDeque<Result<Command, CommandError>>,
     /// The last entry that was committed when the node was opened. Applying does not pause before
@@ -32,14 +36,17 @@ pub(in crate::node) struct Unapplied {
     pub(in crate::node) restored_through: u64,
 }
 
+/// The part of an entry that is still to be applied.
 #[derive(Debug)]
-struct Rest {
+struct Remainder {
+    /// The commands that have not been decoded yet.
     batch: Batch,
     /// Whether the entry has done more than request a state comparison.
     has_changed: bool,
 }
 
 impl Unapplied {
+    /// Appends newly committed entries.
     pub(in crate::node) fn extend(&mut self, entries: Vec<LogEntry>) {
         self.entries.extend(entries);
     }
@@ -70,6 +77,7 @@ impl Node {
         }
         // Most pending commands are about to be answered, so avoid repeated reallocation.
         self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
+
         let began = Spent::now();
         let mut last = None;
         let mut count = 0;
@@ -82,40 +90,49 @@ impl Node {
             last = Some(entry.index);
             count += 1;
             if was_paused {
-                // Under a lasting load, there would otherwise never be a state for a snapshot.
+                // End the turn between two entries. Under a lasting load, every turn could
+                // otherwise end within an entry, and no snapshot could be taken.
                 self.drain.budget.close(Stage::Apply);
             }
         }
         self.drain.budget.charge(Stage::Apply, began.elapsed());
-        if let Some(last) = last.filter(|_| self.ended.is_none()) {
+
+        if self.ended.is_some() {
+            return;
+        }
+        if let Some(last) = last {
             self.consensus.applied(last);
             self.compact_tail(count);
             self.compare_digests();
         }
     }
 
-    /// Returns whether the state has some commands of the entry after the applied index.
+    /// Returns whether applying has paused in the entry after the applied index, so that the state
+    /// includes only a part of that entry.
     pub(in crate::node) fn is_within_entry(&self) -> bool {
         self.unapplied.paused.is_some()
     }
 
-    /// Returns the index of the last entry of which the state has any part.
+    /// Returns the index of the last entry that the state includes in whole or in part.
     pub(in crate::node) fn begun_index(&self) -> u64 {
         self.log.applied + u64::from(self.is_within_entry())
     }
 
     /// Returns the digest of the state at the applied index.
     pub(in crate::node) fn applied_digest(&self) -> u64 {
-        let last = self.integrity.digests.last().filter(|_| self.is_within_entry());
-        last.map_or_else(|| self.namespace.digest().value, |last| last.digest)
+        match self.integrity.digests.last() {
+            // The state already includes a part of the next entry.
+            Some(last) if self.is_within_entry() => last.digest,
+            _ => self.namespace.digest().value,
+        }
     }
 
     /// Returns an image that has whole entries. A paused entry is completed on a copy of the state.
     pub(in crate::node) fn whole_image(&self) -> Image {
         let mut source = self.source();
-        if let Some(rest) = &self.unapplied.paused {
+        if let Some(remainder) = &self.unapplied.paused {
             let mut namespace = Namespace::thaw(source.frozen);
-            let mut batch = Batch(rest.batch.0.clone());
+            let mut batch = Batch(remainder.batch.0.clone());
             let decoded = self.unapplied.commands.iter().cloned();
             for command in decoded.chain(iter::from_fn(|| batch.next_command())).flatten() {
                 if let Command::PinStore { node, store } = command {
@@ -128,43 +145,58 @@ impl Node {
         Image::new(self.begun_index(), source)
     }
 
+    /// Returns whether another command of the entry at `index` may be applied in this turn.
     fn may_apply(&self, index: u64, began: Spent) -> bool {
-        // The owner of a bare node takes its own copy of each event, and applying waits for that.
+        if index <= self.unapplied.restored_through {
+            return true;
+        }
+        // The caller of a bare node gets its own copy of each event, and applying waits until the
+        // queued lists have been copied.
         let is_backed_up = !self.mistakes.is_hosted && self.watches.sharing.has_queued();
-        let waits_for_events = is_backed_up || self.watches.is_resuming();
-        self.drain.budget.allows(Stage::Apply, began.elapsed()) && !waits_for_events
-            || index <= self.unapplied.restored_through
+        // After a snapshot, the events of its changes must precede the responses to later commands.
+        if is_backed_up || self.watches.is_resuming() {
+            return false;
+        }
+        self.drain.budget.allows(Stage::Apply, began.elapsed())
     }
 
-    /// Applies `entry`, or its rest. Returns `false` if applying has paused or the node has ended.
+    /// Applies `entry`, or continues it after a pause. Returns `false` if applying has paused or
+    /// the node has ended.
     fn apply_entry(&mut self, entry: &LogEntry, began: Spent) -> bool {
         let index = entry.index;
         let is_covered = self.integrity.covers(index);
-        let Some(mut rest) = self.unapplied.paused.take().or_else(|| self.begin_entry(entry))
-        else {
-            return false;
+        let remainder = match self.unapplied.paused.take() {
+            Some(remainder) => Some(remainder),
+            None => self.begin_entry(entry),
         };
-        if !self.apply_commands(entry, &mut rest, began) {
-            self.unapplied.paused = Some(rest).filter(|_| self.ended.is_none());
+        let Some(mut remainder) = remainder else { return false };
+        if !self.apply_commands(entry, &mut remainder, began) {
+            if self.ended.is_none() {
+                self.unapplied.paused = Some(remainder);
+            }
             return false;
         }
-        let is_first = index == self.log.snapshot_index + 1 && entry.kind == EntryKind::Normal;
-        if is_first && Mutant::EntryAppliedTwice.active() {
+
+        let follows_snapshot =
+            index == self.log.snapshot_index + 1 && entry.kind == EntryKind::Normal;
+        if Mutant::EntryAppliedTwice.active() && follows_snapshot {
             if let Some(mut again) = self.begin_entry(entry) {
                 self.apply_commands(entry, &mut again, began);
             }
         }
+
         if !is_covered {
             self.log.applied = index;
             let digest = EntryDigest::new(index, &self.namespace);
-            self.integrity.digests.push_entry(digest, rest.has_changed, self.clock.tick);
+            self.integrity.digests.push_entry(digest, remainder.has_changed, self.clock.tick);
         }
         self.log.tail.push(index, entry.data.len());
         true
     }
 
-    /// Does all that precedes the commands of `entry`. Returns them, unless the node has ended.
-    fn begin_entry(&mut self, entry: &LogEntry) -> Option<Rest> {
+    /// Checks the order of `entry`, and applies its term, its membership change and its time.
+    /// Returns its commands, or `None` if the node has ended.
+    fn begin_entry(&mut self, entry: &LogEntry) -> Option<Remainder> {
         if let Err(violation) = self.check_next_entry(entry.index) {
             self.end_with_violation(violation);
             return None;
@@ -178,14 +210,23 @@ impl Node {
         if entry.kind == EntryKind::Membership {
             self.apply_change(entry);
         }
-        // An empty one is a new leader's, or has replaced a membership change.
+
+        // An empty entry is the first of a new leader, or has replaced a membership change.
         if entry.kind == EntryKind::Membership || entry.data.is_empty() {
-            let rest = Rest { batch: Batch(Bytes::new()), has_changed: false };
-            return self.ended.is_none().then_some(rest);
+            if self.ended.is_some() {
+                return None;
+            }
+            return Some(Remainder { batch: Batch(Bytes::new()), has_changed: false });
         }
-        let decoded = Entry::decode(entry.data.clone());
+
         let Entry { commands, mut advance_us, mut wall_ms, .. } =
-            decoded.map_err(|error| self.cannot_apply(entry, error)).ok()?;
+            match Entry::decode(entry.data.clone()) {
+                Ok(decoded) => decoded,
+                Err(error) => {
+                    self.cannot_apply(entry, error);
+                    return None;
+                }
+            };
         if Mutant::OwnClock.active() {
             advance_us = as_micros(self.clock.now.mono).saturating_sub(self.namespace.clock_us());
         } else if Mutant::OwnWallClock.active() {
@@ -194,23 +235,33 @@ impl Node {
         if !is_covered {
             self.namespace.begin_entry(advance_us, wall_ms);
         }
-        Some(Rest { has_changed: commands.0.is_empty(), batch: commands })
+        // An entry without commands exists to advance the clock, which is a change of the state.
+        Some(Remainder { has_changed: commands.0.is_empty(), batch: commands })
     }
 
-    /// Applies the `rest` of `entry`. Returns `false` if it has paused or the node has ended.
-    fn apply_commands(&mut self, entry: &LogEntry, rest: &mut Rest, began: Spent) -> bool {
+    /// Applies the remaining commands of `entry`. Returns `false` if applying has paused or the
+    /// node has ended.
+    fn apply_commands(
+        &mut self,
+        entry: &LogEntry,
+        remainder: &mut Remainder,
+        began: Spent,
+    ) -> bool {
         let is_covered = self.integrity.covers(entry.index);
         let mut commands = mem::take(&mut self.unapplied.commands);
         let is_complete = loop {
             if commands.is_empty() {
-                commands.extend(iter::from_fn(|| rest.batch.next_command()).take(COMMANDS_AHEAD));
+                commands
+                    .extend(iter::from_fn(|| remainder.batch.next_command()).take(COMMANDS_AHEAD));
                 self.namespace.look_ahead(commands.iter().flatten());
             }
             match commands.front() {
                 None => break self.ended.is_none(),
                 // The commands of a covered entry take no time.
                 Some(_) if !is_covered && !self.may_apply(entry.index, began) => break false,
-                Some(Ok(command)) => rest.has_changed |= self.take_command(command, is_covered),
+                Some(Ok(command)) => {
+                    remainder.has_changed |= self.process_command(command, is_covered)
+                }
                 // The kind is known but a field is invalid, so every member skips the command.
                 Some(Err(error @ CommandError::Field(_))) => slog::warn!(
                     self.config.logger,
@@ -228,6 +279,8 @@ impl Node {
         is_complete
     }
 
+    /// Stops the node because it cannot decode `entry`. Skipping the entry would make this member
+    /// diverge from those that can.
     fn cannot_apply(&mut self, entry: &LogEntry, error: CommandError) {
         let needs = Entry::needs(entry.data.clone());
         self.end(Ended::Command { index: entry.index, error, needs });

@@ -1,9 +1,13 @@
 //! The leader's duties: proposing entries, the replicated clock, keep-alives and expiry.
 //!
+//! The leader collects its own and forwarded commands in a buffer, and proposes them in batches. It
+//! holds keep-alives back until the next *renewal*, a periodic entry with the newest keep-alive of
+//! each lease and the expiries that are due.
+//!
 //! Time advances through the log (docs/design/sessions.md, "Replicated time"). An entry carries the
 //! time that no earlier proposal of this leader in this term has carried. A dropped proposal loses
-//! its time, and a leader's first tick does not count. The replicated clock may therefore run
-//! slow, but never fast.
+//! its time, and a leader's first tick does not count. The replicated clock may therefore run slow,
+//! but never fast.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -33,7 +37,8 @@ use crate::{
 pub(crate) struct Leadership {
     /// The tick at which this member became the leader.
     pub(in crate::node) since_tick: u64,
-    ticked: bool,
+    /// Whether the first tick of this leader has passed.
+    has_ticked: bool,
     /// Elapsed time that has not been proposed yet.
     pub(crate) waiting_us: u64,
     delays: Delays,
@@ -43,28 +48,30 @@ pub(crate) struct Leadership {
     buffer: Vec<Bytes>,
     buffer_bytes: usize,
     /// The number of batches at the front of `buffer` that do not wait for a slow member.
-    urgent: usize,
+    urgent_count: usize,
     pace: Pace,
     /// The number of ticks at which commands have waited for a slow member.
     paced_ticks: u64,
     /// The newest keep-alive of each session and lease since the last renewal.
-    held: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
+    held_keep_alives: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
+    /// The time since the last renewal.
     pub(in crate::node) since_renewal_us: u64,
     /// Whether keep-alives may arrive that have already waited for the previous leader.
     expects_resent: bool,
     /// Whether a whole tick has passed since the held keep-alives were last queued.
     has_ticked_since_queueing: bool,
     pub(in crate::node) reaper: Reaper,
-    /// The index after which a member that has not answered this leader yet may lack entries.
-    pub(in crate::node) inherited: Option<u64>,
+    /// The position of the slowest member as the previous leader has reported it. A member that has
+    /// not answered this leader yet is assumed to lack the entries after this index.
+    pub(in crate::node) inherited_needed_after: Option<u64>,
     /// The release to which this leader has proposed to upgrade the cluster.
-    raised: Option<Release>,
-    /// The last count that it has proposed in `Command::AwaitVoters`.
+    proposed_release: Option<Release>,
+    /// The last count that this leader has proposed in `Command::AwaitVoters`.
     awaited_voters: Option<u32>,
     /// The store ids that this leader has proposed to record in the log.
-    pins: BTreeMap<NodeId, StoreId>,
+    proposed_pins: BTreeMap<NodeId, StoreId>,
     /// The index of the last state comparison proposed.
-    comparing: u64,
+    comparison_index: u64,
     /// The target of the leadership transfer that this member requested in order to shut down.
     pub(in crate::node) heir: Option<NodeId>,
 }
@@ -77,21 +84,22 @@ impl Leadership {
     /// Advances time by `passed_us`, as measured by the local clock.
     pub(in crate::node) fn elapse(&mut self, passed_us: u64, config: &Config) {
         // The first tick began before this member became the leader.
-        if !self.ticked {
+        if !self.has_ticked {
             return;
         }
         self.waiting_us += passed_us;
         self.since_renewal_us += passed_us;
         self.delays.elapse(passed_us, config);
         if let Some(since) = &mut self.since_commit_us {
-            // Resent keep-alives need turns, and not only time, to get here.
+            // A stall counts as two ticks at most. Resent keep-alives need turns of the loop to
+            // arrive, and not only time, and expiries must not begin before they have.
             *since += passed_us.min(2 * as_micros(config.tick_interval));
         }
     }
 
     /// Records a tick, whose time has already [elapsed](Self::elapse).
     pub(crate) fn tick(&mut self, committed_in_term: bool) {
-        if !mem::replace(&mut self.ticked, true) {
+        if !mem::replace(&mut self.has_ticked, true) {
             return;
         }
         self.has_ticked_since_queueing = true;
@@ -104,7 +112,8 @@ impl Leadership {
     /// Returns an entry without commands, if more time is waiting than one entry can carry.
     fn take_clock_entry(&mut self, now: Now, config: &Config) -> Option<Bytes> {
         let advance_us_max = as_micros(config.election_timeout());
-        // More accumulates only while nothing can be proposed, and so nothing can be renewed.
+        // More time accumulates only while nothing can be proposed. No lease can be renewed then,
+        // so the excess is dropped.
         self.waiting_us = self.waiting_us.min(advance_us_max + as_micros(config.turn_time_max()));
         if self.waiting_us <= advance_us_max + as_micros(config.tick_interval) / 2 {
             return None;
@@ -142,8 +151,8 @@ impl Leadership {
 
     /// Holds a keep-alive until the next renewal.
     pub(crate) fn hold(&mut self, keep_alive: KeepAlive) {
-        let of = (keep_alive.session, keep_alive.lease);
-        let newest = self.held.entry(of).or_insert(keep_alive);
+        let key = (keep_alive.session, keep_alive.lease);
+        let newest = self.held_keep_alives.entry(key).or_insert(keep_alive);
         if (keep_alive.epoch, keep_alive.number) > (newest.epoch, newest.number) {
             *newest = keep_alive;
         }
@@ -151,24 +160,25 @@ impl Leadership {
 
     /// Proposes, once, to record a member's store id in the log.
     pub(crate) fn pin(&mut self, node: NodeId, store: StoreId) {
-        if self.pins.insert(node, store) != Some(store) {
+        if self.proposed_pins.insert(node, store) != Some(store) {
             // Queue it first, so that it is part of the next entry.
-            self.put_first(Command::PinStore { node, store }.encode());
+            self.push_urgent(Command::PinStore { node, store }.encode());
         }
     }
 
     /// Proposes, once, to upgrade the cluster to the rules of `release`.
     pub(in crate::node) fn raise(&mut self, release: Release) {
-        if self.raised.is_none_or(|raised| raised < release) {
-            self.raised = Some(release);
-            self.put_first(Command::RaiseRelease { origin: None, release }.encode());
+        if self.proposed_release.is_none_or(|raised| raised < release) {
+            self.proposed_release = Some(release);
+            self.push_urgent(Command::RaiseRelease { origin: None, release }.encode());
         }
     }
 
-    /// Proposes `limits` as the first command of a new cluster, after the rules that it needs.
+    /// Proposes the first commands of a new cluster: the upgrade to `release`, followed by
+    /// `limits`, which needs the rules of that release.
     pub(in crate::node) fn found(&mut self, release: Release, limits: &Command) {
-        if self.raised.is_none() {
-            self.put_first(limits.encode());
+        if self.proposed_release.is_none() {
+            self.push_urgent(limits.encode());
         }
         self.raise(release);
     }
@@ -180,12 +190,12 @@ impl Leadership {
         }
     }
 
-    /// Proposes a state comparison unless one is in flight. `asked` is the index of the last
-    /// comparison whose command was applied.
-    pub(crate) fn compare(&mut self, asked: u64, report: DigestReport) {
-        if self.comparing <= asked {
+    /// Proposes a state comparison unless one is in flight. `applied_comparison` is the index of
+    /// the last comparison whose command was applied.
+    pub(crate) fn compare(&mut self, applied_comparison: u64, report: DigestReport) {
+        if self.comparison_index <= applied_comparison {
             let DigestReport { index, version, digest } = report;
-            self.comparing = index;
+            self.comparison_index = index;
             self.push(Command::CompareStates { index, version, digest }.encode());
         }
     }
@@ -201,23 +211,38 @@ impl Leadership {
     /// renewal. Those of distant members arrive later than others, so it does so once per tick
     /// until one renewal interval after its first commit.
     fn renew_resent(&mut self, renewal_us: u64) {
-        self.expects_resent &= self.since_commit_us.is_none_or(|since| since < renewal_us);
-        if self.expects_resent && self.has_ticked_since_queueing && !self.held.is_empty() {
+        if self.is_past_grace_period(renewal_us) {
+            self.expects_resent = false;
+        }
+        if self.expects_resent
+            && self.has_ticked_since_queueing
+            && !self.held_keep_alives.is_empty()
+        {
             self.queue_held(Vec::new());
         }
     }
 
+    /// Returns whether one renewal interval has passed since this leader's first commit. Until
+    /// then, members may still be resending their keep-alives to it.
+    fn is_past_grace_period(&self, renewal_us: u64) -> bool {
+        self.since_commit_us.is_some_and(|since| since >= renewal_us)
+    }
+
+    /// Puts the held keep-alives and the expiries in `due` at the front of the buffer. The
+    /// keep-alives go first, because an expiry has no effect on a lease that was just renewed.
     fn queue_held(&mut self, due: Vec<LeaseId>) {
         self.has_ticked_since_queueing = false;
         let mut commands = Vec::new();
-        if !self.held.is_empty() {
-            let held: Vec<KeepAlive> = mem::take(&mut self.held).into_values().collect();
+        if !self.held_keep_alives.is_empty() {
+            let held: Vec<KeepAlive> =
+                mem::take(&mut self.held_keep_alives).into_values().collect();
             let parts = held.chunks(KEEP_ALIVES_MAX);
             commands.extend(parts.map(|part| Command::KeepAlives(part.to_vec()).encode()));
         }
         commands.extend(due.into_iter().map(|lease| Command::Expire { lease }.encode()));
+
         self.buffer_bytes += commands.iter().map(Bytes::len).sum::<usize>();
-        self.urgent += commands.len();
+        self.urgent_count += commands.len();
         self.buffer.splice(0..0, commands);
     }
 
@@ -229,14 +254,15 @@ impl Leadership {
         now: Now,
         clock_due: bool,
     ) -> Option<Bytes> {
-        let available = self.available(now);
-        if available.is_empty() && !clock_due {
+        let proposable = self.proposable(now);
+        if proposable.is_empty() && !clock_due {
             return None;
         }
-        let count = fitting(available, entry_bytes_max);
+        let count = count_fitting(proposable, entry_bytes_max);
         let parts: Vec<Bytes> = self.buffer.drain(..count).collect();
-        self.urgent = self.urgent.saturating_sub(count);
+        self.urgent_count = self.urgent_count.saturating_sub(count);
         self.buffer_bytes -= parts.iter().map(Bytes::len).sum::<usize>();
+
         let advance_us = self.waiting_us;
         if !Mutant::TicksCarriedTwice.active() {
             self.waiting_us = 0;
@@ -245,26 +271,28 @@ impl Leadership {
     }
 
     fn has_proposals(&self, now: Now) -> bool {
-        !self.available(now).is_empty()
+        !self.proposable(now).is_empty()
     }
 
     /// Returns the batches that need not wait for a slow member.
-    fn available(&self, now: Now) -> &[Bytes] {
+    fn proposable(&self, now: Now) -> &[Bytes] {
         let is_paced = self.pace.waits_for(now.mono).is_some();
-        if is_paced { &self.buffer[..self.urgent] } else { &self.buffer }
+        if is_paced { &self.buffer[..self.urgent_count] } else { &self.buffer }
     }
 
-    fn put_first(&mut self, commands: Bytes) {
+    /// Puts `commands` at the front of the buffer, where they do not wait for a slow member.
+    fn push_urgent(&mut self, commands: Bytes) {
         if !commands.is_empty() {
             self.buffer_bytes += commands.len();
-            self.urgent += 1;
+            self.urgent_count += 1;
             self.buffer.insert(0, commands);
         }
     }
 
-    /// Returns whether keep-alives, expiries and the clock are due to be proposed.
+    /// Returns whether keep-alives, expiries and the clock are due to be proposed. An idle cluster
+    /// without deadlines proposes nothing.
     pub(crate) fn renewal_due(&self, renewal_us: u64, any_deadline: bool) -> bool {
-        let wanted = any_deadline || !self.held.is_empty();
+        let wanted = any_deadline || !self.held_keep_alives.is_empty();
         self.since_renewal_us >= renewal_us && wanted && !Mutant::NoClockEntries.active()
     }
 }
@@ -272,32 +300,16 @@ impl Leadership {
 impl Node {
     /// Proposes local and forwarded commands, and starts read rounds, if this member is the leader.
     pub(in crate::node) fn lead(&mut self) {
-        let is_in_service = self.waits_after_restore().is_none();
-        let Some(leadership) = &mut self.leadership else {
+        if self.leadership.is_none() {
             return;
-        };
-        if self.pending.has_outbox() {
-            // If the buffer is full, commands stay in the bounded pending queue and need no resend.
-            let has_room = leadership.buffer_bytes < self.config.limits.pending_bytes_max;
-            let outbox = self.pending.take_outbox(
-                self.following.term,
-                has_room && is_in_service,
-                &mut self.reads,
-            );
-            outbox.commands.into_iter().for_each(|part| leadership.push(part));
-            outbox.keep_alives.into_iter().for_each(|keep_alive| leadership.hold(keep_alive));
         }
-        let others = self.membership.members.keys().filter(|id| **id != self.config.id);
-        let followers = others.filter_map(|&id| Some((id, streamed(&self.consensus, id)?)));
-        leadership.pace.update(followers, self.clock.now.mono, self.namespace.queue_time());
+        self.buffer_local_commands();
+        self.update_pace();
         // While the disk or the followers lag, commands accumulate into fewer, larger entries.
-        let next_bytes = leadership.next_bytes();
-        if self.disk.has_room()
-            && next_bytes < self.disk.room_for_entries()
-            && self.consensus.has_room(next_bytes.max(self.config.limits.entry_bytes_max))
-        {
+        if self.has_room_to_propose() {
             self.propose_waiting();
         }
+        // Until a leader has committed an entry of its term, its commit index may be stale.
         if self.consensus.committed_in_term() {
             if let Some(request) = self.begin_round() {
                 // If Raft refuses the round, a later one confirms it.
@@ -307,48 +319,111 @@ impl Node {
         self.check_consensus();
     }
 
-    /// Returns the time from one renewal to the next. The tick that is nearest to the end of the
-    /// interval takes it, because ticks are never exactly on time.
+    /// Moves the commands and keep-alives of this member's own clients to the leader's buffer.
+    fn buffer_local_commands(&mut self) {
+        if !self.pending.has_outbox() {
+            return;
+        }
+        let is_in_service = self.waits_after_restore().is_none();
+        let Some(leadership) = &mut self.leadership else { return };
+        // If the buffer is full, commands stay in the bounded pending queue and need no resend.
+        let has_room = leadership.buffer_bytes < self.config.limits.pending_bytes_max;
+        let outbox = self.pending.take_outbox(
+            self.following.term,
+            has_room && is_in_service,
+            &mut self.reads,
+        );
+        for command in outbox.commands {
+            leadership.push(command);
+        }
+        for keep_alive in outbox.keep_alives {
+            leadership.hold(keep_alive);
+        }
+    }
+
+    /// Passes the progress of the followers to the [`Pace`].
+    fn update_pace(&mut self) {
+        let Some(leadership) = &mut self.leadership else { return };
+        let others = self.membership.members.keys().filter(|id| **id != self.config.id);
+        let followers = others.filter_map(|&id| Some((id, streamed_index(&self.consensus, id)?)));
+        leadership.pace.update(followers, self.clock.now.mono, self.namespace.queue_time());
+    }
+
+    /// Returns whether the disk and the uncommitted log both have room for the next entry.
+    fn has_room_to_propose(&self) -> bool {
+        let Some(leadership) = &self.leadership else { return false };
+        let next_bytes = leadership.next_bytes();
+        self.disk.has_room()
+            && next_bytes < self.disk.room_for_entries()
+            && self.consensus.has_room(next_bytes.max(self.config.limits.entry_bytes_max))
+    }
+
+    /// Returns the time after which the next renewal is due. It is half a tick less than the
+    /// renewal interval, so that the nearest tick performs the renewal although ticks are never
+    /// exactly on time.
     pub(in crate::node) fn renewal_due_us(&self) -> u64 {
         self.namespace.renewal_us().saturating_sub(as_micros(self.config.tick_interval) / 2)
     }
 
     /// Proposes the buffered commands, and any keep-alives and expiries that are due.
     fn propose_waiting(&mut self) {
+        let clock_due = self.queue_maintenance();
+        self.propose_entries(clock_due);
+    }
+
+    /// Queues the keep-alives, the expiries and the removals of znodes that are due. Returns
+    /// whether a renewal was due, which needs an entry even if there is no command.
+    fn queue_maintenance(&mut self) -> bool {
         let renewal_due_us = self.renewal_due_us();
         let Some(leadership) = &mut self.leadership else {
-            return;
+            return false;
         };
         let renewal_us = self.namespace.renewal_us();
-        let mut clock_due = leadership.renewal_due(renewal_due_us, self.namespace.has_deadlines());
+        // Deadlines are compared with the clock less the recent stalls, in which no keep-alive
+        // could be taken.
         let clock_us = self.namespace.clock_us() + leadership.waiting_us;
         let clock_us = clock_us.saturating_sub(leadership.delays.total_us());
-        if clock_due {
+
+        let is_renewal_due = leadership.renewal_due(renewal_due_us, self.namespace.has_deadlines());
+        if is_renewal_due {
             let mut due = Vec::new();
             // Give the members one renewal interval to send keep-alives to the new leader.
-            if leadership.since_commit_us.is_some_and(|since| since >= renewal_us) {
+            if leadership.is_past_grace_period(renewal_us) {
                 due = self.namespace.due(clock_us, self.config.limits.expiries_max);
                 leadership.reaper.activate();
             }
             leadership.renew(due);
         }
         leadership.renew_resent(renewal_us);
+
         // Removals queue behind the client commands that already wait.
-        for command in leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits)
-        {
+        let removals = leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits);
+        for command in removals {
             leadership.push(command);
         }
+        is_renewal_due
+    }
+
+    /// Proposes the buffered commands for as long as there is room. If `clock_due` is set, proposes
+    /// an entry even without commands, to advance the clock.
+    fn propose_entries(&mut self, mut clock_due: bool) {
+        let Some(leadership) = &mut self.leadership else {
+            return;
+        };
         let bytes_max = self.config.limits.entry_bytes_max;
         let now = self.clock.now;
         let mut room = self.disk.room_for_entries();
+
         if self.namespace.has_deadlines() && (clock_due || leadership.has_proposals(now)) {
-            // These precede the commands, whose leases must not be charged for the time.
+            // The entries that only carry time precede the commands, so that a lease is not charged
+            // for time before its request.
             while let Some(entry) = leadership.take_clock_entry(now, &self.config) {
                 room = room.saturating_sub(entry.len());
                 // The time of a refused entry is lost.
                 let _ = self.consensus.propose(entry);
             }
         }
+
         while self.consensus.has_room(bytes_max.max(leadership.next_bytes()))
             && leadership.next_bytes() < room
         {
@@ -360,9 +435,10 @@ impl Node {
             room = room.saturating_sub(entry.len());
             debug_assert!(entry.len() < FRAME_BYTES_MAX, "an entry must fit into one frame");
             if self.consensus.propose(entry.clone()).is_err() {
-                // The ticks are lost. The commands wait for capacity, or for the next leader.
+                // The time that the entry carried is lost. The commands wait for capacity, or for
+                // the next leader.
                 if let Ok(Entry { commands: Batch(commands), .. }) = Entry::decode(entry) {
-                    leadership.put_first(commands);
+                    leadership.push_urgent(commands);
                 }
                 return;
             }
@@ -371,23 +447,27 @@ impl Node {
         }
     }
 
-    /// Decides for which followers the commands of clients go on waiting, and reports those that
-    /// are too slow.
+    /// Updates the time for which each slow follower has held up the commands of clients, and logs
+    /// warnings about such followers.
     pub(in crate::node) fn tick_pace(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
-        leadership.pace.retain(|id| streamed(&self.consensus, id).is_some());
+        leadership.pace.retain(|id| streamed_index(&self.consensus, id).is_some());
         let now = self.clock.now.mono;
-        if pace::is_backlog(leadership.buffer[leadership.urgent..].iter().map(Bytes::len)) {
+        if pace::is_backlog(leadership.buffer[leadership.urgent_count..].iter().map(Bytes::len)) {
             leadership.pace.tick_backlog(&self.membership.voters(), now, &self.config);
         }
-        let is_member = |id| self.membership.members.contains_key(&id);
-        for member in leadership.pace.tick_holdups(is_member, now) {
+
+        let members = &self.membership.members;
+        for member in leadership.pace.tick_holdups(|id| members.contains_key(&id), now) {
             slog::warn!(self.config.logger, "a member falls behind because it receives writes \
                 more slowly than a quorum does, and its sessions may expire: check its link and \
                 its disk"; "member" => %member);
         }
-        let slowest = leadership.pace.waits_for(now);
-        let Some(slowest) = slowest.filter(|_| !leadership.buffer.is_empty()) else { return };
+
+        if leadership.buffer.is_empty() {
+            return;
+        }
+        let Some(slowest) = leadership.pace.waits_for(now) else { return };
         leadership.paced_ticks += 1;
         if leadership.paced_ticks == u64::from(self.config.limits.request_ticks_max) {
             slog::warn!(self.config.logger, "writes wait for a member that receives them more \
@@ -409,19 +489,24 @@ impl Node {
 }
 
 /// Returns the last index that `follower` has acknowledged, if entries are streamed to it.
-fn streamed(consensus: &Consensus, follower: NodeId) -> Option<u64> {
+fn streamed_index(consensus: &Consensus, follower: NodeId) -> Option<u64> {
     let progress = consensus.progress(follower)?;
-    (progress.replication == Replication::Replicate).then_some(progress.matched)
+    if progress.replication != Replication::Replicate {
+        return None;
+    }
+    Some(progress.matched)
 }
 
 /// Returns how many leading parts fit into `bytes_max`, but at least one unless `parts` is empty.
-pub(in crate::node) fn fitting(parts: &[Bytes], bytes_max: usize) -> usize {
+pub(in crate::node) fn count_fitting(parts: &[Bytes], bytes_max: usize) -> usize {
     let mut bytes = 0;
-    let fits = |part: &&Bytes| {
+    for (count, part) in parts.iter().enumerate() {
         bytes += part.len();
-        bytes <= bytes_max
-    };
-    parts.iter().take_while(fits).count().max(1).min(parts.len())
+        if bytes > bytes_max {
+            return count.max(1);
+        }
+    }
+    parts.len()
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! The applied log, and the part of it that stays in memory (docs/design/snapshots.md, "The log in
 //! memory").
+//!
+//! Lagging members are served only from memory. Every member therefore keeps a *tail* of applied
+//! entries, and a member that needs older entries gets a snapshot.
 
 use std::collections::VecDeque;
 
@@ -13,6 +16,7 @@ use crate::{
     },
 };
 
+/// The progress of applying the log.
 #[derive(Debug, Default)]
 pub(in crate::node) struct AppliedLog {
     /// The index of the last entry reflected in the state.
@@ -21,6 +25,7 @@ pub(in crate::node) struct AppliedLog {
     pub(in crate::node) term: u64,
     /// The last entry that this member's snapshot covers.
     pub(in crate::node) snapshot_index: u64,
+    /// Decides when the next snapshot is due.
     pub(in crate::node) schedule: Schedule,
     pub(in crate::node) tail: Tail,
 }
@@ -30,13 +35,13 @@ pub(in crate::node) struct AppliedLog {
 pub(in crate::node) struct Tail {
     /// Invariant: the indexes are consecutive. Checked by `check_invariants`, and in every build by
     /// `Node::check_next_entry`.
-    entries: VecDeque<InMemory>,
+    entries: VecDeque<TailEntry>,
     /// Invariant: the total size of `entries`. Checked by `check_invariants`.
     pub(in crate::node) bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct InMemory {
+struct TailEntry {
     index: u64,
     bytes: usize,
 }
@@ -75,7 +80,7 @@ impl AppliedLog {
 impl Tail {
     pub(in crate::node) fn push(&mut self, index: u64, data_bytes: usize) {
         let bytes = data_bytes + ENTRY_OVERHEAD;
-        self.entries.push_back(InMemory { index, bytes });
+        self.entries.push_back(TailEntry { index, bytes });
         self.bytes += bytes;
     }
 
@@ -87,7 +92,7 @@ impl Tail {
     /// Returns the index of the last one dropped.
     fn compact(&mut self, bytes_max: usize, index_max: u64) -> Option<u64> {
         let mut last = None;
-        while let Some(&InMemory { index, bytes }) = self.entries.front() {
+        while let Some(&TailEntry { index, bytes }) = self.entries.front() {
             if self.bytes <= bytes_max || index > index_max {
                 break;
             }
@@ -95,6 +100,7 @@ impl Tail {
             self.bytes -= bytes;
             last = Some(index);
         }
+        // Give back the memory of a tail that was once much longer.
         if self.entries.capacity() > 4 * self.entries.len().max(RELEASED_ENTRIES_MAX) {
             self.entries.shrink_to(2 * self.entries.len());
         }
@@ -113,6 +119,7 @@ impl Node {
         let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
         let needed = sent.fold(self.consensus.needed_after().min(step_end), u64::min);
         let unneeded = self.log.tail.compact(self.config.retention.tail_bytes, needed);
+
         if let Some(to) = self.compact_excess().or(unneeded) {
             self.consensus.compact(to);
             // The log no longer continues from these snapshots.
@@ -121,14 +128,18 @@ impl Node {
         }
     }
 
-    /// Drops the entries beyond the size limit, and returns the index of the last one. A member
-    /// that is catching up gets twice the limit, or it could lose the race with new entries
-    /// forever.
+    /// Drops the entries beyond the size limit, and returns the index of the last one dropped.
+    ///
+    /// A member that is catching up gets twice the limit. Otherwise new entries could push it out
+    /// of the log each time that it has almost caught up.
     fn compact_excess(&mut self) -> Option<u64> {
         let bytes_max = self.config.limits.log_tail_bytes_max;
         if self.log.tail.bytes <= bytes_max {
             return None;
         }
+
+        // Beyond twice the limit, no entry is kept for any member. Raft pauses replication to a
+        // member until it learns the result of a transfer, so the transfers are reported as failed.
         if self.log.tail.bytes > bytes_max.saturating_mul(2) {
             for (&to, outgoing) in &mut self.transfers.outgoing {
                 if std::mem::take(&mut outgoing.awaited) {
@@ -137,39 +148,41 @@ impl Node {
             }
             return self.log.tail.compact(bytes_max, u64::MAX);
         }
+
         let responsive = self.positions().filter(|(member, _)| self.hears(*member));
         let pinned = responsive.map(|(_, index)| index).chain(self.transfers.pinned()).min();
         self.log.tail.compact(bytes_max, pinned.unwrap_or(u64::MAX))
     }
 
-    /// On the leader, finds the oldest entry with which a member could catch up. The followers
-    /// learn of it, so that the next leader has it too.
+    /// On the leader, finds the oldest entry that a member still needs in order to catch up. The
+    /// followers are sent that position, so that the next leader has the entry too.
     fn update_needed(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
         };
         let base = self.consensus.first_index() - 1;
-        leadership.inherited.get_or_insert(self.consensus.needed_after().max(base));
+        leadership.inherited_needed_after.get_or_insert(self.consensus.needed_after().max(base));
         let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
         let positions = self.positions().map(|(_, index)| index).chain(sent);
         let needed = positions.fold(self.consensus.applied_index(), u64::min);
         self.consensus.set_needed_after(needed);
     }
 
-    /// On the leader, returns the index after which each other member lacks entries, unless it
-    /// needs a snapshot anyway.
+    /// On the leader, returns each other member with the index after which it lacks entries.
+    /// Members that need a snapshot anyway are left out.
     fn positions(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        let inherited = self.leadership.as_ref().and_then(|leadership| leadership.inherited);
+        let inherited =
+            self.leadership.as_ref().and_then(|leadership| leadership.inherited_needed_after);
         let base = self.consensus.first_index() - 1;
         let others = self.membership.members.keys().filter(|member| **member != self.config.id);
         others.filter_map(move |&member| {
             let inherited = inherited?;
             let index = match self.consensus.progress(member)?.matched {
-                // It has not answered this leader yet.
+                // The member has not answered this leader yet.
                 0 => inherited,
                 matched => matched,
             };
-            (index >= base).then_some((member, index))
+            if index >= base { Some((member, index)) } else { None }
         })
     }
 }

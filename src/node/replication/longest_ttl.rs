@@ -1,6 +1,8 @@
-//! The longest lease that a member knows of, which a rescue must wait out.
+//! The longest TTL that a member knows of.
+//!
+//! A rescue from a lost quorum waits that long, so that all leases of the old cluster have expired.
 
-use std::{iter, time::Duration};
+use std::time::Duration;
 
 use crate::{
     command::{Command, Entry},
@@ -13,17 +15,23 @@ impl Node {
     ///
     /// Unapplied entries count, because another member may have committed and acknowledged them.
     pub(crate) fn longest_ttl(&self) -> Duration {
-        let entries = self.consensus.commands_after(self.log.applied).into_iter();
-        let commands = entries.filter_map(|data| Entry::decode(data).ok()).flat_map(|mut entry| {
-            iter::from_fn(move || entry.commands.next_command()).filter_map(Result::ok)
-        });
-        let requested = commands.filter_map(|command| requested_ttl(&command)).max();
+        let mut requested = Duration::ZERO;
+        for data in self.consensus.commands_after(self.log.applied) {
+            let Ok(mut entry) = Entry::decode(data) else { continue };
+            while let Some(command) = entry.commands.next_command() {
+                if let Some(ttl) = command.ok().as_ref().and_then(requested_ttl) {
+                    requested = requested.max(ttl);
+                }
+            }
+        }
+
         // The state machine grants no more than the limit, whatever was requested.
         let limit = Duration::from_micros(self.namespace.parameters().ttl_us_max);
-        requested.unwrap_or_default().min(limit).max(self.namespace.longest_ttl())
+        requested.min(limit).max(self.namespace.longest_ttl())
     }
 }
 
+/// Returns the longest TTL that a command requests for a new session or lease.
 fn requested_ttl(command: &Command) -> Option<Duration> {
     match command {
         Command::OpenSession { ttl_us, .. } => Some(Duration::from_micros(*ttl_us)),

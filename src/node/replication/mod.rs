@@ -1,4 +1,8 @@
-//! Proposing entries as the leader, and applying committed ones.
+//! Proposing entries as the leader, and applying committed entries on every member.
+//!
+//! [`leader`] collects commands into entries, and [`pace`] holds them back for slow followers.
+//! [`entries`] decodes the committed entries, [`apply`] applies their commands and produces the
+//! responses, and [`log`] decides how many applied entries stay in memory.
 
 pub(super) mod apply;
 mod delays;

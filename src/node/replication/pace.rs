@@ -1,10 +1,13 @@
 //! The pace at which a leader proposes the commands of clients (docs/design/flow-control.md, "The
 //! slowest member").
 //!
-//! A member learns of its renewals from the log, so one that falls behind loses its leases. The
-//! leader therefore keeps a window of entries for each follower that serves clients. That
-//! carries the follower through a burst. Under a lasting load that only a quorum can take, the
-//! writes would time out instead, so a follower may hold up a backlog only for a limited time.
+//! A member learns of its renewals from the log, so a follower that falls behind loses its leases.
+//! The leader therefore keeps a window of unacknowledged entries for each follower that serves
+//! clients, and stops proposing while such a window is full. That carries the follower through a
+//! burst.
+//!
+//! Under a lasting load that only a quorum can take, the writes would time out instead. A follower
+//! may therefore hold up a backlog of writes only for a limited time, which its [`Holdup`] counts.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -18,6 +21,7 @@ use crate::{
     mutant::Mutant,
 };
 
+/// The windows of a leader's followers, for one term.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     /// The recent entries that some follower lacks, oldest first.
@@ -28,45 +32,51 @@ pub(super) struct Pace {
     /// The followers that have recently held up a backlog. These records outlast those in
     /// `followers`, or a link that keeps losing entries would start over each time.
     holdups: BTreeMap<NodeId, Holdup>,
-    /// The ticks for which any follower has held up the current backlog, and the time of the last.
+    /// The number of ticks for which any follower has held up the current backlog.
     backlog_ticks: u32,
+    /// The time of the last of those ticks.
     backlog_held_at: Duration,
-    /// The time from which an entry is proposed even if a window is full.
+    /// The time from which an entry is proposed even if a window is full. It guarantees a minimum
+    /// rate of writes.
     due_at: Duration,
 }
 
+/// An entry that this leader has proposed.
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     index: u64,
-    /// The values of [`Pace::bytes`] before and after it.
+    /// The values of [`Pace::bytes`] before and after the entry.
     start: u64,
     end: u64,
     at: Duration,
 }
 
+/// The progress and the window of one follower.
 #[derive(Debug, Default)]
 struct Follower {
+    /// The last index that the follower has acknowledged.
     matched: u64,
-    /// The value of [`Pace::bytes`] up to which it has the entries.
+    /// The value of [`Pace::bytes`] up to which the follower has the entries.
     acknowledged: u64,
     acknowledged_at: Duration,
     throughput: Throughput,
-    /// The last time at which it has forwarded a command or a keep-alive.
+    /// The last time at which the follower has forwarded a command or a keep-alive.
     forwarded_at: Duration,
-    /// Whether its connection has closed, and it has acknowledged nothing since.
+    /// Whether the follower's connection has closed, and it has acknowledged nothing since.
     is_disconnected: bool,
-    /// Whether it lacks only entries that may still be on their way.
+    /// Whether the follower lacks only entries that may still be on their way.
     is_close: bool,
-    /// Whether its window counts, unless its [`Holdup`] is over.
-    is_awaited: bool,
+    /// Whether the leader stops proposing while this follower's window is full. That applies only
+    /// until the follower's [`Holdup`] is exhausted.
+    throttles_leader: bool,
 }
 
 /// The time for which a follower has held up writes that a quorum would have taken.
 #[derive(Debug, Default)]
 struct Holdup {
     ticks: u32,
-    /// Whether `ticks` has reached its limit, so that nothing waits for the follower.
-    is_over: bool,
+    /// Whether `ticks` has reached its limit, so that the leader no longer waits for the follower.
+    is_exhausted: bool,
     /// The last time at which the follower has held up a backlog, or was not close.
     behind_at: Duration,
     /// Whether the leader has logged that the follower falls behind.
@@ -80,41 +90,52 @@ impl Pace {
         self.bytes += bytes;
         self.entries.push_back(Proposed { index, start, end: self.bytes, at: now });
         // Without a backlog, a write waits for at most two large entries: the last one, and one
-        // that is ahead of it in the buffer. Together they must stay within the limit too.
+        // that is ahead of the write in the buffer. Each gets half of the limit of a holdup.
         let wait_max = config.tick_interval.saturating_mul(holdup_ticks_max(config)) / 2;
+        // Waiting twice the entry's time at 10 Mbit/s gives a minimum rate of 5 Mbit/s.
         let wait = wait_max.min(2 * LinkSpeed::ISOLATING.time(bytes));
         self.due_at = self.due_at.max(now.saturating_add(wait));
     }
 
-    /// Records that `follower` has clients.
+    /// Records that `follower` has forwarded a request, which shows that it has clients.
     pub(super) fn forwarded(&mut self, follower: NodeId, now: Duration) {
-        self.followers.entry(follower).and_modify(|follower| follower.forwarded_at = now);
+        if let Some(follower) = self.followers.get_mut(&follower) {
+            follower.forwarded_at = now;
+        }
     }
 
     /// Records that the connection from `follower` has closed.
     pub(super) fn disconnected(&mut self, follower: NodeId) {
-        self.followers.entry(follower).and_modify(|follower| follower.is_disconnected = true);
+        if let Some(follower) = self.followers.get_mut(&follower) {
+            follower.is_disconnected = true;
+        }
     }
 
-    /// Takes the last acknowledged index of each follower to which entries are streamed.
+    /// Updates the windows. `streamed` has the last acknowledged index of each follower to which
+    /// entries are streamed.
     pub(super) fn update(
         &mut self,
         streamed: impl Iterator<Item = (NodeId, u64)>,
         now: Duration,
         queue_time: QueueTime,
     ) {
-        let mut least = u64::MAX;
+        let mut matched_min = u64::MAX;
         for (id, matched) in streamed {
-            // It may have had clients under the previous leader.
-            let new = || Follower { forwarded_at: now, ..Follower::default() };
-            let follower = self.followers.entry(id).or_insert_with(new);
+            // A new follower counts as having clients, which it may have had under the previous
+            // leader.
+            let follower = self
+                .followers
+                .entry(id)
+                .or_insert_with(|| Follower { forwarded_at: now, ..Follower::default() });
             follower.update(matched, &self.entries, now, queue_time);
-            least = least.min(matched);
+            matched_min = matched_min.min(matched);
         }
-        let is_needless = |entry: &Proposed| {
-            entry.index <= least || now.saturating_sub(entry.at) > AWAITED_LAG_MAX
-        };
-        while self.entries.front().is_some_and(is_needless) {
+
+        while let Some(oldest) = self.entries.front() {
+            let is_acknowledged_by_all = oldest.index <= matched_min;
+            if !is_acknowledged_by_all && now.saturating_sub(oldest.at) <= ENTRY_AGE_MAX {
+                break;
+            }
             self.entries.pop_front();
         }
     }
@@ -124,7 +145,7 @@ impl Pace {
         self.followers.retain(|id, _| is_streamed(*id));
     }
 
-    /// Counts a tick at which a [backlog](is_backlog) waits against the followers that cause it.
+    /// Charges one tick to each follower whose full window holds up a [backlog](is_backlog).
     /// `voters` includes the leader.
     pub(super) fn tick_backlog(
         &mut self,
@@ -132,18 +153,16 @@ impl Pace {
         now: Duration,
         config: &Config,
     ) {
-        let has_room = |id: &&NodeId| {
-            **id == config.id
-                || self.followers.get(id).is_some_and(|follower| follower.has_room(self.bytes))
-        };
-        if voters.iter().filter(has_room).count() <= voters.len() / 2 {
-            // The writes would wait for a quorum anyway. In this buffer, renewals pass them.
+        if !self.has_quorum_with_room(voters, config.id) {
+            // The writes would wait for a quorum anyway, and they had better wait in the leader's
+            // buffer, where renewals pass them.
             return;
         }
         let slow: Vec<NodeId> = self.full_windows().collect();
         if slow.is_empty() {
             return;
         }
+
         if now.saturating_sub(self.backlog_held_at) >= KEPT_UP_MIN {
             self.backlog_ticks = 0;
         }
@@ -155,13 +174,23 @@ impl Pace {
             // its own time, enough of them would make a write time out.
             holdup.ticks = holdup.ticks.saturating_add(1).max(self.backlog_ticks);
             holdup.behind_at = now;
-            holdup.is_over =
+            holdup.is_exhausted =
                 holdup.ticks >= holdup_ticks_max(config) && !Mutant::AwaitsSlowMember.active();
         }
     }
 
+    /// Returns whether the leader and the voters whose windows have room form a quorum.
+    fn has_quorum_with_room(&self, voters: &BTreeSet<NodeId>, leader: NodeId) -> bool {
+        let with_room = voters.iter().filter(|&&id| {
+            id == leader
+                || self.followers.get(&id).is_some_and(|follower| follower.has_room(self.bytes))
+        });
+        with_room.count() > voters.len() / 2
+    }
+
     /// Forgets the holdups of the followers that have kept up for a while, or are no longer
-    /// members. Returns the followers that have begun to fall behind because theirs is over.
+    /// members. Returns, once each, the followers that have fallen behind after their holdup was
+    /// exhausted.
     pub(super) fn tick_holdups(
         &mut self,
         is_member: impl Fn(NodeId) -> bool,
@@ -171,7 +200,7 @@ impl Pace {
         self.holdups.retain(|&id, holdup| {
             if !self.followers.get(&id).is_some_and(|follower| follower.is_close) {
                 holdup.behind_at = now;
-                if holdup.is_over && !holdup.is_reported {
+                if holdup.is_exhausted && !holdup.is_reported {
                     holdup.is_reported = true;
                     left_behind.push(id);
                 }
@@ -189,18 +218,19 @@ impl Pace {
         self.full_windows().next()
     }
 
-    /// Returns the followers whose window counts, and is full.
+    /// Returns the followers that throttle the leader and whose windows are full.
     fn full_windows(&self) -> impl Iterator<Item = NodeId> {
-        let is_full = |(id, follower): &(&NodeId, &Follower)| {
-            follower.is_awaited
-                && !follower.has_room(self.bytes)
-                && !self.holdups.get(id).is_some_and(|holdup| holdup.is_over)
-        };
-        self.followers.iter().filter(is_full).map(|(id, _)| *id)
+        self.followers
+            .iter()
+            .filter(|(_, follower)| follower.throttles_leader && !follower.has_room(self.bytes))
+            .map(|(id, _)| *id)
+            .filter(|id| !self.holdups.get(id).is_some_and(|holdup| holdup.is_exhausted))
     }
 }
 
 impl Follower {
+    /// Records that the follower has all entries up to `matched`, and decides whether it throttles
+    /// the leader.
     fn update(
         &mut self,
         matched: u64,
@@ -208,9 +238,9 @@ impl Follower {
         now: Duration,
         queue_time: QueueTime,
     ) {
-        let held = entries.partition_point(|entry| entry.index <= matched);
-        let newest = held.checked_sub(1).map(|at| entries[at]);
-        if let Some(newest) = newest.filter(|_| matched > self.matched) {
+        let acknowledged_count = entries.partition_point(|entry| entry.index <= matched);
+        if acknowledged_count > 0 && matched > self.matched {
+            let newest = entries[acknowledged_count - 1];
             let start = self.acknowledged.max(entries[0].start);
             let end = entries[entries.len() - 1].end;
             self.throughput.observe(now.saturating_sub(newest.at), end - start);
@@ -221,26 +251,33 @@ impl Follower {
         }
         self.matched = matched;
         self.throughput.expire(now, queue_time);
+
         let has_clients =
-            now.saturating_sub(self.forwarded_at) < CLIENTS_KEPT && !self.is_disconnected;
-        let Some(next) = entries.get(held) else {
+            now.saturating_sub(self.forwarded_at) < CLIENTS_TIMEOUT && !self.is_disconnected;
+        let Some(next) = entries.get(acknowledged_count) else {
             self.is_close = true;
-            self.is_awaited = has_clients;
+            self.throttles_leader = has_clients;
             return;
         };
         self.acknowledged = next.start;
-        // A member that has stopped must not hold up the others, and one that catches up counts
-        // only once it is close. The short TTL of another session must not make that stricter.
-        let patience = self.throughput.horizon(QueueTime::default())
+
+        // The default queue time is used, because the short TTL of some session must not make the
+        // leader give up on a follower sooner.
+        let ack_timeout = self.throughput.horizon(QueueTime::default())
             + LinkSpeed::ISOLATING.time(next.end - next.start);
-        let is_moving = now.saturating_sub(self.acknowledged_at.max(next.at)) <= patience;
-        let is_recorded = held > 0 || next.index <= matched + 1 + UNRECORDED_MAX;
-        self.is_close = is_recorded && now.saturating_sub(next.at) <= 2 * patience;
-        self.is_awaited =
-            has_clients && is_moving && is_recorded && (self.is_awaited || self.is_close);
+        let is_moving = now.saturating_sub(self.acknowledged_at.max(next.at)) <= ack_timeout;
+        // If this is `false`, the follower lacks entries that are older than all of `entries`.
+        let is_recorded = acknowledged_count > 0 || next.index <= matched + 1 + UNRECORDED_MAX;
+        self.is_close = is_recorded && now.saturating_sub(next.at) <= 2 * ack_timeout;
+
+        // A follower that has stopped must not hold up the others. One that is catching up begins
+        // to throttle the leader only once it is close.
+        self.throttles_leader =
+            has_clients && is_moving && is_recorded && (self.throttles_leader || self.is_close);
     }
 
-    /// Returns whether its window takes more, after entries of `proposed` bytes in this term.
+    /// Returns whether the follower's window has room. `proposed` is the size of all entries of
+    /// this term.
     fn has_room(&self, proposed: u64) -> bool {
         proposed - self.acknowledged < self.throughput.window()
     }
@@ -261,19 +298,23 @@ fn holdup_ticks_max(config: &Config) -> u32 {
     config.limits.request_ticks_max / HOLDUPS_PER_TIMEOUT
 }
 
-/// A write that was held up must have most of its timeout left, to get through the backlog.
+/// The ratio of the request timeout to the limit of a holdup. A write that was held up must have
+/// most of its timeout left, to get through the backlog.
 const HOLDUPS_PER_TIMEOUT: u32 = 5;
 /// The time for which a follower must be close, and hold up no backlog, until its holdup is
 /// forgotten.
 const KEPT_UP_MIN: Duration = Duration::from_secs(5);
-/// Less than a full window of any sender, even of a link that is full of tiny requests.
+/// The bytes in the leader's buffer, besides the largest batch, that count as a backlog. It is less
+/// than a full window of any sender, even of a remote client whose window is full of tiny requests.
 const BACKLOG_BYTES_MIN: u64 = WINDOW_BYTES_MIN / 4;
-/// The lag from which a follower is no longer awaited.
-const AWAITED_LAG_MAX: Duration = Duration::from_secs(5);
+/// The age at which an entry is forgotten. A follower that still lacks it stops throttling the
+/// leader.
+const ENTRY_AGE_MAX: Duration = Duration::from_secs(5);
 /// The time for which a follower counts as having clients. A session with the default TTL sends
 /// several keep-alives in it.
-const CLIENTS_KEPT: Duration = Duration::from_secs(30);
-/// The entries that may precede a recorded one: that of a new leader, and a membership change.
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of entries that may precede a recorded one without being in [`Pace::entries`]
+/// themselves: the first entry of a new leader, and a membership change.
 const UNRECORDED_MAX: u64 = 2;
 
 #[cfg(test)]

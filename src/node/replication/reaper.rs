@@ -15,7 +15,8 @@ use crate::{
 /// Decides when a leader proposes a batch of removals, and how large that batch is.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Reaper {
-    /// Set at each renewal, and cleared when a search finds no due znode.
+    /// Whether to search for due znodes. It is set at each renewal, and cleared when a search finds
+    /// none.
     is_active: bool,
     /// Whether a tick has passed since the last batch.
     has_ticked: bool,
@@ -55,12 +56,15 @@ impl Reaper {
         limits: &Limits,
     ) -> Vec<Bytes> {
         if !namespace.has_deadlines() {
-            // There are no renewals without deadlines, so the count would grow without a bound.
+            // Without deadlines there are no renewals and no batches, so nothing else would reset
+            // the count.
             self.created = 0;
         }
+        // Until the previous batch is applied, a search would find its znodes again.
         if !self.is_active || !self.has_ticked || self.in_flight > 0 {
             return Vec::new();
         }
+
         // A fixed batch size would fall behind clients that pipeline more creates than that.
         let count_max = limits.reaps_max.saturating_add(std::mem::take(&mut self.created));
         let mut batch = Vec::new();
@@ -74,6 +78,7 @@ impl Reaper {
                 break;
             }
         }
+
         self.is_active = !batch.is_empty();
         self.has_ticked = false;
         self.in_flight = batch.len();

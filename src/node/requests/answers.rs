@@ -1,13 +1,17 @@
-//! Executing the reads that the applied state satisfies.
+//! Executes the reads that are ready, and produces their responses.
+//!
+//! `Reads` decides when a read is ready. A *page* is the result of a read that may visit many
+//! znodes, such as a list. Pages are charged to the budget of the turn, and the page of a scan can
+//! pause and continue in a later turn (docs/design/flow-control.md, "The budget of a turn").
 
 use std::time::Duration;
 
 use crate::{
     flow::Stage,
-    id::{Lineage, SessionId, Zxid},
+    id::{SessionId, Zxid},
     namespace::{PageReader, page_work},
-    node::Node,
-    op::{LeaseStat, List, OpError},
+    node::{Node, View, requests::reads::PendingRead},
+    op::{List, OpError},
     recipes::listing::trim_page,
     request::{Caller, Output, ReadOp, ReadOutcome, RequestError},
 };
@@ -18,7 +22,8 @@ impl Node {
         self.answer_reads_before(None);
     }
 
-    /// Also answers, whatever the budget, the reads that precede the next write of `writer`.
+    /// Like [`answer_reads`](Self::answer_reads), but also answers the reads that must precede the
+    /// next write of the session `writer`, even if the budget is used up.
     pub(in crate::node) fn answer_reads_before(&mut self, writer: Option<SessionId>) {
         if self.is_out() || self.reads.len() == 0 {
             return;
@@ -27,89 +32,119 @@ impl Node {
         let mut view = None;
         loop {
             let has_budget = self.drain.budget.allows(Stage::Reads, Duration::ZERO);
-            let Some(mut waiting) =
+            let Some(mut pending) =
                 self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
             else {
-                return self.drain.garbage.add(self.scans.take_dropped());
+                break;
             };
             let view = view.get_or_insert_with(|| self.namespace.view());
-            let who = match &waiting.read.caller {
-                Caller::Plain(identities) => Ok(identities),
-                Caller::Session(id) => self.namespace.identities(*id, waiting.position.epoch),
+            let visits_max = if writer.is_some() {
+                // The page must be complete before the write is applied.
+                usize::MAX
+            } else {
+                // The parts grow with the backlog, so that many scans do not each take many drains.
+                SCAN_PART_ZNODES * (1 + self.reads.deferred_len())
             };
-            let session = waiting.session();
-            // The parts grow with the backlog, so that many scans do not each take many drains.
-            let looks = PART_LOOKS * (1 + self.reads.deferred_len());
-            let looks = if writer.is_some() { usize::MAX } else { looks };
-            let result = who.and_then(|who| {
-                view.show_to(who.clone());
-                let scan = |list: &List, at| {
-                    let begin = || Box::new(PageReader::new(list.clone(), at));
-                    let reader = waiting.reader.get_or_insert_with(begin);
-                    let now = self.clock.now.mono;
-                    let page = self.scans.read(&self.namespace, who, reader, looks, now)?;
-                    Ok(page.map(|(page, snapshot)| ReadOutcome::Scanned { page, snapshot }))
-                };
-                look(view, session, &waiting.read.op, scan)
-            });
+            let result = self.execute_read(view, &mut pending, visits_max);
             self.drain.budget.charge(Stage::Reads, page_time(self.scans.take_read_bytes()));
-            let Some(result) = result.transpose() else {
-                // Let writes in before the next part of the page.
-                self.drain.budget.close(Stage::Reads);
-                self.reads.pause(waiting);
-                continue;
-            };
-            let bytes = result.as_ref().map_or(0, |outcome| read_bytes(&waiting.read.op, outcome));
-            self.drain.budget.charge(Stage::Reads, page_time(bytes));
-            let mut result = result.map_err(RequestError::Op);
-            // This follows the charge, because the whole page has been read.
-            let contender = waiting.read.op.list().and_then(|list| list.range.contender());
-            if let (Some(contender), Ok(ReadOutcome::Listed(page))) = (contender, &mut result) {
-                trim_page(page, contender);
+
+            match result.transpose() {
+                Some(result) => self.respond_to_read(&pending, zxid, result),
+                None => {
+                    // Let writes in before the next part of the page.
+                    self.drain.budget.close(Stage::Reads);
+                    self.reads.pause(pending);
+                }
             }
-            self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
-            session.into_iter().for_each(|session| self.unblock(session));
+        }
+        self.drain.garbage.add(self.scans.take_dropped());
+    }
+
+    /// Executes a read on `view` with the permissions of its caller. Returns `None` if the read is
+    /// a scan that has examined `visits_max` znodes without completing its page.
+    fn execute_read(
+        &mut self,
+        view: &mut View,
+        pending: &mut PendingRead,
+        visits_max: usize,
+    ) -> Result<Option<ReadOutcome>, OpError> {
+        let who = match &pending.read.caller {
+            Caller::Plain(identities) => identities,
+            Caller::Session(id) => self.namespace.identities(*id, pending.position.epoch)?,
+        };
+        view.show_to(who.clone());
+
+        let outcome = match &pending.read.op {
+            ReadOp::Get(path) => {
+                let (data, stat) = view.read(path)?;
+                ReadOutcome::Node { data, stat }
+            }
+            ReadOp::Exists(path) => ReadOutcome::Exists(view.stat(path)?),
+            ReadOp::List(list) => ReadOutcome::Listed(view.list(list)?),
+            ReadOp::GetAcl(path) => {
+                let (acl, stat) = view.acl(path)?;
+                ReadOutcome::Acl { acl, stat }
+            }
+            ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
+            ReadOp::Lease(lease) => {
+                // A session sees only its own leases. One that takes over a lease relies on this to
+                // check that the lease is its own.
+                let session = pending.session();
+                let stat =
+                    view.lease(*lease).filter(|stat| session.is_none_or(|own| own == stat.session));
+                ReadOutcome::Lease(stat.ok_or(OpError::NoLease { lease: *lease })?)
+            }
+            ReadOp::Owned { lease, after } => {
+                ReadOutcome::Owned(view.owned(*lease, after.as_ref())?)
+            }
+            ReadOp::Descendants { path, max } => {
+                let (nodes, more) = view.descendants(path, (*max).min(ReadOp::DESCENDANTS_MAX))?;
+                ReadOutcome::Descendants { nodes, more }
+            }
+            ReadOp::View => ReadOutcome::View(Box::new(view.clone())),
+            ReadOp::Barrier => ReadOutcome::Barrier,
+            ReadOp::Scan { list, snapshot } => {
+                let reader = pending
+                    .reader
+                    .get_or_insert_with(|| Box::new(PageReader::new(List::clone(list), *snapshot)));
+                let now = self.clock.now.mono;
+                match self.scans.read(&self.namespace, who, reader, visits_max, now)? {
+                    Some((page, snapshot)) => ReadOutcome::Scanned { page, snapshot },
+                    None => return Ok(None),
+                }
+            }
+        };
+        Ok(Some(outcome))
+    }
+
+    /// Charges a completed read to the budget, queues its response, and starts the reads of its
+    /// session that have waited for it.
+    fn respond_to_read(
+        &mut self,
+        pending: &PendingRead,
+        zxid: Zxid,
+        result: Result<ReadOutcome, OpError>,
+    ) {
+        let op = &pending.read.op;
+        let bytes = result.as_ref().map_or(0, |outcome| read_bytes(op, outcome));
+        self.drain.budget.charge(Stage::Reads, page_time(bytes));
+
+        // A page is trimmed only after the charge, because the whole page has been read.
+        let mut result = result.map_err(RequestError::Op);
+        let contender = op.list().and_then(|list| list.range.contender());
+        if let (Some(contender), Ok(ReadOutcome::Listed(page))) = (contender, &mut result) {
+            trim_page(page, contender);
+        }
+
+        self.drain.outputs.push(Output::Read { ticket: pending.ticket, zxid, result });
+        if let Some(session) = pending.session() {
+            self.unblock(session);
         }
     }
 }
 
-/// Executes a read with the permissions of `view`. Returns `None` if `scan` has paused.
-fn look(
-    view: &crate::node::View,
-    session: Option<SessionId>,
-    op: &ReadOp,
-    scan: impl FnOnce(&List, Option<(Lineage, Zxid)>) -> Result<Option<ReadOutcome>, OpError>,
-) -> Result<Option<ReadOutcome>, OpError> {
-    Ok(Some(match op {
-        ReadOp::Get(path) => {
-            let (data, stat) = view.read(path)?;
-            ReadOutcome::Node { data, stat }
-        }
-        ReadOp::Exists(path) => ReadOutcome::Exists(view.stat(path)?),
-        ReadOp::List(list) => ReadOutcome::Listed(view.list(list)?),
-        ReadOp::GetAcl(path) => {
-            let (acl, stat) = view.acl(path)?;
-            ReadOutcome::Acl { acl, stat }
-        }
-        ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
-        ReadOp::Lease(lease) => {
-            // A session that takes over a lease relies on this to check that the lease is its own.
-            let is_visible = |stat: &LeaseStat| session.is_none_or(|own| own == stat.session);
-            let stat = view.lease(*lease).filter(is_visible);
-            ReadOutcome::Lease(stat.ok_or(OpError::NoLease { lease: *lease })?)
-        }
-        ReadOp::Owned { lease, after } => ReadOutcome::Owned(view.owned(*lease, after.as_ref())?),
-        ReadOp::Descendants { path, max } => {
-            let (nodes, more) = view.descendants(path, (*max).min(ReadOp::DESCENDANTS_MAX))?;
-            ReadOutcome::Descendants { nodes, more }
-        }
-        ReadOp::View => ReadOutcome::View(Box::new(view.clone())),
-        ReadOp::Barrier => ReadOutcome::Barrier,
-        ReadOp::Scan { list, snapshot } => return scan(list, *snapshot),
-    }))
-}
-
-/// Returns the size of a page that takes as long as a read has. Scans count their own.
+/// Returns the work of a completed read, expressed as the size of a page that takes equally long.
+/// Returns 0 for a scan, whose work `Scans` counts.
 fn read_bytes(op: &ReadOp, outcome: &ReadOutcome) -> usize {
     match (op.list(), outcome) {
         (Some(list), ReadOutcome::Listed(page)) => page_work(list, page),
@@ -125,6 +160,6 @@ fn page_time(bytes: usize) -> Duration {
 }
 
 /// The number of znodes of a scan's page that a drain examines, if no other page waits.
-const PART_LOOKS: usize = 512;
-/// The size of a page that takes about as long as visiting one znode.
+const SCAN_PART_ZNODES: usize = 512;
+/// The number of bytes in a page that take about as long as visiting one znode.
 const VISITED_BYTES: usize = 64;

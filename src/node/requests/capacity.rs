@@ -1,11 +1,14 @@
-//! The room for pending requests (docs/design/flow-control.md, "Flows").
+//! The limits on the number and size of a member's pending requests (docs/design/flow-control.md,
+//! "Flows").
 //!
-//! One flow can fill the limits. A reserve beyond them takes only the requests of flows that hold
-//! little, so those still find room.
+//! One flow can fill `pending_count_max` or `pending_bytes_max`. To keep it from locking out all
+//! other clients, a reserve beyond each limit accepts the requests of flows that have few and small
+//! pending requests.
 
 use crate::{config::Limits, node::requests::pending::refuse_if, request::SubmitError};
 
-/// The pending requests of one flow. The bytes include those of the request that asks for room.
+/// The number and size of the pending requests of one flow. When a new request is checked, `bytes`
+/// includes that request and `count` does not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Held {
     pub(super) count: usize,
@@ -13,37 +16,45 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Returns whether the flow may use the reserve.
-    pub(super) fn is_little(self, limits: &Limits) -> bool {
-        self.count < limits.pending_count_max / SHARES
-            && self.bytes <= limits.pending_bytes_max / SHARES * 4
+    /// Returns whether the flow holds so little that it may use the reserve.
+    pub(super) fn may_use_reserve(self, limits: &Limits) -> bool {
+        self.count < limits.pending_count_max / SMALL_FLOW_DIVISOR
+            && self.bytes <= limits.pending_bytes_max / SMALL_FLOW_DIVISOR * 4
     }
 }
 
-/// Fails if another request does not fit beside `count` pending ones.
+/// Fails if another request does not fit beside `count` pending ones. `held` returns the part of
+/// the requesting flow, and is called only if the reserve is needed.
 pub(super) fn check_count(
     count: usize,
     limits: &Limits,
     held: impl FnOnce() -> Held,
 ) -> Result<(), SubmitError> {
     let max = limits.pending_count_max;
-    refuse_if(!fits(count + 1, max, || held().is_little(limits)), "pending_count_max", max)
+    refuse_if(!fits(count + 1, max, || held().may_use_reserve(limits)), "pending_count_max", max)
 }
 
-/// Fails if requests with `bytes` in all do not fit.
+/// Fails if requests with a total size of `bytes` do not fit. `held` returns the part of the
+/// requesting flow, and is called only if the reserve is needed.
 pub(super) fn check_bytes(
     bytes: usize,
     limits: &Limits,
     held: impl FnOnce() -> Held,
 ) -> Result<(), SubmitError> {
     let max = limits.pending_bytes_max;
-    refuse_if(!fits(bytes, max, || held().is_little(limits)), "pending_bytes_max", max)
+    refuse_if(!fits(bytes, max, || held().may_use_reserve(limits)), "pending_bytes_max", max)
 }
 
-fn fits(total: usize, max: usize, has_little: impl FnOnce() -> bool) -> bool {
-    total <= max || total - max <= max / RESERVE_DIVISOR && has_little()
+fn fits(total: usize, max: usize, may_use_reserve: impl FnOnce() -> bool) -> bool {
+    if total <= max {
+        return true;
+    }
+    let fits_reserve = total - max <= max / RESERVE_DIVISOR;
+    fits_reserve && may_use_reserve()
 }
 
+/// The ratio of each limit to the reserve beyond it.
 const RESERVE_DIVISOR: usize = 8;
-/// With the default limits, a flow holds little with fewer than 16 requests and up to 64 KiB.
-const SHARES: usize = 4_096;
+/// Scales the limits down to what a flow may hold and still use the reserve. With the default
+/// limits, that is fewer than 16 requests and up to 64 KiB.
+const SMALL_FLOW_DIVISOR: usize = 4_096;

@@ -1,7 +1,9 @@
 //! The claims of the sessions that are attached to this member (docs/design/claims.md).
 //!
-//! Unlike a watch, tracking a claim needs no history, credit or permission, and no limit can refuse
-//! it. It only compares the claim with the current tree.
+//! A claim is the ephemeral znode by which a session holds a lock, a leadership, a permit or a
+//! partition. If the znode is deleted, its holder must learn of that before the next renewal of its
+//! session. A watch cannot guarantee this. Tracking a claim needs no history, credit or permission,
+//! and no limit can refuse it, because it only compares the claim with the current tree.
 //!
 //! Invariant: the znode of each tracked claim is in the tree, and its session is attached here. A
 //! claim leaves the table, with an update for its holder, in the step that breaks either condition.
@@ -29,7 +31,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     by_id: BTreeMap<WatchId, Claim>,
-    /// Never iterated.
+    /// This map is never iterated, so its order cannot affect a run.
     by_path: HashMap<Path, WatchId, FixedState>,
     by_session: BTreeSet<(SessionId, WatchId)>,
     /// The claims that have left the table, until the host takes them.
@@ -127,6 +129,7 @@ impl Claims {
         self.by_session.remove(&(claim.session, id));
     }
 
+    /// Takes the oldest update: the id of a claim that has ended, and the cause.
     pub(crate) fn next_update(&mut self) -> Option<(WatchId, ClaimStatus)> {
         self.updates.pop_front()
     }
@@ -153,6 +156,8 @@ impl Claims {
     }
 }
 
+/// Returns whether the claim's znode exists, belongs to its session, and is not a later znode with
+/// the same path.
 fn is_present(claim: &Claim, namespace: &Namespace) -> bool {
     namespace.has_owned_since(claim.session, &claim.path, claim.as_of)
 }

@@ -2,9 +2,9 @@
 //! (docs/design/releases.md, "Early requests").
 //!
 //! The applied state of a new, restarted or joining member may have older rules and lower limits
-//! than the cluster. A request that it would refuse waits here until that changes, or until the
-//! member has caught up with a leader. A session's requests never wait, because attaching it has
-//! caught up.
+//! than the cluster. A request that this state would refuse waits here until the state accepts it,
+//! or until the member has caught up with a leader. A session's requests never wait, because the
+//! member has caught up in order to attach the session.
 
 use std::{collections::VecDeque, mem};
 
@@ -46,13 +46,14 @@ impl Node {
     /// it does not overtake them.
     pub(super) fn is_early(&self, request: &Request) -> bool {
         if self.early.waiting.is_empty() {
-            !self.can_decide(request)
+            !self.is_decidable(request)
         } else {
-            sessionless_release(request).is_some() || !self.can_decide(request)
+            sessionless_release(request).is_some() || !self.is_decidable(request)
         }
     }
 
-    /// Makes a request wait.
+    /// Queues a request until it can be decided. Fails if the queue is full, or if the request
+    /// fails a check that need not wait.
     pub(super) fn hold_early(
         &mut self,
         ticket: Ticket,
@@ -61,16 +62,18 @@ impl Node {
         let mut bytes = 0;
         if let Request::Txn { txn, .. } = &request {
             self.check_txn_locally(txn, None)?;
-            if !self.may_lack_changes() {
+            if !self.defers_limit_checks() {
                 self.check_txn(txn, None)?;
             }
             bytes = txn.bytes();
         }
+
         let early = &mut self.early;
         let max = self.config.limits.pending_count_max;
         refuse_if(early.waiting.len() >= max, "pending_count_max", max)?;
         let max = self.config.limits.pending_bytes_max;
         refuse_if(early.bytes > 0 && early.bytes + bytes > max, "pending_bytes_max", max)?;
+
         early.bytes += bytes;
         let tick = self.clock.tick;
         early.waiting.push_back(EarlyRequest { ticket, request, source: self.source, bytes, tick });
@@ -80,21 +83,29 @@ impl Node {
     /// Submits the requests that need wait no longer, and fails those that have timed out.
     pub(in crate::node) fn release_early(&mut self) {
         while self.may_release_early() {
-            let EarlyRequest { ticket, request, source, .. } = self.early.pop();
-            let current = mem::replace(&mut self.source, source);
-            let submitted = self.submit_as(ticket, request);
-            self.source = current;
-            match submitted {
-                Ok(()) => {}
-                Err(error) if self.mistakes.is_hosted => self.early.refused.push((ticket, error)),
-                // No output carries a rejection. The caller gets it when it retries.
-                Err(_) => self.fail_early(ticket),
-            }
+            self.submit_oldest_early();
         }
+
         let timeout_ticks = u64::from(self.config.limits.request_ticks_max);
         let now = self.clock.tick;
         while self.early.waiting.front().is_some_and(|first| now - first.tick >= timeout_ticks) {
             let ticket = self.early.pop().ticket;
+            self.fail_early(ticket);
+        }
+    }
+
+    fn submit_oldest_early(&mut self) {
+        let EarlyRequest { ticket, request, source, .. } = self.early.pop();
+        // The request belongs to the flow of its original sender.
+        let current = mem::replace(&mut self.source, source);
+        let submitted = self.submit_as(ticket, request);
+        self.source = current;
+
+        let Err(error) = submitted else { return };
+        if self.mistakes.is_hosted {
+            self.early.refused.push((ticket, error));
+        } else {
+            // No `Output` can carry a `SubmitError`. The caller gets the error when it retries.
             self.fail_early(ticket);
         }
     }
@@ -115,30 +126,40 @@ impl Node {
 
     /// Returns whether the oldest waiting request can be submitted.
     pub(in crate::node) fn may_release_early(&self) -> bool {
-        // Until the requests from before a snapshot are resolved, an old ticket would count as one.
-        self.early.waiting.front().is_some_and(|first| self.can_decide(&first.request))
+        // Commands with tickets up to `installed_at` are resolved as if the installed snapshot
+        // might include them. An early request has such a ticket, so it waits until that is done.
+        self.early.waiting.front().is_some_and(|first| self.is_decidable(&first.request))
             && self.pending.installed_at.is_none()
             && !self.is_out()
     }
 
-    /// Returns whether the applied state either accepts `request`, or is current.
-    fn can_decide(&self, request: &Request) -> bool {
+    /// Returns whether the applied state is good enough to accept or refuse `request`: either the
+    /// state has the rules and limits that the request needs, or it is current.
+    fn is_decidable(&self, request: &Request) -> bool {
         let release = self.namespace.release();
         let lacks_rules = release < Release::NEWEST_RULES
             && sessionless_release(request).is_some_and(|needed| release < needed);
-        let is_refused = || match request {
+        if lacks_rules || (self.defers_limit_checks() && self.is_refused_by_state(request)) {
+            // The entry that gives a new cluster its lineage also raises its rules.
+            return self.namespace.lineage() != Lineage::NONE && self.lag().is_none();
+        }
+        true
+    }
+
+    /// Returns whether `request` exceeds the applied limits, or is an upgrade that cannot be
+    /// finished yet.
+    fn is_refused_by_state(&self, request: &Request) -> bool {
+        match request {
             Request::Txn { txn, .. } => txn.excess(self.namespace.parameters()).is_some(),
             Request::FinishUpgrade => self.finishable().is_err(),
             _ => false,
-        };
-        // The entry that gives a new cluster its lineage also raises its rules.
-        let is_current = || self.namespace.lineage() != Lineage::NONE && self.lag().is_none();
-        !(lacks_rules || self.may_lack_changes() && is_refused()) || is_current()
+        }
     }
 
-    /// Returns whether this member has not caught up since it started. The caller of a bare node
-    /// gets its refusals at once all the same, because no output can carry one.
-    fn may_lack_changes(&self) -> bool {
+    /// Returns whether refusals by the applied state must wait, because this member has not caught
+    /// up since it started. A bare node always refuses at once, because no `Output` can carry a
+    /// later refusal.
+    fn defers_limit_checks(&self) -> bool {
         self.mistakes.is_hosted && !self.freshness.has_been_current()
     }
 

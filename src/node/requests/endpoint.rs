@@ -17,14 +17,14 @@ use crate::{
 impl Endpoint for Node {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.count_local(|load| load.count_request(&request));
-        let taken = Self::submit(self, request);
-        self.counted(taken)
+        let result = Self::submit(self, request);
+        self.count_refusal(result)
     }
 
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.count_local(|load| load.count_request(&request));
-        let taken = self.admit(request);
-        self.counted(taken)
+        let result = self.admit(request);
+        self.count_refusal(result)
     }
 
     fn check_backlog(&self, _: SessionId) -> Result<(), SubmitError> {
@@ -38,13 +38,13 @@ impl Endpoint for Node {
 
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.count_local(|load| load.reads += 1);
-        let taken = Self::read(self, read);
-        self.counted(taken)
+        let result = Self::read(self, read);
+        self.count_refusal(result)
     }
 
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
         let armed = Self::watch(self, watch).map(|armed| armed.id);
-        self.counted(armed)
+        self.count_refusal(armed)
     }
 
     fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError> {
@@ -66,13 +66,14 @@ impl Endpoint for Node {
     }
 
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
-        // A follower decides for itself whether the tree is new enough.
+        // A watch from the current state must not start behind the state that the handles have
+        // already seen. The follower of a path, which asks for `content`, checks that for itself.
         #[cfg(feature = "driver")]
         if !content && watch.from.is_none() {
             self.check_floor()?;
         }
         let armed = Self::watch(self, watch).map(|armed| (armed.id, Some(armed.view)));
-        self.counted(armed)
+        self.count_refusal(armed)
     }
 
     fn reload(&mut self, _: WatchId) -> bool {
@@ -113,12 +114,12 @@ impl Endpoint for Node {
     }
 
     fn has_leader(&self) -> bool {
-        let alone = self.membership.members.keys().eq([&self.config.id]);
-        alone || self.following.leader.is_some()
+        let is_only_member = self.membership.members.keys().eq([&self.config.id]);
+        is_only_member || self.following.leader.is_some()
     }
 
     fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration {
-        self.until(asked, as_micros(ttl))
+        self.earliest_expiry(asked, as_micros(ttl))
     }
 }
 
@@ -128,6 +129,7 @@ impl Node {
         self.local_load
     }
 
+    /// Applies `count` to the local load, if the current request comes from this process.
     fn count_local(&mut self, count: impl FnOnce(&mut Load)) {
         if self.source == Source::Local {
             count(&mut self.local_load);
@@ -140,14 +142,14 @@ impl Node {
         std::mem::take(&mut self.watches.sharing.taken_events)
     }
 
-    /// Counts the request if it was rejected.
+    /// Adds a rejected request to the metrics, and returns `result` unchanged.
     #[cfg(feature = "metrics")]
-    fn counted<T>(&mut self, taken: Result<T, SubmitError>) -> Result<T, SubmitError> {
-        taken.inspect_err(|error| self.counts.refuse(error))
+    fn count_refusal<T>(&mut self, result: Result<T, SubmitError>) -> Result<T, SubmitError> {
+        result.inspect_err(|error| self.counts.refuse(error))
     }
 
     #[cfg(not(feature = "metrics"))]
-    fn counted<T>(&self, taken: Result<T, SubmitError>) -> Result<T, SubmitError> {
-        taken
+    fn count_refusal<T>(&self, result: Result<T, SubmitError>) -> Result<T, SubmitError> {
+        result
     }
 }

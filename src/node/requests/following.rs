@@ -1,4 +1,5 @@
-//! Tracks the current leader, and forwards commands, read rounds and leader-only requests to it.
+//! Tracks the current leader, and forwards commands, read rounds and leader-only requests to it
+//! (docs/design/requests.md, "Frames of commands").
 
 use bytes::Bytes;
 
@@ -7,7 +8,7 @@ use crate::{
     id::NodeId,
     node::{
         Node, SubmitError,
-        replication::leader::{Leadership, fitting},
+        replication::leader::{Leadership, count_fitting},
         requests::{pending::outbox::Outbox, replay::ReplayWindows, rounds::RoundRequest},
     },
     release::Release,
@@ -15,6 +16,7 @@ use crate::{
     wire::{Body, Forward},
 };
 
+/// This member's view of the leader, and the numbering of the frames exchanged with it.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Following {
     /// The current leader, which may be this member.
@@ -26,6 +28,7 @@ pub(in crate::node) struct Following {
     pub(in crate::node) led_tick: u64,
     /// The number of the last frame that is subject to deduplication by the leader.
     last_number: u64,
+    /// The frames that this member has accepted as the leader.
     pub(in crate::node) replays: ReplayWindows,
 }
 
@@ -50,6 +53,7 @@ impl Node {
         self.following.leader = leader;
         self.following.term = term;
         self.reads.rounds.repeat();
+
         self.leadership = None;
         if leader == Some(self.config.id) {
             let has_deadlines = self.namespace.has_deadlines();
@@ -60,6 +64,7 @@ impl Node {
         } else {
             self.reads.rounds.drop_remote();
         }
+
         if leader.is_some() {
             self.pending.leader_changed();
             #[cfg(feature = "metrics")]
@@ -70,17 +75,25 @@ impl Node {
     /// Logs a warning, once, if there has been no leader for a long time.
     pub(in crate::node) fn tick_leaderless(&mut self) {
         let timeout_ticks = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
-        if self.clock.tick - self.following.led_tick == timeout_ticks && !self.is_out() {
-            // The user of a `Member` knows its peers only by address.
-            let name = |ids: &[NodeId]| {
-                let address = |id| self.peers.get(id).map(|peer| peer.address.as_str());
-                let addresses: Option<Vec<&str>> = ids.iter().map(address).collect();
-                addresses.map_or_else(|| listed(ids), |addresses| addresses.join(" and "))
-            };
-            let waiting = self.waiting().map(|waiting| waiting.describe(name));
-            let why = waiting.unwrap_or_else(|| NO_LEADER.to_owned());
-            slog::warn!(self.config.logger, "no leader is known, so this member cannot write";
-                "why" => why);
+        if self.clock.tick - self.following.led_tick != timeout_ticks || self.is_out() {
+            return;
+        }
+        let why = match self.waiting() {
+            Some(waiting) => waiting.describe(|ids: &[NodeId]| self.name_members(ids)),
+            None => NO_LEADER.to_owned(),
+        };
+        slog::warn!(self.config.logger, "no leader is known, so this member cannot write";
+            "why" => why);
+    }
+
+    /// Lists members by address, because the user of a `Member` knows its peers only that way.
+    /// Lists their ids instead if any address is unknown.
+    fn name_members(&self, ids: &[NodeId]) -> String {
+        let addresses: Option<Vec<&str>> =
+            ids.iter().map(|id| self.peers.get(id).map(|peer| peer.address.as_str())).collect();
+        match addresses {
+            Some(addresses) => addresses.join(" and "),
+            None => listed(ids),
         }
     }
 
@@ -91,43 +104,61 @@ impl Node {
             _ => return,
         };
         if self.pending.has_outbox() && self.waits_after_restore().is_none() {
-            let term = self.following.term;
-            for (number, commands) in self.pending.take_retransmits(term) {
-                self.send_forward(leader, number, commands.concat().into());
-            }
-            let Outbox { commands, keep_alives, plain } =
-                self.pending.take_outbox(term, true, &mut self.reads);
-            for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
-                let command = Command::KeepAlives(items.to_vec()).encode();
-                let number = self.following.next_number();
-                self.send_forward(leader, number, command);
-            }
-            let mut at = 0;
-            let mut plain = &plain[..];
-            while at < commands.len() {
-                let end = at + fitting(&commands[at..], self.config.limits.message_bytes_max);
-                let number = self.following.next_number();
-                self.send_forward(leader, number, commands[at..end].concat().into());
-                let (sent, later) =
-                    plain.split_at(plain.partition_point(|&(position, _)| position < end));
-                self.pending.sent_in(number, sent);
-                at = end;
-                plain = later;
-            }
+            self.forward_outbox(leader);
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
             self.send(leader, Body::ReadIndex { context, is_deferrable });
         }
     }
 
-    /// Asks the leader to allow short sessions, until it has, if this member is configured for
-    /// them.
+    /// Sends the due retransmissions, the keep-alives, and the commands that the window admits.
+    fn forward_outbox(&mut self, leader: NodeId) {
+        let term = self.following.term;
+        for (number, commands) in self.pending.take_retransmits(term) {
+            self.send_forward(leader, number, commands.concat().into());
+        }
+
+        let Outbox { commands, keep_alives, plain } =
+            self.pending.take_outbox(term, true, &mut self.reads);
+        for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
+            let command = Command::KeepAlives(items.to_vec()).encode();
+            let number = self.following.next_number();
+            self.send_forward(leader, number, command);
+        }
+        self.forward_commands(leader, &commands, &plain);
+    }
+
+    /// Sends `commands` in frames of limited size. `plain` has the index and the ticket of each
+    /// sessionless command among them.
+    fn forward_commands(&mut self, leader: NodeId, commands: &[Bytes], mut plain: &[(usize, u64)]) {
+        let mut start = 0;
+        while start < commands.len() {
+            let end =
+                start + count_fitting(&commands[start..], self.config.limits.message_bytes_max);
+            let number = self.following.next_number();
+            self.send_forward(leader, number, commands[start..end].concat().into());
+
+            // A sessionless command must be retransmitted under the same frame number.
+            let (sent, later) = plain.split_at(plain.partition_point(|&(index, _)| index < end));
+            self.pending.sent_in(number, sent);
+            start = end;
+            plain = later;
+        }
+    }
+
+    /// Asks the leader to allow short sessions, if this member is configured for a fast takeover.
+    /// The request is repeated at each heartbeat until it has been applied
+    /// (docs/design/sessions.md, "Short sessions").
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
         let is_due = self.config.fast_takeover.is_some()
             && !self.namespace.allows_short_sessions()
             && self.namespace.release() >= Release::V0_5
             && self.clock.tick % u64::from(self.config.heartbeat_ticks) == 0;
-        let Some(leader) = self.following.leader.filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(leader) = self.following.leader else { return };
+
         let command = Command::AllowShortSessions.encode();
         let bytes_max = self.config.limits.pending_bytes_max;
         match &mut self.leadership {
@@ -142,7 +173,7 @@ impl Node {
         }
     }
 
-    /// Requests a leadership transfer to `to`.
+    /// Asks the leader to transfer its leadership to `to`.
     pub(in crate::node) fn ask_for_transfer(&mut self, to: NodeId) -> Result<(), SubmitError> {
         let leader = self.following.leader.ok_or(SubmitError::NoLeader)?;
         self.drain.is_due = true;

@@ -1,4 +1,5 @@
-//! The encoding of a member's status and image for remote clients.
+//! Answers the admin requests of remote clients, and converts a member's [`Status`] and [`Image`]
+//! to and from the chunks of those responses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,6 +23,7 @@ use crate::{
 };
 
 impl Node {
+    /// Executes an admin request, and returns the chunks of its response.
     pub(crate) fn admin_request(&mut self, what: AdminRequest) -> Result<Chunks, SubmitError> {
         Ok(match what {
             AdminRequest::Status => {
@@ -91,13 +93,13 @@ fn to_record(status: Status) -> proto::StatusRecord {
         zxid: status.zxid.as_u64(),
         lineage: Bytes::copy_from_slice(status.lineage.as_bytes()),
         predecessors: Lineage::encode_list(&status.predecessors).into(),
-        configured: numbers(&status.configured),
-        applicants: numbers(&status.applicants),
+        configured: encode_ids(&status.configured),
+        applicants: encode_ids(&status.applicants),
         warnings: status.warnings.clone(),
         members: members.collect(),
         belongs: status.belongs,
         waiting: status.waiting.map_or(Bytes::new(), |waiting| waiting.to_string().into()),
-        strangers: numbers(&status.strangers),
+        strangers: encode_ids(&status.strangers),
         divergence: status.divergence.map(divergence_to_record),
         refused_frames: status.refused_frames,
         rejected_messages: rejected.collect(),
@@ -108,17 +110,19 @@ fn to_record(status: Status) -> proto::StatusRecord {
         ephemerals: status.ephemerals,
         tree_bytes: status.tree_bytes,
         digest: status.digest,
-        synced: numbers(&status.synced),
+        synced: encode_ids(&status.synced),
         log_bytes: status.disk.log_bytes,
         snapshot_bytes: status.disk.snapshot_bytes,
         disk_full: status.disk.is_full,
         log_room_bytes: status.disk.log_room_bytes,
         free_bytes: status.disk.free_bytes,
-        full_disks: numbers(&status.full_disks),
+        full_disks: encode_ids(&status.full_disks),
         limits: None,
         release: status.release.to_u32(),
         upgrade: status.upgrade.as_ref().map_or(0, |upgrade| upgrade.to.to_u32()),
-        held_back_by: status.upgrade.map_or(Vec::new(), |upgrade| numbers(&upgrade.held_back_by)),
+        held_back_by: status
+            .upgrade
+            .map_or(Vec::new(), |upgrade| encode_ids(&upgrade.held_back_by)),
         peers: peers.collect(),
         lag_entries: status.lag.map(|lag| lag.entries),
         stalled_bytes: status.lag.and_then(|lag| lag.stalled_bytes),
@@ -128,25 +132,34 @@ fn to_record(status: Status) -> proto::StatusRecord {
     }
 }
 
+/// Decodes a status. Returns `None` if a field is invalid. Fields that the record does not carry
+/// are left empty.
 fn from_record(record: proto::StatusRecord) -> Option<Status> {
     let members = record.members.into_iter().map(|member| {
-        let store = store(&member.store);
+        let store = decode_store(&member.store);
         Some((NodeId::new(member.id)?, MemberEntry::new(member.voter, store)))
     });
-    let words = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let peers = record.peers.into_iter();
-    let peers = peers
-        .map(|peer| Some((NodeId::new(peer.id)?, Peer::new(words(&peer.address), peer.connected))));
+    let peers = record.peers.into_iter().map(|peer| {
+        Some((NodeId::new(peer.id)?, Peer::new(decode_text(&peer.address), peer.connected)))
+    });
     let boot = Boot { counter: record.boot, nonce: record.nonce };
-    let rejected =
-        record.rejected_messages.iter().map(|rejected| (words(&rejected.why), rejected.count));
+    let rejected = record
+        .rejected_messages
+        .iter()
+        .map(|rejected| (decode_text(&rejected.why), rejected.count));
     let limits = record
         .limits
         .map(Parameters::from_record)
         .map(|parameters| parameters.limits(&Limits::default()));
+    let waiting = if record.waiting.is_empty() {
+        None
+    } else {
+        Some(Waiting::Told(decode_text(&record.waiting)))
+    };
+
     Some(Status {
         id: NodeId::new(record.id)?,
-        incarnation: Incarnation { store: store(&record.store)?, boot },
+        incarnation: Incarnation { store: decode_store(&record.store)?, boot },
         role: match record.role {
             1 => Role::Follower,
             2 => Role::PreCandidate,
@@ -164,8 +177,8 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         zxid: Zxid::new(record.zxid),
         lineage: Lineage::from_bytes(record.lineage[..].try_into().ok()?),
         predecessors: Lineage::decode_list(&record.predecessors)?,
-        configured: nodes(&record.configured),
-        applicants: nodes(&record.applicants),
+        configured: decode_ids(&record.configured),
+        applicants: decode_ids(&record.applicants),
         warnings: record.warnings.clone(),
         mistakes: Vec::new(),
         certificate_warnings: Vec::new(),
@@ -179,8 +192,8 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,
         belongs: record.belongs,
-        waiting: (!record.waiting.is_empty()).then(|| Waiting::Told(words(&record.waiting))),
-        strangers: nodes(&record.strangers),
+        waiting,
+        strangers: decode_ids(&record.strangers),
         // A stopped member does not serve remote clients.
         ended: None,
         divergence: record.divergence.and_then(divergence_from_record),
@@ -193,7 +206,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         ephemerals: record.ephemerals,
         tree_bytes: record.tree_bytes,
         digest: record.digest,
-        synced: nodes(&record.synced),
+        synced: decode_ids(&record.synced),
         disk: DiskUse {
             log_bytes: record.log_bytes,
             snapshot_bytes: record.snapshot_bytes,
@@ -201,11 +214,11 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
             log_room_bytes: record.log_room_bytes,
             free_bytes: record.free_bytes,
         },
-        full_disks: nodes(&record.full_disks),
+        full_disks: decode_ids(&record.full_disks),
         limits: limits.unwrap_or_default(),
         release: Release::from_u32(record.release)?,
         upgrade: Release::from_u32(record.upgrade)
-            .map(|to| Upgrade { to, held_back_by: nodes(&record.held_back_by) }),
+            .map(|to| Upgrade { to, held_back_by: decode_ids(&record.held_back_by) }),
         lag: record.lag_entries.map(|entries| Lag {
             entries,
             limit: Duration::from_millis(record.lag_limit_ms),
@@ -240,18 +253,11 @@ fn election_from_record(record: proto::ElectionRecord) -> Option<Election> {
 }
 
 fn divergence_to_record(divergence: Divergence) -> proto::DivergenceRecord {
-    let of = |kind, mismatch: Mismatch| proto::DivergenceRecord {
-        kind,
-        index: mismatch.index,
-        last_good: mismatch.last_good.map(Zxid::as_u64),
-        first_bad: mismatch.first_bad.map(Zxid::as_u64),
-        ..proto::DivergenceRecord::default()
-    };
     match divergence {
         Divergence::Unresolved { index, digests } => {
-            let digests = digests.iter();
-            let digests = digests.map(|(node, digest)| (node.as_u64(), *digest));
-            let digests = digests.map(|(node, digest)| proto::NodeDigest { node, digest });
+            let digests = digests
+                .iter()
+                .map(|(node, &digest)| proto::NodeDigest { node: node.as_u64(), digest });
             proto::DivergenceRecord {
                 kind: 1,
                 index,
@@ -259,10 +265,20 @@ fn divergence_to_record(divergence: Divergence) -> proto::DivergenceRecord {
                 ..proto::DivergenceRecord::default()
             }
         }
-        Divergence::Quarantined(mismatch) => of(2, mismatch),
+        Divergence::Quarantined(mismatch) => mismatch_to_record(2, mismatch),
         Divergence::Replaced { mismatch, index } => {
-            proto::DivergenceRecord { replaced_at: index, ..of(3, mismatch) }
+            proto::DivergenceRecord { replaced_at: index, ..mismatch_to_record(3, mismatch) }
         }
+    }
+}
+
+fn mismatch_to_record(kind: u32, mismatch: Mismatch) -> proto::DivergenceRecord {
+    proto::DivergenceRecord {
+        kind,
+        index: mismatch.index,
+        last_good: mismatch.last_good.map(Zxid::as_u64),
+        first_bad: mismatch.first_bad.map(Zxid::as_u64),
+        ..proto::DivergenceRecord::default()
     }
 }
 
@@ -286,14 +302,19 @@ fn divergence_from_record(record: proto::DivergenceRecord) -> Option<Divergence>
     })
 }
 
-fn store(bytes: &[u8]) -> Option<StoreId> {
+fn decode_text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn decode_store(bytes: &[u8]) -> Option<StoreId> {
     bytes.try_into().ok().map(StoreId::from_bytes)
 }
 
-fn numbers(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
-    nodes.iter().map(|node| node.as_u64()).collect()
+fn encode_ids(ids: &BTreeSet<NodeId>) -> Vec<u64> {
+    ids.iter().map(|id| id.as_u64()).collect()
 }
 
-fn nodes(numbers: &[u64]) -> BTreeSet<NodeId> {
-    numbers.iter().copied().filter_map(NodeId::new).collect()
+/// Decodes member ids, and skips invalid ones.
+fn decode_ids(ids: &[u64]) -> BTreeSet<NodeId> {
+    ids.iter().copied().filter_map(NodeId::new).collect()
 }

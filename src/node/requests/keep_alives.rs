@@ -22,11 +22,12 @@ use crate::{
 /// Keep-alives of the sessions that are attached here, and of their leases.
 #[derive(Debug, Default)]
 pub(crate) struct KeepAlives {
+    /// The state of each session, under `None`, and of each of its additional leases.
     renewals: BTreeMap<(SessionId, Option<LeaseId>), Renewals>,
     /// The keep-alives to send to the leader.
     pub(in crate::node) outbox: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
-    /// Invariant: exactly the `resend_at` of each entry of `renewals` that has one. Checked by
-    /// `check_invariants`.
+    /// The scheduled resends, earliest first. Invariant: exactly the `resend_at` of each entry of
+    /// `renewals` that has one. Checked by `check_invariants`.
     resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
     /// The time within which a keep-alive commits, unless it is lost.
     commit_timeout: Duration,
@@ -44,8 +45,8 @@ struct Renewals {
     /// The number of the newest keep-alive.
     number: u64,
     /// The number and submission time of each uncommitted keep-alive.
-    sent: VecDeque<(u64, Duration)>,
-    /// The acknowledgement in the newest keep-alive.
+    uncommitted: VecDeque<(u64, Duration)>,
+    /// The sequence number up to which the newest keep-alive acknowledges the session's replies.
     acked: u64,
     /// The time at which the newest keep-alive is sent again, unless it has committed.
     resend_at: Option<Duration>,
@@ -76,7 +77,7 @@ impl KeepAlives {
             ttl_us,
             short_ttl_us: None,
             number: 0,
-            sent: VecDeque::new(),
+            uncommitted: VecDeque::new(),
             acked: 0,
             resend_at: None,
         });
@@ -91,7 +92,7 @@ impl KeepAlives {
     }
 
     /// Numbers and queues a keep-alive. Does nothing if the session or lease is not tracked.
-    pub(crate) fn ask(
+    pub(crate) fn submit(
         &mut self,
         session: SessionId,
         lease: Option<LeaseId>,
@@ -102,11 +103,12 @@ impl KeepAlives {
             return;
         };
         renewals.number += 1;
-        if renewals.sent.len() == SENT_MAX {
-            // The oldest is the most conservative, and the newest the most useful: drop the second.
-            renewals.sent.remove(1);
+        if renewals.uncommitted.len() == UNCOMMITTED_MAX {
+            // Keep the oldest, which gives the most conservative deadline, and the newest, which
+            // gives the latest deadline.
+            renewals.uncommitted.remove(1);
         }
-        renewals.sent.push_back((renewals.number, now));
+        renewals.uncommitted.push_back((renewals.number, now));
         renewals.acked = acked;
         self.send_newest(session, lease, now);
     }
@@ -114,7 +116,10 @@ impl KeepAlives {
     /// Queues the keep-alives again that have not committed in time. Each keeps its number, so the
     /// earlier copy stays valid.
     fn resend_due(&mut self, now: Duration) {
-        while let Some(&(_, session, lease)) = self.resends.first().filter(|(at, ..)| *at <= now) {
+        while let Some(&(at, session, lease)) = self.resends.first() {
+            if at > now {
+                break;
+            }
             self.send_newest(session, lease, now);
         }
     }
@@ -123,21 +128,37 @@ impl KeepAlives {
     fn send_newest(&mut self, session: SessionId, lease: Option<LeaseId>, now: Duration) {
         let renewals = &self.renewals[&(session, lease)];
         let &Renewals { epoch, number, acked, .. } = renewals;
-        let short_ttl_us = renewals.short_ttl_us.filter(|_| self.allows_short_sessions);
+        let short_ttl_us = if self.allows_short_sessions { renewals.short_ttl_us } else { None };
         let keep_alive = KeepAlive { session, lease, epoch, number, acked, short_ttl_us };
         self.outbox.insert((session, lease), keep_alive);
-        let ttl = Duration::from_micros(renewals.ttl_us);
-        let next = now.saturating_add(self.commit_timeout.min(ttl / 6).max(RESEND_DELAY_MIN));
-        // A client that is alive has submitted another one by then. The lease of one that has died
-        // must not be renewed long afterwards.
-        let is_useful =
-            renewals.sent.back().is_some_and(|&(_, asked)| next.saturating_sub(asked) < ttl / 2);
-        // A clock that has reached its maximum would make the next copy due at once.
-        let resend_at =
-            Some(next).filter(|next| is_useful && *next > now && !Mutant::DropsKeepAlive.active());
+        let resend_at = self.next_resend_time(renewals, now);
         self.schedule_resend(session, lease, resend_at);
     }
 
+    /// Returns the time at which to resend the newest keep-alive if it is sent `now`, or `None` if
+    /// it must not be sent again.
+    fn next_resend_time(&self, renewals: &Renewals, now: Duration) -> Option<Duration> {
+        if Mutant::DropsKeepAlive.active() {
+            return None;
+        }
+        let &(_, submitted_at) = renewals.uncommitted.back()?;
+        let ttl = Duration::from_micros(renewals.ttl_us);
+        let next = now.saturating_add(self.commit_timeout.min(ttl / 6).max(RESEND_DELAY_MIN));
+
+        // Within half a TTL, a client that is alive submits another keep-alive. The lease of a
+        // client that has died must not be renewed long afterwards.
+        if next.saturating_sub(submitted_at) >= ttl / 2 {
+            return None;
+        }
+        // If the clock has reached its maximum, the next copy would be due at once, and
+        // `resend_due` would never return.
+        if next <= now {
+            return None;
+        }
+        Some(next)
+    }
+
+    /// Replaces the scheduled resend of a session or lease. `None` cancels it.
     fn schedule_resend(
         &mut self,
         session: SessionId,
@@ -148,38 +169,48 @@ impl KeepAlives {
         if let Some(before) = mem::replace(&mut renewals.resend_at, at) {
             self.resends.remove(&(before, session, lease));
         }
-        self.resends.extend(at.map(|at| (at, session, lease)));
+        if let Some(at) = at {
+            self.resends.insert((at, session, lease));
+        }
     }
 
     /// Queues the newest uncommitted keep-alive of each session and lease for a new leader.
     pub(crate) fn resend_uncommitted(&mut self, acked: impl Fn(SessionId) -> u64) {
         for (&(session, lease), renewals) in &self.renewals {
-            if let Some(&(number, _)) = renewals.sent.back() {
+            if let Some(&(number, _)) = renewals.uncommitted.back() {
                 let epoch = renewals.epoch;
                 let acked = acked(session);
-                let short_ttl_us = renewals.short_ttl_us.filter(|_| self.allows_short_sessions);
+                let short_ttl_us =
+                    if self.allows_short_sessions { renewals.short_ttl_us } else { None };
                 let keep_alive = KeepAlive { session, lease, epoch, number, acked, short_ttl_us };
                 self.outbox.insert((session, lease), keep_alive);
             }
         }
     }
 
-    /// Repeats the uncommitted keep-alives under new numbers, after a snapshot that may include
-    /// them. The log ignores a number that it has seen, so no copy would be acknowledged.
+    /// Gives the newest uncommitted keep-alives new numbers and resends them, after a snapshot that
+    /// may include them was installed. The state machine ignores a number that it has seen, so a
+    /// copy under the old number would never be acknowledged.
     pub(crate) fn renumber(&mut self, now: Duration) {
         let mut repeated = Vec::new();
         for (&key, renewals) in &mut self.renewals {
-            if let Some((number, _)) = renewals.sent.back_mut() {
+            if let Some((number, _)) = renewals.uncommitted.back_mut() {
                 renewals.number += 1;
                 *number = renewals.number;
-                repeated.extend(renewals.resend_at.map(|_| key));
+                if renewals.resend_at.is_some() {
+                    repeated.push(key);
+                }
             }
         }
-        repeated.into_iter().for_each(|(session, lease)| self.send_newest(session, lease, now));
+        for (session, lease) in repeated {
+            self.send_newest(session, lease, now);
+        }
     }
 
     /// Handles a committed keep-alive. Returns the submission time of the newest keep-alive that it
-    /// covers, and the TTL. `session_ttl_us` is that of its session, which may have been shortened.
+    /// covers, and the TTL, or `None` if it covers no uncommitted keep-alive of this attachment.
+    ///
+    /// `session_ttl_us` returns the current TTL of the session, which may have been shortened.
     pub(crate) fn committed(
         &mut self,
         keep_alive: &KeepAlive,
@@ -192,19 +223,23 @@ impl KeepAlives {
         if keep_alive.lease.is_none() {
             renewals.ttl_us = session_ttl_us()?;
         }
-        let mut asked = None;
-        while let Some(&(number, at)) = renewals.sent.front() {
+
+        // A keep-alive with a higher number may never commit, so no guarantee may count from its
+        // submission.
+        let mut submitted_at = None;
+        while let Some(&(number, at)) = renewals.uncommitted.front() {
             if number > keep_alive.number && !Mutant::NewestAcknowledged.active() {
                 break;
             }
-            asked = Some(at);
-            renewals.sent.pop_front();
+            submitted_at = Some(at);
+            renewals.uncommitted.pop_front();
         }
+
         let ttl_us = renewals.ttl_us;
-        if renewals.sent.is_empty() {
+        if renewals.uncommitted.is_empty() {
             self.schedule_resend(keep_alive.session, keep_alive.lease, None);
         }
-        asked.map(|at| (at, ttl_us))
+        submitted_at.map(|at| (at, ttl_us))
     }
 
     pub(crate) fn end_lease(&mut self, session: SessionId, lease: LeaseId) {
@@ -213,7 +248,9 @@ impl KeepAlives {
 
     pub(crate) fn end_session(&mut self, session: SessionId) {
         let leases: Vec<LeaseId> = self.leases_of(session).collect();
-        leases.into_iter().for_each(|lease| self.end_lease(session, lease));
+        for lease in leases {
+            self.end_lease(session, lease);
+        }
         self.end(session, None);
     }
 
@@ -225,16 +262,17 @@ impl KeepAlives {
 
     /// Returns the tracked leases of a session.
     pub(crate) fn leases_of(&self, session: SessionId) -> impl Iterator<Item = LeaseId> + '_ {
-        let all = self.renewals.range((session, None)..);
-        all.map_while(move |(&(of, lease), _)| (of == session).then_some(lease)).flatten()
+        self.renewals
+            .range((session, None)..)
+            .take_while(move |((owner, _), _)| *owner == session)
+            .filter_map(|((_, lease), _)| *lease)
     }
 
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         for (&(session, lease), renewals) in self.renewals.iter().take(SCAN_MAX) {
-            let is_scheduled = |at| self.resends.contains(&(at, session, lease));
             ensure!(
-                renewals.resend_at.is_none_or(is_scheduled),
+                renewals.resend_at.is_none_or(|at| self.resends.contains(&(at, session, lease))),
                 "the keep-alive of session {session}, lease {lease:?} lacks its resend"
             );
         }
@@ -250,7 +288,7 @@ impl KeepAlives {
 }
 
 /// The maximum number of uncommitted keep-alives tracked per session or lease.
-const SENT_MAX: usize = 32;
+const UNCOMMITTED_MAX: usize = 32;
 /// Keeps the next copy of a keep-alive out of the current tick, however short the TTL is.
 const RESEND_DELAY_MIN: Duration = Duration::from_millis(1);
 
@@ -265,7 +303,7 @@ mod tests {
             let session = SessionId::new(7).expect("not 0");
             let mut keep_alives = KeepAlives::default();
             keep_alives.begin(session, None, 1, 1_000_000);
-            keep_alives.ask(session, None, 0, Duration::ZERO);
+            keep_alives.submit(session, None, 0, Duration::ZERO);
             keep_alives
         };
         assert_detected::<KeepAlives>(

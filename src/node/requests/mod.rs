@@ -1,4 +1,12 @@
-//! Requests of local clients, from submission to response.
+//! The requests that are submitted to this member, from submission to response
+//! (docs/design/requests.md).
+//!
+//! - A write is validated in [`submit`], waits in [`pending`] until this member applies it, and is
+//!   forwarded to the leader by [`following`]. [`keep_alives`] tracks the renewals of sessions and
+//!   leases.
+//! - A read waits in [`reads`], if it is linearizable also for one of the [`rounds`], and is
+//!   executed by [`answers`].
+//! - [`watches`] and [`claims`] report later changes of the tree.
 
 mod answers;
 mod capacity;

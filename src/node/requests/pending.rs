@@ -1,4 +1,9 @@
-//! Commands submitted to this member that it has not applied yet.
+//! The commands that were submitted to this member, and that it has not applied yet
+//! (docs/design/requests.md, "One write").
+//!
+//! The leader sends no replies. A member answers a command when it applies the command's entry
+//! itself, and keeps the command until then in case it must be resent. A *session command* has a
+//! sequence number. A *plain* or *sessionless* command has none, and is identified by its ticket.
 //!
 //! This module tracks the commands and produces their responses, and [`outbox`] sends them to the
 //! leader. All collections are ordered by id, so that runs are deterministic.
@@ -59,20 +64,23 @@ pub(crate) struct PendingCommands {
     /// Sessions whose commands in flight must be resent.
     pub(in crate::node) resend: BTreeSet<SessionId>,
     /// Sessions whose newest command in flight must be resent.
-    probes: BTreeSet<SessionId>,
-    /// The commands that the current leader has not been sent. Some may have ended.
+    resend_newest: BTreeSet<SessionId>,
+    /// The commands that have not been sent to the current leader. The queue may also have the keys
+    /// of commands that are no longer pending.
     outbox: FairQueue<CommandKey>,
-    /// The tickets of unsent commands that attach a session. They pass the outbox, because a
+    /// The tickets of unsent commands that attach a session. They bypass `outbox`, because a
     /// session that has moved is not renewed until it is attached.
-    attaches: BTreeSet<u64>,
+    unsent_attaches: BTreeSet<u64>,
     window: Window,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
-    /// The highest frame from which a sessionless command was answered.
+    /// The highest number of a frame of which a sessionless command was answered.
     answered_frame: u64,
-    /// The latest tick at which a command was sent that has been answered.
+    /// The latest tick at which any of the answered commands was sent. An unanswered command that
+    /// was sent earlier has been overtaken, and is probably lost.
     answered_sent_tick: u64,
-    /// The ticks that the last answer of the current leader took.
+    /// The ticks from sending to answer of the last command that was answered under the current
+    /// leader.
     latency_ticks: u64,
     /// The tick of the last answer.
     answered_tick: u64,
@@ -83,8 +91,9 @@ pub(crate) struct PendingCommands {
     /// answered from the snapshot once the watches have caught up.
     pub(in crate::node) installed_at: Option<u64>,
     tick: u64,
-    /// The age in ticks from which a sessionless command would time out before its answer.
-    hopeless_ticks: Option<u64>,
+    /// The age from which a sessionless command is no longer sent, because it would time out before
+    /// its answer. `None` until the first tick under the current leader.
+    unsent_ticks_max: Option<u64>,
 }
 
 /// A sessionless command.
@@ -93,12 +102,14 @@ pub(crate) struct PlainCommand {
     pub(crate) ticket: Ticket,
     /// The submission time if the command opens or attaches a session, and so is safe to resend.
     /// Otherwise `None`.
-    pub(crate) session: Option<Duration>,
-    /// The flow. That of an attach request is its session's.
+    pub(crate) session_requested_at: Option<Duration>,
+    /// The flow of the command. A request to attach a session belongs to the flow of that session.
     flow: Flow,
     command: Bytes,
+    /// The estimated time to apply the command.
     work: Duration,
     sent: Option<Sent>,
+    /// The tick at which the command was submitted.
     tick: u64,
 }
 
@@ -136,14 +147,15 @@ impl PendingCommands {
         check_bytes(self.bytes + bytes, limits, || self.held_with(flow, bytes))
     }
 
-    /// Returns whether a command of `flow` with `bytes` may use the reserve, and fits.
+    /// Returns whether `flow` may use the reserve beyond the limits, and a command of `bytes` fits.
     #[cfg(feature = "driver")]
     pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize, limits: &Limits) -> bool {
-        self.held_with(flow, bytes).is_little(limits)
+        self.held_with(flow, bytes).may_use_reserve(limits)
             && self.check_room(flow, bytes, limits).is_ok()
     }
 
-    /// Returns what `flow` holds, with `bytes` more.
+    /// Returns the number and size of the pending commands of `flow`, with `bytes` added to the
+    /// size.
     fn held_with(&self, flow: Flow, bytes: usize) -> Held {
         let plain = self.plain_held.get(&flow).copied().unwrap_or_default();
         let (count, own_bytes) = match flow {
@@ -206,9 +218,20 @@ impl PendingCommands {
         let held = self.plain_held.entry(flow).or_default();
         held.count += 1;
         held.bytes += command.len();
-        let session = (!matches!(flow, Flow::Sessionless(_))).then_some(now);
-        let tick = self.tick;
-        let plain = PlainCommand { ticket, session, flow, command, work, sent: None, tick };
+
+        let session_requested_at = match flow {
+            Flow::Session(_) | Flow::Openings(_) => Some(now),
+            Flow::Sessionless(_) => None,
+        };
+        let plain = PlainCommand {
+            ticket,
+            session_requested_at,
+            flow,
+            command,
+            work,
+            sent: None,
+            tick: self.tick,
+        };
         self.plain.insert(ticket.0, plain);
         self.queue_plain(ticket.0);
     }
@@ -224,7 +247,7 @@ impl PendingCommands {
         let attached = self.sessions.get_mut(&session).filter(|queue| queue.epoch == epoch);
         let queue = attached.ok_or(SubmitError::NotAttached { session, epoch })?;
         queue.acknowledge(acked);
-        self.keep_alives.ask(session, None, queue.acked(), now);
+        self.keep_alives.submit(session, None, queue.acked(), now);
         self.resume(session);
         Ok(())
     }
@@ -242,7 +265,7 @@ impl PendingCommands {
             return Err(SubmitError::NotAttached { session, epoch });
         }
         self.keep_alives.begin(session, Some(lease), epoch, ttl_us);
-        self.keep_alives.ask(session, Some(lease), 0, now);
+        self.keep_alives.submit(session, Some(lease), 0, now);
         Ok(())
     }
 
@@ -254,10 +277,13 @@ impl PendingCommands {
 
     /// Returns the leases that have been kept alive through this member, with their sessions.
     pub(crate) fn leases(&self) -> Vec<(SessionId, LeaseId)> {
-        let of = |&session: &SessionId| {
-            self.keep_alives.leases_of(session).map(move |lease| (session, lease))
-        };
-        self.sessions.keys().flat_map(of).collect()
+        let mut leases = Vec::new();
+        for &session in self.sessions.keys() {
+            for lease in self.keep_alives.leases_of(session) {
+                leases.push((session, lease));
+            }
+        }
+        leases
     }
 
     /// Sets the time for which the commands in flight may delay a renewal.
@@ -278,35 +304,53 @@ impl PendingCommands {
     ) {
         debug_assert!(self.count >= self.plain.len() + self.waiting.len(), "count is too low");
         debug_assert!(self.count > 0 || self.bytes == 0, "bytes are counted without a command");
-        let tick = clock.tick;
-        self.tick = tick;
+
+        self.tick = clock.tick;
         self.window.tick(clock.now.mono);
         self.outbox.unpark();
-        self.hopeless_ticks = Some(give_up_ticks - (2 * self.latency_ticks).min(give_up_ticks / 2));
+
+        // Reserve twice the last latency for the answer, but at most half of the timeout.
+        let answer_ticks = (2 * self.latency_ticks).min(give_up_ticks / 2);
+        self.unsent_ticks_max = Some(give_up_ticks - answer_ticks);
+
         if let Some(resend) = resend {
-            self.repeat_due(resend);
+            self.schedule_resends(resend);
         }
+        self.time_out_session_commands(give_up_ticks, zxid, out);
+        self.time_out_plain_commands(give_up_ticks, zxid, out);
+        self.prune_outbox();
+    }
+
+    /// Reports an unknown outcome for the session commands that have timed out. They stay pending.
+    fn time_out_session_commands(&mut self, timeout_ticks: u64, zxid: Zxid, out: &mut Vec<Output>) {
         for session in &self.waiting {
             let Some(queue) = self.sessions.get_mut(session) else {
                 continue;
             };
-            for ticket in queue.give_up(tick, give_up_ticks) {
+            for ticket in queue.take_timed_out(self.tick, timeout_ticks) {
                 let result = Err(RequestError::Unknown(Unknown::TimedOut));
                 out.push(Output::Reply { ticket, zxid, result });
             }
         }
-        let late = self.plain.iter().filter(|(_, plain)| tick - plain.tick >= give_up_ticks);
-        let late: Vec<(u64, bool)> =
-            late.map(|(&key, plain)| (key, plain.sent.is_some())).collect();
-        for (ticket, sent) in late {
-            let error = if sent {
+    }
+
+    /// Fails and removes the sessionless commands that have timed out.
+    fn time_out_plain_commands(&mut self, timeout_ticks: u64, zxid: Zxid, out: &mut Vec<Output>) {
+        let timed_out: Vec<(u64, bool)> = self
+            .plain
+            .iter()
+            .filter(|(_, plain)| self.tick - plain.tick >= timeout_ticks)
+            .map(|(&ticket, plain)| (ticket, plain.sent.is_some()))
+            .collect();
+        for (ticket, was_sent) in timed_out {
+            // Only a command that no leader has can be reported as having had no effect.
+            let error = if was_sent {
                 RequestError::Unknown(Unknown::TimedOut)
             } else {
                 RequestError::NoLeader
             };
             self.fail_plain(ticket, error, zxid, out);
         }
-        self.prune_outbox();
     }
 
     /// Attaches a session to this member.
@@ -317,7 +361,8 @@ impl PendingCommands {
         debug_assert!(previous.is_none_or(|queue| !queue.is_waiting()), "it was not detached");
     }
 
-    /// Detaches a session, and fails its pending commands with an unknown outcome.
+    /// Detaches a session, and fails its pending commands with an unknown outcome. Returns the
+    /// epoch of the attachment, or `None` if the session was not attached.
     pub(crate) fn detach(
         &mut self,
         session: SessionId,
@@ -333,19 +378,23 @@ impl PendingCommands {
             self.count -= 1;
             self.bytes -= pending.command.len();
             if let Some(ticket) = pending.ticket {
-                let result = Err(if Mutant::EndedNotDone.active() {
+                // The command may have been applied in an entry that this member has not seen.
+                let error = if Mutant::EndedNotDone.active() {
                     RequestError::Op(OpError::SessionEnded { session })
                 } else {
                     RequestError::Unknown(unknown)
-                });
-                out.push(Output::Reply { ticket, zxid, result });
+                };
+                out.push(Output::Reply { ticket, zxid, result: Err(error) });
             }
         }
         Some(epoch)
     }
 
-    /// Returns the response to an applied session command. Pending commands with lower sequence
-    /// numbers were applied as part of an installed snapshot.
+    /// Removes an applied session command, and returns its response.
+    ///
+    /// Returns `None` if the client has already been given a timeout. Also returns `None`, and
+    /// removes nothing, unless `seq` is the oldest pending command of this attachment. Older ones
+    /// are pending if they were applied as part of an installed snapshot.
     pub(crate) fn answer_seq(
         &mut self,
         session: SessionId,
@@ -364,10 +413,12 @@ impl PendingCommands {
         if let Some((sent_tick, position)) = pending.sent {
             self.note_answer(sent_tick, position);
         }
-        Some(Output::Reply { ticket: pending.ticket?, zxid, result: result.map(Some) })
+
+        let ticket = pending.ticket?;
+        Some(Output::Reply { ticket, zxid, result: result.map(Some) })
     }
 
-    /// Removes and returns a sessionless command.
+    /// Removes and returns a sessionless command that was applied, and records its answer.
     pub(crate) fn take_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.remove_plain(ticket)?;
         if let Some(sent) = plain.sent {
@@ -379,7 +430,7 @@ impl PendingCommands {
 
     fn remove_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.plain.remove(&ticket)?;
-        self.attaches.remove(&ticket);
+        self.unsent_attaches.remove(&ticket);
         let held = self.plain_held.get_mut(&plain.flow).expect("`push_plain` has counted it");
         held.count -= 1;
         held.bytes -= plain.command.len();
@@ -408,13 +459,16 @@ impl PendingCommands {
         let Some(last) = self.installed_at.take() else {
             return;
         };
-        let sent = self.plain.range(..=last).filter(|(_, plain)| plain.sent.is_some());
-        let sent: Vec<(u64, bool)> =
-            sent.map(|(&key, plain)| (key, plain.session.is_some())).collect();
-        for (ticket, is_session) in sent {
+        let sent: Vec<(u64, bool)> = self
+            .plain
+            .range(..=last)
+            .filter(|(_, plain)| plain.sent.is_some())
+            .map(|(&ticket, plain)| (ticket, plain.session_requested_at.is_some()))
+            .collect();
+        for (ticket, is_idempotent) in sent {
             // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
             // attaching").
-            if is_session || Mutant::PlainInstalledAgain.active() {
+            if is_idempotent || Mutant::PlainInstalledAgain.active() {
                 self.queue_plain(ticket);
                 continue;
             }
@@ -448,12 +502,13 @@ impl PendingCommands {
         self.count
     }
 
+    /// Removes a sessionless command, and responds to it with `error`.
     fn fail_plain(&mut self, ticket: u64, error: RequestError, zxid: Zxid, out: &mut Vec<Output>) {
         let Some(plain) = self.remove_plain(ticket) else {
             return;
         };
         let ticket = plain.ticket;
-        out.push(match plain.session {
+        out.push(match plain.session_requested_at {
             Some(_) => Output::Session { ticket, result: Err(error) },
             None => Output::Reply { ticket, zxid, result: Err(error) },
         });
@@ -467,6 +522,7 @@ impl PendingCommands {
             let is_missing = queue.is_waiting() && !self.waiting.contains(session);
             ensure!(!is_missing, "session {session} has commands, but is not listed as waiting");
         }
+
         let mut count = self.plain.len();
         let mut bytes = 0;
         for session in self.waiting.iter().take(SCAN_MAX) {
@@ -478,6 +534,8 @@ impl PendingCommands {
             count += queued;
             bytes += queued_bytes;
         }
+
+        // The totals can be compared only if the loop has visited all sessions.
         if self.waiting.len() > SCAN_MAX {
             return Ok(());
         }
@@ -490,7 +548,7 @@ impl PendingCommands {
     }
 }
 
-/// About the fewest bytes of a command for each znode that it creates.
+/// A rough lower bound on the bytes that a command needs for each znode that it creates.
 const CREATION_BYTES_MIN: usize = 16;
 
 /// Returns [`SubmitError::Overloaded`] if `is_full` is set.

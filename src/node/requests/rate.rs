@@ -16,27 +16,29 @@ pub(crate) struct Bucket {
 impl Bucket {
     /// Returns the number of ticks until the next operation is allowed, or 0 if it is allowed now.
     pub(crate) fn wait_ticks(&self, rate: &SessionRate, config: &Config, tick: u64) -> u64 {
-        let missing = self.missing(rate, config, tick) + OPERATION;
-        let excess = missing.saturating_sub(u64::from(rate.burst) * OPERATION);
-        excess.div_ceil(filled(rate, config))
+        let missing = self.missing_at(rate, config, tick) + TOKENS_PER_OPERATION;
+        let excess = missing.saturating_sub(u64::from(rate.burst) * TOKENS_PER_OPERATION);
+        excess.div_ceil(refill_per_tick(rate, config))
     }
 
     /// Consumes the tokens for one operation.
     pub(crate) fn take(&mut self, rate: &SessionRate, config: &Config, tick: u64) {
-        self.missing = self.missing(rate, config, tick) + OPERATION;
+        self.missing = self.missing_at(rate, config, tick) + TOKENS_PER_OPERATION;
         self.tick = tick;
     }
 
-    fn missing(&self, rate: &SessionRate, config: &Config, tick: u64) -> u64 {
+    /// Returns the tokens that are missing from a full bucket at `tick`, after the refills until
+    /// then.
+    fn missing_at(&self, rate: &SessionRate, config: &Config, tick: u64) -> u64 {
         let passed = tick.saturating_sub(self.tick);
-        self.missing.saturating_sub(filled(rate, config).saturating_mul(passed))
+        self.missing.saturating_sub(refill_per_tick(rate, config).saturating_mul(passed))
     }
 }
 
 /// Returns the refill per tick, in millionths of an operation. It is at least 1.
-fn filled(rate: &SessionRate, config: &Config) -> u64 {
+fn refill_per_tick(rate: &SessionRate, config: &Config) -> u64 {
     u64::from(rate.per_second) * as_micros(config.tick_interval)
 }
 
 /// The cost of one operation.
-const OPERATION: u64 = 1_000_000;
+const TOKENS_PER_OPERATION: u64 = 1_000_000;

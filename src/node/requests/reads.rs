@@ -1,5 +1,14 @@
-//! Reads that are waiting for their session's writes, for a read round, or for entries to be
-//! applied.
+//! The reads that have been submitted to this member and not answered yet.
+//!
+//! A read passes through up to three stages:
+//!
+//! - It is *blocked* until the earlier writes of its session are answered, and until the earlier
+//!   reads of its session are answered too, unless all of them and the read itself are
+//!   linearizable.
+//! - It is then *running*, and waits for the state that its consistency requires: a linearizable
+//!   read for a read round and the index of that round, and an `AtLeast` read for its zxid.
+//! - It is then *ready* to be executed. A read that may visit many znodes (a *page*) is *deferred*
+//!   if the budget of the turn is used up.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,7 +39,7 @@ pub(crate) struct PendingRead {
     flow: Flow,
     pub(crate) read: Read,
     pub(crate) position: SessionPosition,
-    /// The page of a scan, once it is begun.
+    /// The partial page of a scan, once reading has begun.
     pub(crate) reader: Option<Box<PageReader>>,
     tick: u64,
 }
@@ -62,10 +71,14 @@ impl PendingRead {
         )
     }
 
-    /// Returns the key under which the read counts in [`Reads::pages`], if it does.
+    /// Returns the key under which the read counts in [`Reads::pages`], or `None` if it is no page
+    /// that must precede the next write of its session.
     fn page_key(&self) -> Option<(SessionId, u64)> {
-        let session = self.session().filter(|session| self.precedes_write_of(*session))?;
-        self.is_page().then_some((session, self.position.after_seq))
+        let session = self.session()?;
+        if !self.precedes_write_of(session) || !self.is_page() {
+            return None;
+        }
+        Some((session, self.position.after_seq))
     }
 
     /// Returns whether the read must be answered before the next write of `session` is applied. A
@@ -75,15 +88,26 @@ impl PendingRead {
     }
 }
 
+/// The reads of a session that are no longer blocked, and have not been answered.
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    count: usize,
+    /// If this is `false`, there is exactly one read.
+    are_linearizable: bool,
+}
+
+/// All pending reads, by the condition that they wait for.
 #[derive(Debug)]
 pub(crate) struct Reads {
     /// Per session, the reads that are waiting for its earlier writes or reads.
     blocked: BTreeMap<SessionId, VecDeque<PendingRead>>,
-    /// Per session, the number of unblocked reads, and whether they are linearizable.
-    running: BTreeMap<SessionId, (usize, bool)>,
+    running: BTreeMap<SessionId, Running>,
     pub(in crate::node) rounds: ReadRounds,
+    /// The linearizable reads whose round is confirmed, by the log index that must be applied
+    /// first.
     at_index: BTreeMap<u64, Vec<PendingRead>>,
-    /// It has the type of `at_index`, so that the two share their code.
+    /// The reads that wait for a zxid to be applied. The key is a `u64` so that this map shares its
+    /// compiled code with `at_index`.
     at_zxid: BTreeMap<u64, Vec<PendingRead>>,
     ready: VecDeque<PendingRead>,
     /// Pages that are ready but exceeded a drain's budget, and the later reads of their sessions.
@@ -91,10 +115,11 @@ pub(crate) struct Reads {
     /// The number of pages that must be read before a session's next write, by the session and the
     /// write that they follow.
     pages: BTreeMap<(SessionId, u64), usize>,
-    /// Whether a read of a session has ended since the outbox has last asked.
+    /// Whether a read of a session has ended since the last call of `take_has_fewer_reads`.
     has_fewer_reads: bool,
     count: usize,
-    /// The state that the handles have seen on the node that this one replaces.
+    /// The newest state that the handles have seen on the node that this one replaces. Local reads
+    /// wait for it, so that they never go back in time.
     floor: Option<(Lineage, Zxid)>,
 }
 
@@ -102,8 +127,10 @@ impl Node {
     /// Returns the newest state that local reads on this node or its predecessors may have seen.
     #[cfg(feature = "driver")]
     pub(crate) fn read_position(&self) -> (Lineage, Zxid) {
-        let own = (self.namespace.lineage(), self.namespace.zxid());
-        self.reads.floor.filter(|_| self.unreached_floor().is_some()).unwrap_or(own)
+        match self.reads.floor {
+            Some(floor) if self.unreached_floor().is_some() => floor,
+            _ => (self.namespace.lineage(), self.namespace.zxid()),
+        }
     }
 
     /// Makes local reads wait for `position`, because this node replaces one that had reached it.
@@ -112,27 +139,34 @@ impl Node {
         self.reads.floor = position;
     }
 
-    /// Returns the zxid that a local read must wait for. The zxids of another history mean nothing.
+    /// Returns the zxid that a local read must wait for, if this node has not reached the floor
+    /// yet.
     pub(in crate::node) fn unreached_floor(&self) -> Option<Zxid> {
         let (lineage, zxid) = self.reads.floor?;
+        // The zxids of different lineages cannot be compared. A node without a lineage may still
+        // get that of the floor.
         let may_continue = [lineage, Lineage::NONE].contains(&self.namespace.lineage());
-        (may_continue && self.namespace.zxid() < zxid).then_some(zxid)
+        if may_continue && self.namespace.zxid() < zxid { Some(zxid) } else { None }
     }
 
     /// Fails while the tree is older than one that the handles have seen.
     #[cfg(feature = "driver")]
-    pub(crate) fn check_floor(&self) -> Result<(), crate::request::SubmitError> {
-        let applied = self.namespace.zxid();
-        let behind = |from| crate::request::SubmitError::Behind { from, applied };
-        self.unreached_floor().map(behind).map_or(Ok(()), Err)
+    pub(crate) fn check_floor(&self) -> Result<(), SubmitError> {
+        match self.unreached_floor() {
+            Some(from) => Err(SubmitError::Behind { from, applied: self.namespace.zxid() }),
+            None => Ok(()),
+        }
     }
 
-    /// Releases the reads that wait for the floor, if it belongs to another history after all.
+    /// Drops the floor once it is reached or turns out to belong to another lineage, and releases
+    /// the reads that wait for it.
     pub(in crate::node) fn tick_floor(&mut self) {
-        if self.unreached_floor().is_none() {
-            let floor = self.reads.floor.take();
-            let waiting = floor.and_then(|(_, zxid)| self.reads.at_zxid.remove(&zxid.as_u64()));
-            self.reads.ready.extend(waiting.into_iter().flatten());
+        if self.unreached_floor().is_some() {
+            return;
+        }
+        let Some((_, zxid)) = self.reads.floor.take() else { return };
+        if let Some(released) = self.reads.at_zxid.remove(&zxid.as_u64()) {
+            self.reads.ready.extend(released);
         }
     }
 
@@ -151,6 +185,8 @@ impl Node {
         if !confirmed.reads.is_empty() {
             self.reads.at_index.entry(index).or_default().extend(confirmed.reads);
         }
+
+        // On the leader, the round also confirms the rounds that followers have requested.
         let term = self.consensus.term();
         let stalled_bytes = self.stalled_bytes();
         for (follower, context) in confirmed.remote {
@@ -181,7 +217,8 @@ impl Reads {
         check_count(self.count, limits, || {
             let count = match flow {
                 Flow::Session(session) => self.of_session(session),
-                // The others leave within a round trip.
+                // Sessionless reads are counted by flow only while they are deferred. Those that
+                // are not deferred leave within a round trip.
                 _ if self.has_deferred() => self.deferred.len_of(flow),
                 _ => self.count,
             };
@@ -189,6 +226,7 @@ impl Reads {
         })
     }
 
+    /// Adds a read. `position` is the state of its session's writes, and `tick` the current tick.
     pub(crate) fn push(
         &mut self,
         ticket: Ticket,
@@ -197,62 +235,78 @@ impl Reads {
         position: SessionPosition,
         tick: u64,
     ) {
-        let waiting = PendingRead { ticket, flow, read, position, reader: None, tick };
-        self.add(&waiting);
-        let Some(session) = waiting.session() else {
-            self.start(waiting);
+        let pending = PendingRead { ticket, flow, read, position, reader: None, tick };
+        self.count_added(&pending);
+        let Some(session) = pending.session() else {
+            self.start(pending);
             return;
         };
-        let blocked = self.blocked.get(&session).is_some_and(|queue| !queue.is_empty());
-        let behind = position.after_seq > position.answered && !Mutant::OwnWriteUnread.active();
-        if blocked || behind || !self.may_run(session, &waiting) {
-            self.blocked.entry(session).or_default().push_back(waiting);
+        let follows_blocked_read =
+            self.blocked.get(&session).is_some_and(|queue| !queue.is_empty());
+        let follows_unanswered_write =
+            position.after_seq > position.answered && !Mutant::OwnWriteUnread.active();
+        if follows_blocked_read || follows_unanswered_write || !self.may_start(session, &pending) {
+            self.blocked.entry(session).or_default().push_back(pending);
         } else {
-            self.run(session, waiting);
+            self.start_in_session(session, pending);
         }
     }
 
-    /// Starts the reads that were waiting for a write or read of the session that is now answered.
+    /// Starts the reads of `session` that were waiting for a write or read that is now answered.
+    /// `answered` is the sequence number of the session's last answered write.
     pub(crate) fn unblock(&mut self, session: SessionId, answered: u64) {
         while let Some(queue) = self.blocked.get(&session) {
             let Some(front) = queue.front() else {
                 self.blocked.remove(&session);
                 return;
             };
-            if front.position.after_seq > answered || !self.may_run(session, front) {
+            if front.position.after_seq > answered || !self.may_start(session, front) {
                 return;
             }
-            let next = self.blocked.get_mut(&session).and_then(VecDeque::pop_front);
-            next.into_iter().for_each(|next| self.run(session, next));
+            if let Some(next) = self.blocked.get_mut(&session).and_then(VecDeque::pop_front) {
+                self.start_in_session(session, next);
+            }
         }
     }
 
     /// Removes and returns the reads that have timed out.
     pub(crate) fn tick(&mut self, tick: u64, give_up_ticks: u64) -> Vec<PendingRead> {
         self.rounds.tick(tick);
-        let mut late = Vec::new();
-        let keep = |waiting: &PendingRead| tick - waiting.tick < give_up_ticks;
-        let mut sweep = |queue: &mut Vec<PendingRead>| {
-            late.extend(extract(queue, |waiting| !keep(waiting)));
-        };
-        self.rounds.reads_mut().for_each(&mut sweep);
-        self.at_index.values_mut().for_each(&mut sweep);
-        self.at_zxid.values_mut().for_each(&mut sweep);
+        let mut timed_out = self.take_timed_out_running(tick, give_up_ticks);
+        for pending in &timed_out {
+            self.finish(pending);
+        }
+        for pending in self.take_timed_out_blocked(tick, give_up_ticks) {
+            self.count_removed(&pending);
+            timed_out.push(pending);
+        }
+        timed_out
+    }
+
+    fn take_timed_out_running(&mut self, tick: u64, timeout_ticks: u64) -> Vec<PendingRead> {
+        let mut timed_out = Vec::new();
+        let queues = self
+            .rounds
+            .reads_mut()
+            .chain(self.at_index.values_mut())
+            .chain(self.at_zxid.values_mut());
+        for queue in queues {
+            timed_out.extend(extract(queue, |pending| tick - pending.tick >= timeout_ticks));
+        }
         self.at_index.retain(|_, queue| !queue.is_empty());
         self.at_zxid.retain(|_, queue| !queue.is_empty());
-        late.extend(self.deferred.extract(|waiting| !keep(waiting)));
-        let mut never_ran = Vec::new();
+        timed_out.extend(self.deferred.extract(|pending| tick - pending.tick >= timeout_ticks));
+        timed_out
+    }
+
+    fn take_timed_out_blocked(&mut self, tick: u64, timeout_ticks: u64) -> Vec<PendingRead> {
+        let mut timed_out = Vec::new();
         for queue in self.blocked.values_mut() {
-            while queue.front().is_some_and(|waiting| !keep(waiting)) {
-                never_ran.extend(queue.pop_front());
+            while queue.front().is_some_and(|pending| tick - pending.tick >= timeout_ticks) {
+                timed_out.extend(queue.pop_front());
             }
         }
-        for waiting in &late {
-            self.finish(waiting);
-        }
-        never_ran.iter().for_each(|waiting| self.subtract(waiting));
-        late.extend(never_ran);
-        late
+        timed_out
     }
 
     /// Removes and returns the next read that the current tree can satisfy. Without budget, pages
@@ -264,48 +318,67 @@ impl Reads {
         has_budget: bool,
         writer: Option<SessionId>,
     ) -> Option<PendingRead> {
-        let early = Mutant::ReadBeforeApplied.active();
-        let due = |index: u64| index <= applied || early;
-        while let Some(first) = self.at_index.first_entry().filter(|entry| due(*entry.key())) {
-            self.ready.extend(first.remove());
-        }
-        while let Some(first) =
-            self.at_zxid.first_entry().filter(|entry| *entry.key() <= zxid.as_u64())
-        {
-            self.ready.extend(first.remove());
-        }
-        let next = loop {
-            let Some(waiting) = self.ready.pop_front() else {
-                break has_budget.then(|| self.deferred.pop(|_, _| Admission::Take))??;
-            };
-            let is_urgent = writer.is_some_and(|writer| waiting.precedes_write_of(writer));
-            if is_urgent || !self.must_defer(&waiting, has_budget) {
-                break waiting;
-            }
-            self.deferred.push(waiting.flow, 1, waiting);
-            self.deferred.separate();
-        };
+        self.release_applied(applied, zxid);
+        let next = self.pop_ready(has_budget, writer)?;
         self.finish(&next);
         Some(next)
     }
 
+    /// Makes the reads ready whose log index or zxid has been applied.
+    fn release_applied(&mut self, applied: u64, zxid: Zxid) {
+        while let Some(first) = self.at_index.first_entry() {
+            if *first.key() > applied && !Mutant::ReadBeforeApplied.active() {
+                break;
+            }
+            self.ready.extend(first.remove());
+        }
+        while let Some(first) = self.at_zxid.first_entry() {
+            if *first.key() > zxid.as_u64() {
+                break;
+            }
+            self.ready.extend(first.remove());
+        }
+    }
+
+    /// Takes the first ready read that need not be deferred, and defers those before it. If there
+    /// is none, takes a deferred read if the budget allows.
+    fn pop_ready(&mut self, has_budget: bool, writer: Option<SessionId>) -> Option<PendingRead> {
+        while let Some(pending) = self.ready.pop_front() {
+            let is_urgent = writer.is_some_and(|writer| pending.precedes_write_of(writer));
+            if is_urgent || !self.must_defer(&pending, has_budget) {
+                return Some(pending);
+            }
+            self.deferred.push(pending.flow, 1, pending);
+            self.deferred.separate_flows();
+        }
+        if !has_budget {
+            return None;
+        }
+        self.deferred.pop(|_, _| Admission::Take)
+    }
+
     /// Takes back the read that [`next_ready`](Self::next_ready) has just returned, to continue it
     /// before the other deferred reads.
-    pub(crate) fn pause(&mut self, waiting: PendingRead) {
-        self.add(&waiting);
-        if let Some(session) = waiting.session() {
-            self.count_running(session, &waiting);
+    pub(crate) fn pause(&mut self, pending: PendingRead) {
+        self.count_added(&pending);
+        if let Some(session) = pending.session() {
+            self.count_running(session, &pending);
         }
-        self.deferred.push_front(waiting.flow, waiting);
+        self.deferred.push_front(pending.flow, pending);
     }
 
     /// Makes ready the deferred read that must precede the next write of `session`. Returns whether
     /// there is one.
     pub(crate) fn resume_before_write(&mut self, session: SessionId) -> bool {
         // A read that is not linearizable runs alone, so there is at most one.
-        let runs_alone = self.running.get(&session).is_some_and(|&(_, linearizable)| !linearizable);
-        let waiting = runs_alone.then(|| self.deferred.pop_of(Flow::Session(session))).flatten();
-        waiting.map(|waiting| self.ready.push_back(waiting)).is_some()
+        let runs_alone =
+            self.running.get(&session).is_some_and(|running| !running.are_linearizable);
+        if !runs_alone {
+            return false;
+        }
+        let Some(pending) = self.deferred.pop_of(Flow::Session(session)) else { return false };
+        self.ready.push_back(pending);
+        true
     }
 
     /// Returns the number of pages that applying the write `seq` of `session` would have to read.
@@ -329,10 +402,13 @@ impl Reads {
     pub(crate) fn drain_session(&mut self, session: SessionId) -> Vec<PendingRead> {
         let blocked: Vec<PendingRead> =
             self.blocked.remove(&session).into_iter().flatten().collect();
-        blocked.iter().for_each(|waiting| self.subtract(waiting));
+        for pending in &blocked {
+            self.count_removed(pending);
+        }
         blocked
     }
 
+    /// Removes and returns all reads.
     pub(crate) fn drain_all(&mut self) -> Vec<PendingRead> {
         let mut all: Vec<PendingRead> = self.rounds.reads_mut().flat_map(mem::take).collect();
         all.extend(self.deferred.extract(|_| true));
@@ -366,73 +442,86 @@ impl Reads {
     /// Returns the number of pending reads of a session.
     pub(crate) fn of_session(&self, session: SessionId) -> usize {
         let blocked = self.blocked.get(&session).map_or(0, VecDeque::len);
-        blocked + self.running.get(&session).map_or(0, |running| running.0)
+        blocked + self.running.get(&session).map_or(0, |running| running.count)
     }
 
-    fn may_run(&self, session: SessionId, waiting: &PendingRead) -> bool {
-        let linearizable = waiting.read.consistency == Consistency::Linearizable;
+    /// Returns whether a read may start beside the running reads of its session. Only linearizable
+    /// reads run together. A weaker read could be answered before an earlier one.
+    fn may_start(&self, session: SessionId, pending: &PendingRead) -> bool {
+        let linearizable = pending.read.consistency == Consistency::Linearizable;
         match self.running.get(&session) {
             None => true,
-            Some(&(_, running)) => linearizable && running,
+            Some(running) => linearizable && running.are_linearizable,
         }
     }
 
-    fn run(&mut self, session: SessionId, waiting: PendingRead) {
-        self.count_running(session, &waiting);
-        self.start(waiting);
+    fn start_in_session(&mut self, session: SessionId, pending: PendingRead) {
+        self.count_running(session, &pending);
+        self.start(pending);
     }
 
-    fn count_running(&mut self, session: SessionId, waiting: &PendingRead) {
-        let linearizable = waiting.read.consistency == Consistency::Linearizable;
-        let running = self.running.entry(session).or_insert((0, linearizable));
-        running.0 += 1;
+    fn count_running(&mut self, session: SessionId, pending: &PendingRead) {
+        let linearizable = pending.read.consistency == Consistency::Linearizable;
+        let running = self
+            .running
+            .entry(session)
+            .or_insert(Running { count: 0, are_linearizable: linearizable });
+        running.count += 1;
     }
 
-    fn start(&mut self, waiting: PendingRead) {
-        match waiting.read.consistency {
-            Consistency::Local => self.ready.push_back(waiting),
-            // Exempt barriers, or a watch that waits on one would retry in a busy loop.
+    /// Makes a read wait for the state that its consistency requires.
+    fn start(&mut self, pending: PendingRead) {
+        match pending.read.consistency {
+            Consistency::Local => self.ready.push_back(pending),
+            // The mutant spares barriers, or a watch that waits on one would retry in a busy loop.
             Consistency::AtLeast(_)
-                if Mutant::SeenIgnored.active() && waiting.read.op != ReadOp::Barrier =>
+                if Mutant::SeenIgnored.active() && pending.read.op != ReadOp::Barrier =>
             {
-                self.ready.push_back(waiting);
+                self.ready.push_back(pending);
             }
             Consistency::AtLeast(zxid) => {
-                self.at_zxid.entry(zxid.as_u64()).or_default().push(waiting)
+                self.at_zxid.entry(zxid.as_u64()).or_default().push(pending)
             }
-            Consistency::Linearizable => self.rounds.push(waiting),
+            Consistency::Linearizable => self.rounds.push(pending),
         }
     }
 
-    fn must_defer(&self, waiting: &PendingRead, has_budget: bool) -> bool {
-        let is_behind = |_| self.deferred.len_of(waiting.flow) > 0;
-        (waiting.is_page() && (!has_budget || self.has_deferred()))
-            || waiting.session().is_some_and(is_behind)
+    fn must_defer(&self, pending: &PendingRead, has_budget: bool) -> bool {
+        // A new page does not pass the pages that are already deferred.
+        if pending.is_page() && (!has_budget || self.has_deferred()) {
+            return true;
+        }
+        // The reads of a session keep their order.
+        pending.session().is_some() && self.deferred.len_of(pending.flow) > 0
     }
 
-    fn add(&mut self, waiting: &PendingRead) {
+    fn count_added(&mut self, pending: &PendingRead) {
         self.count += 1;
-        if let Some(key) = waiting.page_key() {
+        if let Some(key) = pending.page_key() {
             *self.pages.entry(key).or_default() += 1;
         }
     }
 
-    fn subtract(&mut self, waiting: &PendingRead) {
+    fn count_removed(&mut self, pending: &PendingRead) {
         self.count -= 1;
-        self.has_fewer_reads |= waiting.session().is_some();
-        let Some(key) = waiting.page_key() else { return };
-        let count = self.pages.remove(&key).expect("`add` has counted it") - 1;
-        self.pages.extend((count > 0).then_some((key, count)));
+        self.has_fewer_reads |= pending.session().is_some();
+        let Some(key) = pending.page_key() else { return };
+        let count = self.pages.get_mut(&key).expect("`count_added` has counted it");
+        *count -= 1;
+        if *count == 0 {
+            self.pages.remove(&key);
+        }
     }
 
-    fn finish(&mut self, waiting: &PendingRead) {
-        self.subtract(waiting);
-        let Some(session) = waiting.session() else {
+    /// Stops counting a running read that was removed from its queue.
+    fn finish(&mut self, pending: &PendingRead) {
+        self.count_removed(pending);
+        let Some(session) = pending.session() else {
             return;
         };
         if let Some(running) = self.running.get_mut(&session) {
-            running.0 -= 1;
-            if running.0 == 0 {
+            running.count -= 1;
+            if running.count == 0 {
                 self.running.remove(&session);
             }
         }

@@ -1,4 +1,8 @@
-//! Detects repeated frames of commands (docs/design/requests.md, "Frames of commands").
+//! The leader's detection of duplicate frames of commands (docs/design/requests.md, "Frames of
+//! commands").
+//!
+//! A follower retransmits an unanswered frame under the same number. The leader must accept each
+//! number only once, or a sessionless command could be applied twice.
 //!
 //! This state belongs to the Raft term, not to a `Leadership`: a leader whose state is replaced
 //! after a quarantine can go on in the same term.
@@ -17,15 +21,17 @@ pub(in crate::node) struct ReplayWindows {
 /// The frames that have arrived from one boot of a member.
 #[derive(Debug, Default)]
 struct ReplayWindow {
+    /// The nonce of the sender's boot. Frame numbers start anew with each boot.
     nonce: u64,
+    /// The highest frame number that has arrived.
     highest: u64,
     /// The numbers below `highest` that were lost, sent to earlier leaders, or are still in flight.
     missing: BTreeSet<u64>,
 }
 
 impl ReplayWindows {
-    /// Returns whether a frame arrives for the first time. One that is too old to tell counts as a
-    /// repeat, and its sender gets no response.
+    /// Records a frame, and returns whether it has arrived for the first time. A frame that is too
+    /// old to tell counts as a duplicate, and its sender gets no response.
     pub(in crate::node) fn accept(
         &mut self,
         term: u64,
@@ -40,8 +46,10 @@ impl ReplayWindows {
         if window.nonce != nonce {
             *window = ReplayWindow { nonce, ..ReplayWindow::default() };
         }
-        if let Some(ahead) = number.checked_sub(window.highest).filter(|ahead| *ahead > 0) {
-            window.missing.extend(number - (ahead - 1).min(MISSING_MAX)..number);
+
+        if number > window.highest {
+            let skipped = number - window.highest - 1;
+            window.missing.extend(number - skipped.min(MISSING_MAX)..number);
             while window.missing.len() as u64 > MISSING_MAX {
                 window.missing.pop_first();
             }

@@ -24,10 +24,13 @@ use crate::{
 /// The unique id of a round: the boot nonce and the number of the round.
 pub(in crate::node) type Context = [u8; 16];
 
+/// The round that is forming, and the rounds that await their confirmation.
 #[derive(Debug)]
 pub(in crate::node) struct ReadRounds {
+    /// The nonce of this boot, which keeps the contexts of different boots apart.
     nonce: u64,
     election_ticks: u64,
+    /// The reads of the next round.
     forming: Vec<PendingRead>,
     /// The newest request of each follower, if this member is the leader.
     forming_remote: BTreeMap<NodeId, Context>,
@@ -35,7 +38,7 @@ pub(in crate::node) struct ReadRounds {
     is_due: bool,
     /// The unconfirmed rounds. Invariant: in the order of their numbers. Checked by
     /// `check_invariants`.
-    out: VecDeque<Round>,
+    in_flight: VecDeque<Round>,
     last_number: u64,
     /// The tick at which the last round began.
     last_tick: u64,
@@ -53,6 +56,7 @@ struct Round {
     began: Duration,
     is_deferrable: bool,
     reads: Vec<PendingRead>,
+    /// The requests of followers that this round answers, if this member is the leader.
     remote: BTreeMap<NodeId, Context>,
 }
 
@@ -67,7 +71,7 @@ pub(in crate::node) struct RoundRequest {
 /// The rounds that one response has confirmed.
 #[derive(Debug)]
 pub(in crate::node) struct Confirmed {
-    /// The time at which the newest of them began, or earlier.
+    /// The time at which the newest of these rounds began, or an earlier time.
     pub(in crate::node) began: Duration,
     pub(in crate::node) reads: Vec<PendingRead>,
     /// The followers to respond to.
@@ -82,7 +86,7 @@ impl ReadRounds {
             forming: Vec::new(),
             forming_remote: BTreeMap::new(),
             is_due: false,
-            out: VecDeque::new(),
+            in_flight: VecDeque::new(),
             last_number: 0,
             last_tick: 0,
             round_ticks: 0,
@@ -92,7 +96,7 @@ impl ReadRounds {
 
     /// Adds a read to the next round.
     pub(in crate::node) fn push(&mut self, read: PendingRead) {
-        match self.out.back_mut() {
+        match self.in_flight.back_mut() {
             Some(round) if Mutant::ReadJoinsRound.active() => round.reads.push(read),
             _ => self.forming.push(read),
         }
@@ -109,14 +113,18 @@ impl ReadRounds {
     /// Makes a round due at once, because the requests in flight have probably been lost.
     pub(in crate::node) fn repeat(&mut self) {
         self.is_due = true;
-        // The next round does not wait for rounds that are deferrable.
-        self.out.iter_mut().for_each(|round| round.is_deferrable = true);
+        // `begin` waits for a round of the current tick only if that round is not deferrable.
+        for round in &mut self.in_flight {
+            round.is_deferrable = true;
+        }
     }
 
     /// Drops the requests of followers after losing leadership. They retry with the next leader.
     pub(in crate::node) fn drop_remote(&mut self) {
         self.forming_remote.clear();
-        self.out.iter_mut().for_each(|round| round.remote.clear());
+        for round in &mut self.in_flight {
+            round.remote.clear();
+        }
     }
 
     /// Begins a round if one is due. `needs_confirmation` says whether the member itself is waiting
@@ -128,21 +136,26 @@ impl ReadRounds {
     ) -> Option<RoundRequest> {
         // On a short link the round in flight ends within its tick, and waiting for it makes
         // batches larger. On a long one, the wait would double the latency of a read.
-        let newest = self.out.back().filter(|round| !round.is_deferrable);
+        let newest = self.in_flight.back().filter(|round| !round.is_deferrable);
         if newest.is_some_and(|round| round.tick == clock.tick) {
             return None;
         }
+
         let idle_ticks = clock.tick - self.last_tick;
-        let is_repeat = idle_ticks >= self.repeat_ticks()
-            && (needs_confirmation || self.out.iter().any(Round::is_awaited));
-        let is_deferrable = self.forming.is_empty() && !self.is_due && !is_repeat;
+        let is_retry = idle_ticks >= self.repeat_ticks()
+            && (needs_confirmation || self.in_flight.iter().any(Round::has_waiters));
+        let is_deferrable = self.forming.is_empty() && !self.is_due && !is_retry;
+        // A member without reads still begins a round now and then, to check that it is ready.
         if is_deferrable && idle_ticks < IDLE_ELECTIONS * self.election_ticks {
             return None;
         }
+
         self.is_due = false;
-        self.last_number += u64::from(!Mutant::ContextReused.active());
+        if !Mutant::ContextReused.active() {
+            self.last_number += 1;
+        }
         self.last_tick = clock.tick;
-        self.out.push_back(Round {
+        self.in_flight.push_back(Round {
             number: self.last_number,
             tick: clock.tick,
             began: clock.now.mono,
@@ -157,22 +170,27 @@ impl ReadRounds {
     /// Confirms the round with this context and all earlier ones. Returns `None` if none of them is
     /// in flight.
     pub(in crate::node) fn confirm(&mut self, context: Context, tick: u64) -> Option<Confirmed> {
-        let (nonce, number) = split(context);
+        let (nonce, number) = split_context(context);
+        // A response to an earlier boot says nothing about the reads of this one.
         if nonce != self.nonce || number > self.last_number {
             return None;
         }
-        let count = self.out.partition_point(|round| round.number <= number);
-        let newest = self.out.get(count.checked_sub(1)?)?;
+        let count = self.in_flight.partition_point(|round| round.number <= number);
+        let newest = self.in_flight.get(count.checked_sub(1)?)?;
         if Mutant::AbandonsReadRound.active() && tick - newest.tick >= self.repeat_ticks() {
             return None;
         }
+
         self.confirmed_tick = newest.tick;
+        // The leader may have held a deferrable round back, so its duration does not measure the
+        // link.
         if !newest.is_deferrable {
             self.round_ticks = tick - newest.tick;
         }
+
         let mut confirmed =
             Confirmed { began: newest.began, reads: Vec::new(), remote: BTreeMap::new() };
-        for round in self.out.drain(..count) {
+        for round in self.in_flight.drain(..count) {
             confirmed.reads.extend(round.reads);
             for (follower, context) in round.remote {
                 keep_newest(&mut confirmed.remote, follower, context);
@@ -185,12 +203,12 @@ impl ReadRounds {
     /// of rounds in flight.
     pub(in crate::node) fn tick(&mut self, tick: u64) {
         let ticks_max = KEPT_ELECTIONS * self.election_ticks;
-        self.out.retain(|round| !round.reads.is_empty() || tick - round.tick < ticks_max);
+        self.in_flight.retain(|round| !round.reads.is_empty() || tick - round.tick < ticks_max);
     }
 
     /// Returns the reads of each round, including the one that is forming, oldest first.
     pub(in crate::node) fn reads_mut(&mut self) -> impl Iterator<Item = &mut Vec<PendingRead>> {
-        self.out.iter_mut().map(|round| &mut round.reads).chain([&mut self.forming])
+        self.in_flight.iter_mut().map(|round| &mut round.reads).chain([&mut self.forming])
     }
 
     /// Returns the ticks that a recent round took: on a follower, a round trip to the leader and
@@ -204,6 +222,7 @@ impl ReadRounds {
         self.confirmed_tick
     }
 
+    /// Returns the ticks without a response after which another round begins.
     fn repeat_ticks(&self) -> u64 {
         self.election_ticks / 2 + 1
     }
@@ -211,7 +230,7 @@ impl ReadRounds {
     #[cfg(any(test, feature = "sim"))]
     pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
         let mut later = self.last_number;
-        for &Round { number, .. } in self.out.iter().rev().take(SCAN_MAX) {
+        for &Round { number, .. } in self.in_flight.iter().rev().take(SCAN_MAX) {
             ensure!(number <= later, "read round {number} precedes round {later}");
             later = number;
         }
@@ -220,23 +239,24 @@ impl ReadRounds {
 }
 
 impl Round {
-    fn is_awaited(&self) -> bool {
+    /// Returns whether a local read or a follower is waiting for this round.
+    fn has_waiters(&self) -> bool {
         !self.reads.is_empty() || !self.remote.is_empty()
     }
 }
 
 /// Records a follower's request, unless a later one of the same boot has overtaken it.
 fn keep_newest(requests: &mut BTreeMap<NodeId, Context>, follower: NodeId, context: Context) {
-    let (nonce, number) = split(context);
+    let (nonce, number) = split_context(context);
     let kept = requests.entry(follower).or_insert(context);
-    let (kept_nonce, kept_number) = split(*kept);
+    let (kept_nonce, kept_number) = split_context(*kept);
     if nonce != kept_nonce || number > kept_number {
         *kept = context;
     }
 }
 
 /// Returns the boot nonce and the number of a round.
-fn split(context: Context) -> (u64, u64) {
+fn split_context(context: Context) -> (u64, u64) {
     let both = u128::from_le_bytes(context);
     (both as u64, (both >> 64) as u64)
 }
@@ -267,7 +287,7 @@ mod tests {
             valid,
             ReadRounds::check_invariants,
             &[
-                ("2 precedes round 1", |rounds| rounds.out.swap(0, 1)),
+                ("2 precedes round 1", |rounds| rounds.in_flight.swap(0, 1)),
                 ("2 precedes round 0", |rounds| rounds.last_number = 0),
             ],
         );

@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl Node {
-    /// Returns the lineage of the tree, and those that it continues.
+    /// Returns the lineage of the tree, and the earlier lineages whose history it continues.
     pub(crate) fn lineages(&self) -> (Lineage, &[Lineage]) {
         (self.namespace.lineage(), &self.namespace.ancestry().predecessors)
     }

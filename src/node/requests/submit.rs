@@ -1,4 +1,7 @@
-//! Validation of requests, and their encoding as log commands.
+//! Validates the requests of clients, encodes them as log commands, and queues them in
+//! `PendingCommands`.
+//!
+//! A request that is rejected here has no effect (docs/design/requests.md, "One write").
 
 use std::time::Duration;
 
@@ -47,6 +50,7 @@ impl Node {
         if request.is_client_work() {
             self.check_no_conflict()?;
         }
+        // The ticket is used up only if the request is accepted.
         let ticket = self.pending.next_ticket();
         if self.is_early(&request) {
             self.hold_early(ticket, request)?;
@@ -63,14 +67,18 @@ impl Node {
         ticket: Ticket,
         request: Request,
     ) -> Result<(), SubmitError> {
+        // A duplicate is recognized before any limit is checked. A rejection would tell the client
+        // that a write which has been applied had no effect.
+        if let Request::SessionTxn { seq, .. } | Request::CloseSession { seq } = &request {
+            let checks_limits_first = Mutant::LimitsFirst.active() && self.disk.usage.is_full;
+            if !checks_limits_first && self.answer_duplicate(ticket, seq) {
+                return Ok(());
+            }
+        }
+
         match request {
-            Request::SessionTxn { seq, .. } | Request::CloseSession { seq }
-                if !(Mutant::LimitsFirst.active() && self.disk.usage.is_full)
-                    && self.answer_again(ticket, &seq) => {}
             Request::SessionTxn { seq, txn } => {
-                let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
-                self.check_txn(&txn, Some(seq.session))?;
-                self.check_release(txn.min_release())?;
+                let txn = self.prepare_txn(txn, Some(seq.session))?;
                 let work = self.work_of(&txn);
                 self.submit_seq(ticket, seq, true, work, |numbered| Command::SessionTxn {
                     session: numbered.session,
@@ -90,9 +98,7 @@ impl Node {
                 self.pending.closes_at(seq.session, seq.seq);
             }
             Request::Txn { identities, txn } => {
-                let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
-                self.check_txn(&txn, None)?;
-                self.check_release(txn.min_release())?;
+                let txn = self.prepare_txn(txn, None)?;
                 let origin = self.origin_id(ticket);
                 let work = self.work_of(&txn);
                 let command = Command::PlainTxn { origin, identities, txn };
@@ -137,27 +143,26 @@ impl Node {
                 self.take_change(ticket, MembershipChange::Remove(id), true);
             }
             Request::SetLimits(limits) => self.submit_limits(ticket, limits)?,
-            Request::FinishUpgrade => {
-                let release = self.finishable()?;
-                let origin = Some(self.origin_id(ticket));
-                self.submit_plain(
-                    ticket,
-                    Flow::Sessionless(self.source),
-                    Duration::ZERO,
-                    &Command::RaiseRelease { origin, release },
-                )?;
-            }
+            Request::FinishUpgrade => self.submit_finish_upgrade(ticket)?,
         }
         Ok(())
+    }
+
+    /// Adapts a transaction of the session `writer` to the rules in force, and checks it.
+    fn prepare_txn(&self, txn: Txn, writer: Option<SessionId>) -> Result<Txn, SubmitError> {
+        let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
+        self.check_txn(&txn, writer)?;
+        self.check_release(txn.min_release())?;
+        Ok(txn)
     }
 
     /// Answers a duplicate command from the session's cached replies, bypassing the checks for new
     /// commands. The original may have been answered by another member. Returns whether the command
     /// was a duplicate.
-    fn answer_again(&mut self, ticket: Ticket, place: &Seq) -> bool {
+    fn answer_duplicate(&mut self, ticket: Ticket, place: &Seq) -> bool {
         let &Seq { session, epoch, seq, .. } = place;
-        let queue = self.pending.session(session).filter(|queue| queue.epoch == epoch);
-        if queue.is_none_or(|queue| seq > queue.position().answered) {
+        let Some(queue) = self.pending.session(session) else { return false };
+        if queue.epoch != epoch || seq > queue.position().answered {
             return false;
         }
         let (zxid, result) = match self.namespace.cached_reply(session, seq) {
@@ -173,40 +178,47 @@ impl Node {
         self.check_release(LIMITS_CHANGE)?;
         let limits = self.config.parameters_with(limits)?;
         let origin = self.origin_id(ticket);
-        self.submit_plain(
-            ticket,
-            Flow::Sessionless(self.source),
-            Duration::ZERO,
-            &Command::SetLimits { origin, limits },
-        )
+        let command = Command::SetLimits { origin, limits };
+        self.submit_plain(ticket, Flow::Sessionless(self.source), Duration::ZERO, &command)
     }
 
-    /// Submits a session command. Per-session limits apply only if `limited` is set. Closing a
-    /// session is exempt because it frees resources.
+    fn submit_finish_upgrade(&mut self, ticket: Ticket) -> Result<(), SubmitError> {
+        let release = self.finishable()?;
+        let origin = Some(self.origin_id(ticket));
+        let command = Command::RaiseRelease { origin, release };
+        self.submit_plain(ticket, Flow::Sessionless(self.source), Duration::ZERO, &command)
+    }
+
+    /// Submits the session command that `command` builds. Per-session limits apply only if
+    /// `has_session_limits` is set. Closing a session is exempt because it frees resources.
     fn submit_seq(
         &mut self,
         ticket: Ticket,
         seq: Seq,
-        limited: bool,
+        has_session_limits: bool,
         work: Duration,
         command: impl FnOnce(&Seq) -> Command,
     ) -> Result<(), SubmitError> {
         let Seq { session, epoch, .. } = seq;
         let queue = self.pending.session(session).filter(|queue| queue.epoch == epoch);
         let queue = queue.ok_or(SubmitError::NotAttached { session, epoch })?;
+
+        // If the caller of a bare node has taken all replies and acknowledged none, a retry can
+        // never succeed. That is reported as a mistake instead of as a temporary overload.
         let window = self.namespace.parameters().window_count_max;
         let has_all_replies = !self.mistakes.is_hosted && self.drain.outputs.is_empty();
         if has_all_replies && queue.lacks_acknowledgement(&seq, window) {
             return Err(Misuse::NotAcknowledged.into());
         }
         queue.check_seq(&seq, window)?;
-        if limited {
+        if has_session_limits {
             queue.check_rate(session, &self.config, self.clock.tick)?;
         }
+
         let command = encode(&command(&seq), &mut self.drain.block);
         self.check_length(&command)?;
         self.pending.check_room(Flow::Session(session), command.len(), &self.config.limits)?;
-        if limited {
+        if has_session_limits {
             queue.check_room(command.len(), &self.config.limits)?;
             self.pending.charge(session, &self.config);
         }
@@ -214,6 +226,7 @@ impl Node {
         Ok(())
     }
 
+    /// Submits a command that has no sequence number.
     fn submit_plain(
         &mut self,
         ticket: Ticket,
@@ -228,7 +241,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns about the most time to apply `txn`, beyond that for its bytes.
+    /// Returns an estimate of the longest time to apply `txn`, in addition to the time for its
+    /// bytes.
     fn work_of(&self, txn: &Txn) -> Duration {
         self.namespace.work_of(txn, self.pending.creations_max()) + self.watches.work_of(txn)
     }
@@ -246,7 +260,8 @@ impl Node {
     ) -> Result<(), SubmitError> {
         self.check_txn_locally(txn, writer)?;
         if let Some(path) = txn.foreign_creation(writer) {
-            // Earlier releases allow this. Without an ACL there, any client can delete the records,
+            // The transaction creates a znode among the records of another session. Earlier
+            // releases allow this. Unless an ACL protects the records, any client can delete them,
             // so a refusal would protect nothing.
             if self.namespace.protects_session_records() {
                 return Err(SubmitError::Reserved { path: path.to_owned() });
@@ -275,13 +290,15 @@ impl Node {
         }
     }
 
+    /// Returns the id by which this member recognizes its own command when it applies that command.
     pub(in crate::node) fn origin_id(&self, ticket: Ticket) -> OriginId {
         let boot_nonce = self.identity.own.boot.nonce;
         OriginId { node: self.config.id, boot_nonce, counter: ticket.0 }
     }
 }
 
-/// Returns the release whose rules a request needs, if it has no session and may need a later one.
+/// Returns the release whose rules a sessionless request needs. Returns `None` for the requests of
+/// sessions, and for those that need no particular release.
 pub(super) fn sessionless_release(request: &Request) -> Option<Release> {
     match request {
         Request::Txn { txn, .. } => Some(txn.min_release()),
@@ -329,6 +346,7 @@ fn grows(op: &Op) -> bool {
     }
 }
 
+/// Fails if a command of `value` bytes exceeds `max`.
 fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
     if value > max {
         let limit = LimitName::TxnBytes;
@@ -347,9 +365,12 @@ fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
         // The unused remainder would keep the whole large allocation alive.
         *block = BytesMut::new();
     }
-    let readable = || Batch(bytes.clone()).next_command().is_some_and(|read| read.is_ok());
-    debug_assert!(readable(), "a validated command must be decodable: {command:?}");
+    debug_assert!(is_decodable(&bytes), "a validated command must be decodable: {command:?}");
     bytes
+}
+
+fn is_decodable(command: &Bytes) -> bool {
+    Batch(command.clone()).next_command().is_some_and(|decoded| decoded.is_ok())
 }
 
 /// The size of the buffer shared by consecutive commands, which tend to be freed together.

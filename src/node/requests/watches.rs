@@ -1,9 +1,10 @@
-//! Watches: cursors over the history of changes.
+//! Watches: cursors over the history of changes (docs/design/watches.md).
 //!
-//! An up-to-date watch is notified of each transaction as it is applied. A watch without credit
-//! stays at its position, and catches up from the bounded history when it gets more. If the history
-//! no longer reaches back that far, the watch ends with `Compacted`, so events are never skipped
-//! silently.
+//! Credit is the number of events that a watch may still deliver. An up-to-date watch is notified
+//! of each transaction as it is applied, by [`Watches::fire`]. A watch without credit *lags*: it
+//! stays at its position, and [`Watches::catch_up`] advances it through the bounded history when it
+//! gets more. If the history no longer reaches back that far, the watch ends with `Compacted`, so
+//! events are never skipped silently.
 
 mod runnable;
 mod sharing;
@@ -31,10 +32,12 @@ use crate::{
     request::{Output, Watch, WatchEnd, WatchId},
 };
 
+/// The watches that are registered on this member.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     cursors: BTreeMap<WatchId, Cursor>,
-    /// All watches that are up to date, and some that lag. Never iterated.
+    /// The indexes by watched path, one for each kind of filter. They have all watches that are up
+    /// to date, and some that lag. They are never iterated, so their order cannot affect a run.
     by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
@@ -45,13 +48,14 @@ pub(crate) struct Watches {
     by_session: BTreeSet<(SessionId, WatchId)>,
     /// Watches with periodic progress notifications, by the tick of their next check.
     by_progress: BTreeSet<(u64, WatchId)>,
-    /// A reusable buffer for the filters that a transaction matches, with the index of each change.
-    /// The first watch with a filter stands for it.
+    /// A reusable buffer for the filters that a transaction matches, each with the index of the
+    /// matching change. A filter is represented by the lowest id among its watches.
     matches: Vec<(WatchId, usize)>,
     pub(in crate::node) sharing: Sharing,
     tick: u64,
 }
 
+/// A watch and its position in the history.
 #[derive(Debug)]
 struct Cursor {
     watch: Watch,
@@ -60,6 +64,8 @@ struct Cursor {
     who: Identities,
     /// Every event up to this zxid has been delivered or does not match.
     last: Zxid,
+    /// Whether the watch must catch up from the history before it gets the events of new
+    /// transactions.
     lags: bool,
     flow: Flow,
     /// Whether this is a one-shot watch that has fired.
@@ -92,10 +98,14 @@ impl Watches {
         if lags && watch.credit > 0 {
             self.runnable.insert(id, flow);
         }
-        let session = watch.caller.session();
-        self.by_session.extend(session.map(|session| (session, id)));
+        if let Some(session) = watch.caller.session() {
+            self.by_session.insert((session, id));
+        }
         let due = watch.progress_ticks.map(|ticks| self.tick + u64::from(ticks.get()));
-        self.by_progress.extend(due.map(|due| (due, id)));
+        if let Some(due) = due {
+            self.by_progress.insert((due, id));
+        }
+
         let cursor = Cursor {
             watch,
             who,
@@ -143,7 +153,8 @@ impl Watches {
         };
         cursor.progress_requested = true;
         if cursor.watch.credit == 0 && !cursor.lags {
-            // Once it has credit, it catches up immediately and reports its progress.
+            // The notification needs credit. Marking the watch as lagging lets new credit make it
+            // runnable, so that it then catches up and reports its progress.
             cursor.last = cursor.last.max(zxid);
             cursor.lags = true;
         }
@@ -155,27 +166,21 @@ impl Watches {
         self.tick = tick;
         self.sharing.prune();
         if Mutant::EventsLate.active() {
-            self.cursors.iter().for_each(|(id, cursor)| self.runnable.insert(*id, cursor.flow));
-        }
-        for _ in 0..PROGRESS_PER_TICK {
-            let Some(&(due, id)) = self.by_progress.first().filter(|(due, _)| *due <= tick) else {
-                return;
-            };
-            self.by_progress.remove(&(due, id));
-            let Some(cursor) = self.cursors.get_mut(&id) else {
-                continue;
-            };
-            let ticks = cursor.watch.progress_ticks.map_or(1, |ticks| u64::from(ticks.get()));
-            if cursor.notified_tick + ticks <= tick {
-                if cursor.notified < zxid && !cursor.lags && cursor.watch.credit > 0 {
-                    cursor.progress_requested = true;
-                    cursor.send_progress(id, zxid, tick, out);
-                }
-                cursor.notified_tick = tick;
+            for (&id, cursor) in &self.cursors {
+                self.runnable.insert(id, cursor.flow);
             }
-            let due = cursor.notified_tick + ticks;
-            cursor.progress_due = Some(due);
-            self.by_progress.insert((due, id));
+        }
+
+        for _ in 0..PROGRESS_PER_TICK {
+            let Some(&(due, id)) = self.by_progress.first() else { return };
+            if due > tick {
+                return;
+            }
+            self.by_progress.remove(&(due, id));
+            if let Some(cursor) = self.cursors.get_mut(&id) {
+                let next_due = cursor.check_progress(id, zxid, tick, out);
+                self.by_progress.insert((next_due, id));
+            }
         }
     }
 
@@ -193,19 +198,25 @@ impl Watches {
         let Some(zxid) = changes.first().map(|change| change.zxid) else {
             return;
         };
+
         let mut matches = mem::take(&mut self.matches);
         for (at, change) in changes.iter().enumerate() {
             let Some(kind) = change.kind else { continue };
             self.each_match(kind, &change.path, |ids| {
-                matches.extend(ids.first().map(|id| (*id, at)))
+                if let Some(&first) = ids.first() {
+                    matches.push((first, at));
+                }
             });
         }
+
+        // Sorting groups the changes by filter, and keeps those of each filter in their order.
         matches.sort_unstable();
         let txn = Transaction { zxid, lists: Lists::new(changes), namespace };
         for matched in matches.chunk_by(|one, next| one.0 == next.0) {
             let selected = matched.iter().map(|&(_, at)| &changes[at]);
             self.fire_filter(matched[0].0, &txn, &selected, out);
         }
+
         matches.clear();
         self.matches = matches;
     }
@@ -225,29 +236,26 @@ impl Watches {
             Filter::Subtree(_) => &mut self.by_subtree,
         };
         let ids = index.get_mut(filter.path()).expect("it has matched");
+
         let mut fired = Vec::new();
         cost::count(Unit::Visit, ids.len());
         ids.retain(|&id| {
             let cursor = self.cursors.get_mut(&id).expect("an indexed watch exists");
-            cursor.lags |= Mutant::EventsLate.active();
-            if !cursor.lags && cursor.last < txn.zxid {
-                let events = self.sharing.events(txn, changes.clone(), &cursor.watch, &cursor.who);
-                if cursor.watch.credit > 0 {
-                    cursor.deliver(id, txn.zxid, events, self.tick, &mut self.sharing, out);
-                } else if !events.is_empty() {
-                    // An up-to-date watch has already processed everything before this transaction.
-                    cursor.last = cursor.last.max(txn.zxid.before());
-                    cursor.lags = true;
-                }
+            cursor.receive(id, txn, changes, self.tick, &mut self.sharing, out);
+            if cursor.fired {
+                fired.push(id);
             }
-            fired.extend(cursor.fired.then_some(id));
-            // A watch that is not read must not slow down each later write.
+            // A lagging watch leaves the index, so that a watch that nobody reads does not slow
+            // down each later write.
             !cursor.lags
         });
         if ids.is_empty() {
             index.remove(filter.path());
         }
-        fired.into_iter().for_each(|id| self.end_fired(id, out));
+
+        for id in fired {
+            self.end_fired(id, out);
+        }
     }
 
     /// Advances lagging watches through the history, in turn, as far as the budget allows.
@@ -261,10 +269,9 @@ impl Watches {
             return;
         }
         let began = Spent::now();
-        let has_budget = || budget.allows(Stage::Events, began.elapsed());
-        while has_budget() {
+        while budget.allows(Stage::Events, began.elapsed()) {
             let Some(id) = self.runnable.pop() else { break };
-            if self.advance(id, namespace, has_budget, out) {
+            if self.advance(id, namespace, budget, began, out) {
                 self.resuming.remove(&id);
             } else {
                 self.runnable.insert(id, self.cursors[&id].flow);
@@ -273,13 +280,15 @@ impl Watches {
         budget.charge(Stage::Events, began.elapsed());
     }
 
-    /// Delivers whole transactions to a lagging watch. Returns `true` if it has caught up, ended or
-    /// run out of credit, and `false` if the budget was used up first.
+    /// Delivers whole transactions to a lagging watch. Returns `true` if the watch has caught up,
+    /// ended or run out of credit, and `false` if the work since `began` has used up the budget
+    /// first.
     fn advance(
         &mut self,
         id: WatchId,
         namespace: &Namespace,
-        has_budget: impl Fn() -> bool,
+        budget: &Budget,
+        began: Spent,
         out: &mut Vec<Output>,
     ) -> bool {
         let Some(cursor) = self.cursors.get_mut(&id) else { return true };
@@ -289,29 +298,30 @@ impl Watches {
             out.push(Output::WatchEnded { watch: id, cause });
             return true;
         };
-        let has_no_events = has_no_events(&cursor.watch.filter, cursor.last, namespace);
-        let mut history = history.take_while(|_| !has_no_events).peekable();
-        while let Some(zxid) = history.peek().map(|change| change.zxid) {
-            if cursor.watch.credit == 0 {
-                return true;
-            }
-            if !has_budget() {
-                return false;
-            }
-            let next = || history.next_if(|change| change.zxid == zxid);
-            let mut changes: Vec<&Change> = iter::from_fn(next).collect();
-            cost::count(Unit::Visit, changes.len());
-            let txn = Transaction { zxid, lists: Lists::new(changes.iter().copied()), namespace };
-            changes.retain(|change| cursor.watch.sees(change));
-            let events = self.sharing.events(&txn, changes.into_iter(), &cursor.watch, &cursor.who);
-            cursor.last = zxid;
-            cursor.deliver(id, zxid, events, self.tick, &mut self.sharing, out);
-            if cursor.fired {
-                self.end_fired(id, out);
-                return true;
+
+        if !has_no_events(&cursor.watch.filter, cursor.last, namespace) {
+            let mut history = history.peekable();
+            while let Some(zxid) = history.peek().map(|change| change.zxid) {
+                if cursor.watch.credit == 0 {
+                    return true;
+                }
+                if !budget.allows(Stage::Events, began.elapsed()) {
+                    return false;
+                }
+                let changes = iter::from_fn(|| history.next_if(|change| change.zxid == zxid));
+                let events =
+                    cursor.past_events(zxid, changes.collect(), namespace, &mut self.sharing);
+                cursor.last = zxid;
+                cursor.deliver(id, zxid, events, self.tick, &mut self.sharing, out);
+                if cursor.fired {
+                    self.end_fired(id, out);
+                    return true;
+                }
             }
         }
+
         cursor.last = cursor.last.max(namespace.zxid());
+        // A watch that owes a progress notification keeps lagging, so that new credit runs it.
         cursor.lags = cursor.progress_requested && cursor.watch.credit == 0;
         cursor.send_progress(id, namespace.zxid(), self.tick, out);
         let filter = cursor.watch.filter.clone();
@@ -319,17 +329,19 @@ impl Watches {
         true
     }
 
-    /// Returns about the time that the events of `txn` take here, if there are many watches.
+    /// Estimates the time that this member needs for the events of `txn`. Returns zero if there are
+    /// only a few.
     pub(crate) fn work_of(&self, txn: &Txn) -> Duration {
         if self.len() <= FEW_WATCHES {
             return Duration::ZERO;
         }
         let mut events = 0;
         for op in txn.ops() {
-            // Any child stands for a new znode, whose name may not be known yet.
             let created = match op {
+                // The name of the new znode may not be known yet, so an arbitrary child of the
+                // same parent stands in for it.
                 Op::Create { path, .. } => {
-                    Path::new(path.parent_str()).and_then(|up| up.join("a")).ok()
+                    Path::new(path.parent_str()).and_then(|parent| parent.join("a")).ok()
                 }
                 _ => None,
             };
@@ -337,8 +349,11 @@ impl Watches {
                 self.each_match(EventKind::Created, path, |ids| events += ids.len());
             }
         }
-        // Each event also wakes its reader.
-        Unit::Change.time(if events > FEW_WATCHES { events as u64 } else { 0 })
+        if events <= FEW_WATCHES {
+            return Duration::ZERO;
+        }
+        // An event also wakes its reader, so it counts as a change, which costs more.
+        Unit::Change.time(events as u64)
     }
 
     /// Handles a snapshot that replaces the tree at `zxid`. Every watch resumes from the snapshot's
@@ -346,27 +361,32 @@ impl Watches {
     pub(crate) fn installed(&mut self, zxid: Zxid) {
         self.sharing.forget();
         for (&id, cursor) in &mut self.cursors {
+            // An up-to-date watch has seen everything up to `zxid`, although its position moves
+            // only when it gets an event.
             if !cursor.lags && !Mutant::EventTwice.active() {
                 cursor.last = cursor.last.max(zxid);
             }
             let was_current = !mem::replace(&mut cursor.lags, true);
             if cursor.watch.credit > 0 {
                 self.runnable.insert(id, cursor.flow);
-                self.resuming.extend(was_current.then_some(id));
+                if was_current {
+                    self.resuming.insert(id);
+                }
             }
         }
     }
 
-    /// Returns whether the state has changes whose events must precede any response that shows
-    /// them. Reads and applying wait until then.
+    /// Returns whether watches that were up to date are still catching up with an installed
+    /// snapshot. Reads and applying wait for them, because an event must precede any response that
+    /// shows its change.
     pub(crate) fn is_resuming(&self) -> bool {
         !self.resuming.is_empty()
     }
 
     /// Ends the watches of a session that was detached.
     pub(crate) fn detach(&mut self, session: SessionId, out: &mut Vec<Output>) {
-        let its = (session, WatchId(0))..=(session, WatchId(u64::MAX));
-        for (_, id) in self.by_session.range(its).copied().collect::<Vec<_>>() {
+        let of_session = (session, WatchId(0))..=(session, WatchId(u64::MAX));
+        for (_, id) in self.by_session.range(of_session).copied().collect::<Vec<_>>() {
             self.remove(id);
             out.push(Output::WatchEnded { watch: id, cause: WatchEnd::Detached });
         }
@@ -374,8 +394,10 @@ impl Watches {
 
     /// Ends all watches because the node has stopped.
     pub(crate) fn end_all(&mut self, out: &mut Vec<Output>) {
-        let ended = |&watch| Output::WatchEnded { watch, cause: WatchEnd::NodeEnded };
-        out.extend(self.cursors.keys().map(ended));
+        for &watch in self.cursors.keys() {
+            out.push(Output::WatchEnded { watch, cause: WatchEnd::NodeEnded });
+        }
+        // Queued outputs may still need their shared lists.
         *self = Self { sharing: mem::take(&mut self.sharing), ..Self::default() };
     }
 
@@ -389,10 +411,12 @@ impl Watches {
         cursors.find(|(_, cursor)| cursor.lags && cursor.watch.credit == 0).map(|(id, _)| *id)
     }
 
+    /// Returns whether [`catch_up`](Self::catch_up) has work to do.
     pub(crate) fn wants_catch_up(&self) -> bool {
         !self.runnable.is_empty()
     }
 
+    /// Ends a one-shot watch that has delivered its events.
     fn end_fired(&mut self, id: WatchId, out: &mut Vec<Output>) {
         self.remove(id);
         out.push(Output::WatchEnded { watch: id, cause: WatchEnd::Fired });
@@ -422,19 +446,87 @@ impl Watches {
 
     /// Calls `visit` with the watches of each filter that matches a change.
     fn each_match(&self, kind: EventKind, path: &Path, mut visit: impl FnMut(&BTreeSet<WatchId>)) {
-        self.by_node.get(path).into_iter().for_each(&mut visit);
+        if let Some(ids) = self.by_node.get(path) {
+            visit(ids);
+        }
         if kind.is_of_parent() && !self.by_parent.is_empty() {
-            let ids = path.parent_str().and_then(|parent| self.by_parent.get(parent));
-            let own = self.by_parent.get(path).filter(|_| kind == EventKind::Deleted);
-            ids.into_iter().chain(own).for_each(&mut visit);
+            if let Some(ids) = path.parent_str().and_then(|parent| self.by_parent.get(parent)) {
+                visit(ids);
+            }
+            // A watch on the children of a znode also reports the deletion of that znode.
+            if kind == EventKind::Deleted {
+                if let Some(ids) = self.by_parent.get(path) {
+                    visit(ids);
+                }
+            }
         }
         if !self.by_subtree.is_empty() {
-            path.upward().filter_map(|path| self.by_subtree.get(path)).for_each(&mut visit);
+            for ids in path.upward().filter_map(|path| self.by_subtree.get(path)) {
+                visit(ids);
+            }
         }
     }
 }
 
 impl Cursor {
+    /// Handles a transaction that has just been applied. If the watch has events but no credit, it
+    /// begins to lag.
+    fn receive<'a>(
+        &mut self,
+        id: WatchId,
+        txn: &Transaction<'_>,
+        changes: &(impl ExactSizeIterator<Item = &'a Change> + Clone),
+        tick: u64,
+        sharing: &mut Sharing,
+        out: &mut Vec<Output>,
+    ) {
+        if Mutant::EventsLate.active() {
+            self.lags = true;
+        }
+        if self.lags || self.last >= txn.zxid {
+            return;
+        }
+        let events = sharing.events(txn, changes.clone(), &self.watch, &self.who);
+        if self.watch.credit > 0 {
+            self.deliver(id, txn.zxid, events, tick, sharing, out);
+        } else if !events.is_empty() {
+            // An up-to-date watch has already processed everything before this transaction.
+            self.last = self.last.max(txn.zxid.before());
+            self.lags = true;
+        }
+    }
+
+    /// Returns the events of this watch for a transaction in the history. `changes` must have all
+    /// changes of the transaction, because the ACL checks depend on them.
+    fn past_events(
+        &self,
+        zxid: Zxid,
+        mut changes: Vec<&Change>,
+        namespace: &Namespace,
+        sharing: &mut Sharing,
+    ) -> EventList {
+        cost::count(Unit::Visit, changes.len());
+        let txn = Transaction { zxid, lists: Lists::new(changes.iter().copied()), namespace };
+        changes.retain(|change| self.watch.sees(change));
+        sharing.events(&txn, changes.into_iter(), &self.watch, &self.who)
+    }
+
+    /// Sends a periodic progress notification, if the watch has been idle for its interval and the
+    /// tree has changed. Returns the tick of the next check.
+    fn check_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) -> u64 {
+        let interval = self.watch.progress_ticks.map_or(1, |ticks| u64::from(ticks.get()));
+        if self.notified_tick + interval <= tick {
+            if self.notified < zxid && !self.lags && self.watch.credit > 0 {
+                self.progress_requested = true;
+                self.send_progress(id, zxid, tick, out);
+            }
+            self.notified_tick = tick;
+        }
+        let due = self.notified_tick + interval;
+        self.progress_due = Some(due);
+        due
+    }
+
     /// Delivers the events of one transaction, if there are any.
     fn deliver(
         &mut self,
@@ -472,15 +564,16 @@ impl Cursor {
     }
 }
 
-/// Returns `true` only if no change after `from` matches `filter`.
+/// Returns `true` only if no change after `from` matches `filter`. It does not read the history,
+/// and returns `false` if the tree alone cannot tell.
 ///
-/// Each contender watches its znode from that znode's creation. Reading the history for each of
-/// them would make a burst take quadratic time.
+/// Each contender for a lock watches its znode from that znode's creation. Reading the history for
+/// each of them would make a burst of contenders take quadratic time.
 fn has_no_events(filter: &Filter, from: Zxid, namespace: &Namespace) -> bool {
     matches!(filter, Filter::Node(path) if namespace.is_unchanged_since(path, from))
 }
 
-/// Returns the path of the znode that an operation can write again and again.
+/// Returns the path of the single znode that `op` writes or deletes, unless `op` is a `Create`.
 fn changed_path(op: &Op) -> Option<&Path> {
     match op {
         Op::Set { path, .. }

@@ -46,7 +46,7 @@ fn a_follower_that_has_stopped_or_has_no_clients_is_not_awaited() {
     pace.disconnected(SLOW);
     acknowledge(&mut pace, 10, MS);
     assert_eq!(pace.waits_for(MS), None);
-    assert_eq!(full(CLIENTS_KEPT).waits_for(CLIENTS_KEPT), None);
+    assert_eq!(full(CLIENTS_TIMEOUT).waits_for(CLIENTS_TIMEOUT), None);
 }
 
 #[test]

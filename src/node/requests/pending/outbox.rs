@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    PendingCommands, PlainCommand,
+    PendingCommands,
     session_queue::SessionQueue,
     window::{self, Load, Position},
 };
@@ -39,7 +39,8 @@ pub(crate) struct Resend {
     pub(crate) first_ticks: u64,
     /// The expected time of an answer. No timeout is shorter.
     pub(crate) answer_ticks: u64,
-    /// The tick at which the last confirmed read round began.
+    /// The tick at which the last confirmed read round began. That round has passed through the
+    /// same link as the commands sent before it.
     pub(crate) confirmed_tick: u64,
     pub(crate) tick_interval: Duration,
 }
@@ -65,12 +66,13 @@ pub(super) struct Sent {
     repeats: u32,
 }
 
-/// The transmissions of an unanswered command.
+/// The retry state of an unanswered command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
     pub(super) first_tick: u64,
-    /// The tick at which its retry timer started.
+    /// The tick at which the retry timer started.
     pub(super) tick: u64,
+    /// The number of resends so far.
     pub(super) repeats: u32,
     /// The size of the largest command in the last resend.
     pub(super) repeated_bytes: usize,
@@ -82,29 +84,39 @@ impl PendingCommands {
     pub(crate) fn leader_changed(&mut self) {
         self.retransmits.clear();
         self.resend.clear();
-        self.probes.clear();
+        self.resend_newest.clear();
         let sessions = &self.sessions;
         self.keep_alives
             .resend_uncommitted(|session| sessions.get(&session).map_or(0, SessionQueue::acked));
+
+        // A sessionless command that was sent may still be committed from the earlier leader's log.
+        // Sending it again now could apply it twice, so it waits for `earlier_terms_ended`. Opening
+        // and attaching a session are idempotent.
         let mut unsent = Vec::with_capacity(self.count);
-        let mut undecided_bytes = 0;
+        let mut in_doubt_bytes = 0;
         for (&ticket, plain) in &self.plain {
-            if plain.session.is_some() || plain.sent.is_none() || Mutant::PlainSentAgain.active() {
+            let is_safe = plain.session_requested_at.is_some() || plain.sent.is_none();
+            if is_safe || Mutant::PlainSentAgain.active() {
                 unsent.push((plain.tick, CommandKey::Plain { ticket }));
             } else {
-                undecided_bytes += plain.command.len();
+                in_doubt_bytes += plain.command.len();
             }
         }
-        // The rest of a burst waits until these are answered or queued again.
-        self.window.restart(undecided_bytes);
+        // The commands in doubt still count as in flight, so the rest of a burst waits until they
+        // are answered or queued again.
+        self.window.restart(in_doubt_bytes);
         self.latency_ticks = 0;
-        self.hopeless_ticks = None;
+        self.unsent_ticks_max = None;
+
+        // Sequence numbers reveal duplicates, so all session commands can be sent again.
         for &session in &self.waiting {
             let Some(queue) = self.sessions.get_mut(&session) else { continue };
             queue.restart();
-            let key = |(tick, seq)| (tick, CommandKey::Session { session, seq });
-            unsent.extend(queue.submissions().map(key));
+            for (tick, seq) in queue.submissions() {
+                unsent.push((tick, CommandKey::Session { session, seq }));
+            }
         }
+
         // The sort is stable, so the commands of a session keep their order.
         unsent.sort_by_key(|(tick, _)| *tick);
         self.outbox = FairQueue::default();
@@ -116,11 +128,12 @@ impl PendingCommands {
         }
     }
 
-    /// Queues a command that has no sequence number.
+    /// Queues a command that has no sequence number. A request to attach a session bypasses the
+    /// fair queue and the window.
     pub(super) fn queue_plain(&mut self, ticket: u64) {
         let plain = &self.plain[&ticket];
         if matches!(plain.flow, Flow::Session(_)) {
-            self.attaches.insert(ticket);
+            self.unsent_attaches.insert(ticket);
         } else {
             self.outbox.push(plain.flow, plain.load().cost(), CommandKey::Plain { ticket });
         }
@@ -138,8 +151,11 @@ impl PendingCommands {
     /// [`answer_installed`]: Self::answer_installed
     pub(crate) fn earlier_terms_ended(&mut self, term: u64) {
         let known_from = self.installed_at.map_or(0, |ticket| ticket + 1);
+        // Each command goes to the front of its flow, so reverse iteration preserves their order.
         for (&ticket, plain) in self.plain.range_mut(known_from..).rev() {
-            if plain.session.is_none() && plain.sent.is_some_and(|sent| sent.term < term) {
+            if plain.session_requested_at.is_none()
+                && plain.sent.is_some_and(|sent| sent.term < term)
+            {
                 plain.sent = None;
                 self.window.withdraw(plain.command.len());
                 self.outbox.push_front(plain.flow, CommandKey::Plain { ticket });
@@ -153,11 +169,13 @@ impl PendingCommands {
     /// Queues the commands of a session again after one arrived out of order and had no effect.
     /// Does nothing if a resend from the same sequence number is in flight.
     pub(crate) fn gap(&mut self, session: SessionId) {
-        let Some(queue) = self.sessions.get_mut(&session).filter(|queue| !queue.is_repeated())
-        else {
+        let Some(queue) = self.sessions.get_mut(&session) else { return };
+        // Every command behind a lost one reports the gap, and one resend answers them all.
+        if queue.is_resending_from_oldest() {
             return;
-        };
-        // The copies pass the window, which would otherwise admit new commands behind the gap.
+        }
+        // The copies must be admitted by the window again. Otherwise it would admit new commands
+        // behind the gap.
         for seq in queue.rewind(&mut self.window).rev() {
             self.outbox.push_front(Flow::Session(session), CommandKey::Session { session, seq });
         }
@@ -173,21 +191,24 @@ impl PendingCommands {
     /// Pauses a session whose command `seq` had no effect because its window of replies is full.
     pub(crate) fn pause(&mut self, session: SessionId, seq: u64) {
         let Some(queue) = self.sessions.get_mut(&session) else { return };
-        if let Some(position) = queue.position_of(seq) {
-            self.window.release(position);
-            if queue.pause() {
-                self.resume(session);
-            }
+        let Some(position) = queue.position_of(seq) else { return };
+        self.window.release(position);
+        let has_newer_acknowledgement = queue.pause();
+        if has_newer_acknowledgement {
+            self.resume(session);
         }
     }
 
     /// Queues the commands of a paused session again, because its client has acknowledged replies.
     pub(crate) fn resume(&mut self, session: SessionId) {
-        let Some(queue) = self.sessions.get_mut(&session).filter(|queue| queue.is_paused) else {
+        let Some(queue) = self.sessions.get_mut(&session) else { return };
+        if !queue.is_paused {
             return;
-        };
+        }
         queue.is_paused = false;
-        queue.unanswered().into_iter().for_each(|seq| self.queue_again(session, seq));
+        for seq in queue.unanswered() {
+            self.queue_again(session, seq);
+        }
     }
 
     /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. Commands
@@ -198,12 +219,17 @@ impl PendingCommands {
         if !room {
             return outbox;
         }
+
         self.take_repeats(&mut outbox.commands);
-        for ticket in mem::take(&mut self.attaches) {
+        for ticket in mem::take(&mut self.unsent_attaches) {
             self.send_plain(ticket, term, &mut outbox);
         }
+
+        // The queue is moved out, because `admission` borrows all of `self`.
         let mut queue = mem::take(&mut self.outbox);
-        if self.window.take_has_less_work() | reads.take_has_fewer_reads() {
+        let has_released_work = self.window.take_has_released_work();
+        let has_fewer_reads = reads.take_has_fewer_reads();
+        if has_released_work || has_fewer_reads {
             queue.unpark();
         }
         while let Some(key) = queue.pop(|_, key| self.admission(*key, reads)) {
@@ -222,31 +248,42 @@ impl PendingCommands {
 
     /// Decides whether a command is sent now.
     fn admission(&self, key: CommandKey, reads: &Reads) -> Admission {
-        let (load, reading) = match key {
-            CommandKey::Session { session, seq } => {
-                let queue = self.sessions.get(&session);
-                let load = queue.and_then(|queue| queue.sendable(seq));
-                // The reads of a session that is closed have no identities left.
-                let closes = queue.is_some_and(|queue| queue.closing_seq == Some(seq));
-                if closes && load.is_some() && reads.has_any_before(session, seq) {
-                    return Admission::Park;
-                }
-                (load, reading_time(reads, session, seq))
-            }
-            CommandKey::Plain { ticket } => {
-                // Under a lasting overload, each command would be sent just before its timeout, and
-                // none would succeed.
-                let has_time = |plain: &&PlainCommand| {
-                    self.hopeless_ticks.is_none_or(|ticks| self.tick - plain.tick < ticks)
-                };
-                (self.plain.get(&ticket).filter(has_time).map(PlainCommand::load), Duration::ZERO)
-            }
-        };
-        match load {
-            None => Admission::Discard,
-            Some(load) if !self.window.admits_work(load.work, reading) => Admission::Park,
-            Some(load) if !self.window.admits(load.bytes) => Admission::Stop,
-            Some(_) => Admission::Take,
+        match key {
+            CommandKey::Session { session, seq } => self.session_admission(session, seq, reads),
+            CommandKey::Plain { ticket } => self.plain_admission(ticket),
+        }
+    }
+
+    fn session_admission(&self, session: SessionId, seq: u64, reads: &Reads) -> Admission {
+        let Some(queue) = self.sessions.get(&session) else { return Admission::Discard };
+        let Some(load) = queue.sendable(seq) else { return Admission::Discard };
+        // Closing a session removes its identities, which its earlier reads still need.
+        if queue.closing_seq == Some(seq) && reads.has_any_before(session, seq) {
+            return Admission::Park;
+        }
+        self.window_admission(load, reading_time(reads, session, seq))
+    }
+
+    fn plain_admission(&self, ticket: u64) -> Admission {
+        let Some(plain) = self.plain.get(&ticket) else { return Admission::Discard };
+        // An old command is left to time out unsent. Under a lasting overload, each command would
+        // otherwise be sent just before its timeout, and none would succeed.
+        if self.unsent_ticks_max.is_some_and(|max| self.tick - plain.tick >= max) {
+            return Admission::Discard;
+        }
+        self.window_admission(plain.load(), Duration::ZERO)
+    }
+
+    /// Decides whether the window has room for a command. Too much work holds back only the
+    /// command's own flow, because commands without work may still pass. Too many bytes hold back
+    /// all flows.
+    fn window_admission(&self, load: Load, reading: Duration) -> Admission {
+        if !self.window.admits_work(load.work, reading) {
+            Admission::Park
+        } else if !self.window.admits(load.bytes) {
+            Admission::Stop
+        } else {
+            Admission::Take
         }
     }
 
@@ -261,9 +298,11 @@ impl PendingCommands {
 
     /// Takes the copies of session commands in flight, which the window has already admitted.
     fn take_repeats(&mut self, commands: &mut Vec<Bytes>) {
-        for session in mem::take(&mut self.probes).difference(&self.resend) {
-            let queue = self.sessions.get_mut(session);
-            commands.extend(queue.and_then(|queue| queue.repeat_newest(self.tick)));
+        for session in mem::take(&mut self.resend_newest).difference(&self.resend) {
+            let Some(queue) = self.sessions.get_mut(session) else { continue };
+            if let Some(command) = queue.repeat_newest(self.tick) {
+                commands.push(command);
+            }
         }
         for session in mem::take(&mut self.resend) {
             if let Some(queue) = self.sessions.get_mut(&session) {
@@ -272,7 +311,8 @@ impl PendingCommands {
         }
     }
 
-    /// Drops the keys of commands that have ended unsent, which pile up while nothing is sent.
+    /// Drops the keys of commands that are no longer pending. Sending discards such keys, so they
+    /// pile up only while nothing is sent.
     pub(super) fn prune_outbox(&mut self) {
         if self.outbox.len() > 2 * self.count {
             self.outbox.extract(|key| match key {
@@ -315,9 +355,9 @@ impl PendingCommands {
             let Some(plain) = self.plain.get_mut(&ticket) else {
                 continue;
             };
-            if let Some(sent) =
-                plain.sent.as_mut().filter(|sent| sent.term == term && sent.frame > 0)
-            {
+            let Some(sent) = &mut plain.sent else { continue };
+            // Only the leader that was sent the frame can recognize a copy by its number.
+            if sent.term == term && sent.frame > 0 {
                 sent.tick = self.tick;
                 sent.repeats += 1;
                 frames.entry(sent.frame).or_default().push(plain.command.clone());
@@ -326,72 +366,101 @@ impl PendingCommands {
         frames
     }
 
+    /// Returns whether any command or keep-alive is waiting to be sent or resent.
     pub(crate) fn has_outbox(&self) -> bool {
-        let has_repeats =
-            !(self.resend.is_empty() && self.probes.is_empty() && self.retransmits.is_empty());
-        let has_unsent = !(self.outbox.is_empty() && self.attaches.is_empty());
+        let has_repeats = !(self.resend.is_empty()
+            && self.resend_newest.is_empty()
+            && self.retransmits.is_empty());
+        let has_unsent = !(self.outbox.is_empty() && self.unsent_attaches.is_empty());
         has_repeats || has_unsent || !self.keep_alives.outbox.is_empty()
     }
 
     /// Schedules a resend of the commands that have been unanswered for too long.
-    pub(super) fn repeat_due(&mut self, resend: Resend) {
-        let tick = self.tick;
-        let answered_tick = self.answered_tick;
-        // A large backlog is more likely queued than lost. Its newest command is enough to find
-        // out.
-        let is_backlog = self.window.has_backlog();
-        // While earlier commands are being answered, this one is probably queued behind them, and a
-        // copy would only lengthen the queue.
-        let is_due = |attempt: Attempt, is_queued: bool| {
-            let since = if is_queued { attempt.tick.max(answered_tick) } else { attempt.tick };
-            let queueing = if is_backlog && is_queued { BACKLOG_TIMEOUTS } else { 0 };
-            tick - since
-                >= resend.timeout_ticks(attempt.repeats)
-                    + queueing * resend.first_ticks
-                    + resend.copying_ticks(attempt)
-        };
+    pub(super) fn schedule_resends(&mut self, resend: Resend) {
+        self.schedule_session_resends(resend);
+        self.schedule_retransmits(resend);
+    }
+
+    fn schedule_session_resends(&mut self, resend: Resend) {
         // Visit only the sessions with pending commands, because a million may be attached.
         for &session in &self.waiting {
             let attempt = self.sessions.get(&session).and_then(SessionQueue::attempt);
             let Some(attempt) = attempt else { continue };
-            if is_due(attempt, attempt.first_tick >= self.answered_sent_tick) {
-                let repeats = if is_backlog { &mut self.probes } else { &mut self.resend };
-                repeats.insert(session);
+            let may_be_queued = attempt.first_tick >= self.answered_sent_tick;
+            if !self.is_resend_due(resend, attempt, may_be_queued) {
+                continue;
+            }
+            // A large backlog is more likely queued than lost. The answer to a copy of the newest
+            // command shows which it is.
+            if self.window.has_backlog() {
+                self.resend_newest.insert(session);
+            } else {
+                self.resend.insert(session);
             }
         }
-        let frames = self.plain.values().filter_map(|plain| Some(plain.sent?.frame));
-        let newest_frame = frames.max().filter(|_| is_backlog);
+    }
+
+    fn schedule_retransmits(&mut self, resend: Resend) {
+        let has_backlog = self.window.has_backlog();
+        let newest_frame = self.plain.values().filter_map(|plain| Some(plain.sent?.frame)).max();
         for (&ticket, plain) in &self.plain {
             let Some(Sent { frame, first_tick, tick, repeats, .. }) = plain.sent else { continue };
-            let is_queued = frame >= self.answered_frame && first_tick >= self.answered_sent_tick;
-            let is_probed = is_queued && newest_frame.is_some_and(|newest| frame < newest);
+            let may_be_queued =
+                frame >= self.answered_frame && first_tick >= self.answered_sent_tick;
+            // Of a large backlog, only the newest frame is retransmitted. Its answer shows whether
+            // the earlier frames were lost.
+            if has_backlog && may_be_queued && newest_frame.is_some_and(|newest| frame < newest) {
+                continue;
+            }
             let attempt =
                 Attempt { first_tick, tick, repeats, repeated_bytes: plain.command.len() };
-            if !is_probed && is_due(attempt, is_queued) && !Mutant::PlainNotRepeated.active() {
+            if self.is_resend_due(resend, attempt, may_be_queued)
+                && !Mutant::PlainNotRepeated.active()
+            {
                 self.retransmits.insert(ticket);
             }
         }
     }
+
+    /// Returns whether the retry timer of a command has expired. `may_be_queued` is set if no
+    /// command that was sent later has been answered.
+    fn is_resend_due(&self, resend: Resend, attempt: Attempt, may_be_queued: bool) -> bool {
+        let mut since_tick = attempt.tick;
+        let mut timeout_ticks =
+            resend.timeout_ticks(attempt.repeats) + resend.copying_ticks(attempt);
+        if may_be_queued {
+            // While earlier commands are being answered, this one is probably queued behind them,
+            // and a copy would only lengthen the queue.
+            since_tick = since_tick.max(self.answered_tick);
+            if self.window.has_backlog() {
+                timeout_ticks += BACKLOG_TIMEOUTS * resend.first_ticks;
+            }
+        }
+        self.tick - since_tick >= timeout_ticks
+    }
 }
 
-/// Returns the most time for the pages that this member must read when it applies the write `seq`,
-/// because they must not see it.
+/// Returns an upper bound on the time for the pages that this member must read before it applies
+/// the write `seq`. The session has requested those pages earlier, so they must not see the write.
 fn reading_time(reads: &Reads, session: SessionId, seq: u64) -> Duration {
-    PAGE_TIME_MAX
-        .saturating_mul(u32::try_from(reads.pages_before(session, seq)).unwrap_or(u32::MAX))
+    let pages = u32::try_from(reads.pages_before(session, seq)).unwrap_or(u32::MAX);
+    PAGE_TIME_MAX.saturating_mul(pages)
 }
 
 impl Resend {
+    /// Returns the timeout after `repeats` resends, with exponential backoff.
     fn timeout_ticks(self, repeats: u32) -> u64 {
         let timeout = self.first_ticks << repeats.min(DOUBLINGS_MAX);
         timeout.max(self.answer_ticks)
     }
 
-    /// Returns the time that the copies of a large command may still occupy a narrow link. Without
-    /// it, they would be sent faster than the link carries them, and none would be answered.
+    /// Returns the ticks for which the copies of a large command may still occupy a narrow link.
+    /// Without this delay, copies would be sent faster than the link carries them, and none would
+    /// be answered.
     fn copying_ticks(self, attempt: Attempt) -> u64 {
-        // After a later read round, no queue of copies is left. The round may still have overtaken
-        // one that is being pulled, or that has a stream of its own.
+        // If a read round that began after the last copy has been confirmed, no queue of copies is
+        // left. The round may still have overtaken one copy that the receiver is pulling in parts,
+        // or that has a stream of its own.
         let is_confirmed = attempt.tick < self.confirmed_tick;
         let copies = if is_confirmed { attempt.repeats.min(1) } else { attempt.repeats };
         let copying = window::excess_time(attempt.repeated_bytes).saturating_mul(copies);
@@ -401,7 +470,8 @@ impl Resend {
 
 /// About the time to read the largest page.
 const PAGE_TIME_MAX: Duration = Duration::from_millis(4);
-/// The first timeouts that are added for a backlog, which the window lets queue for seconds.
+/// The multiple of [`Resend::first_ticks`] that is added to a timeout while there is a backlog,
+/// which the window lets queue for seconds.
 const BACKLOG_TIMEOUTS: u64 = 5;
 /// The maximum number of times that the retry interval doubles.
 const DOUBLINGS_MAX: u32 = 2;
@@ -503,9 +573,13 @@ mod tests {
     #[test]
     fn a_repeat_has_each_command_once_and_one_gap_asks_for_one() {
         let (mut pending, session) = attached();
-        (1..=3).for_each(|seq| push(&mut pending, session, seq));
+        for seq in 1..=3 {
+            push(&mut pending, session, seq);
+        }
         assert_eq!(sent(&mut pending), [1, 2, 3]);
-        (4..=6).for_each(|seq| push(&mut pending, session, seq));
+        for seq in 4..=6 {
+            push(&mut pending, session, seq);
+        }
         pending.gap(session);
         assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
         // The others that were behind the gap: the repeat is on its way.

@@ -1,4 +1,9 @@
-//! The pending commands of one session: sequence numbers, limits and retry timing.
+//! The pending commands of one session: sequence numbers, limits and retry timing
+//! (docs/design/sessions.md, "Sequence numbers").
+//!
+//! Two windows appear here. [`Window`] limits the commands in flight from this member to the log.
+//! The *reply window* is replicated state, and limits the replies that the cluster caches for a
+//! session until the client acknowledges them.
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
@@ -22,20 +27,26 @@ use crate::{
 /// The commands of a session that is attached to this member.
 #[derive(Debug, Default)]
 pub(crate) struct SessionQueue {
+    /// The epoch of the session's attachment to this member.
     pub(crate) epoch: u64,
+    /// The sequence number that the next submitted command must have.
     next_seq: u64,
     /// The sequence number up to which all commands have been answered.
     answered: u64,
+    /// The sequence number up to which the client has acknowledged the replies.
     acked: u64,
-    /// Invariant: the sequence numbers are consecutive. Checked by `check_invariants`.
+    /// The unanswered commands, oldest first. Invariant: the sequence numbers are consecutive.
+    /// Checked by `check_invariants`.
     pending: VecDeque<SessionCommand>,
     pending_bytes: usize,
-    /// The number of commands at the front of `pending` that the current leader has been sent.
+    /// The number of commands at the front of `pending` that were sent to the current leader.
     in_flight: usize,
-    /// Whether nothing is sent until an acknowledgement has made room for replies.
+    /// Whether sending has stopped until the client's acknowledgement makes room in the reply
+    /// window.
     pub(super) is_paused: bool,
     /// The sequence number of the command that closes the session, once it is submitted.
     pub(super) closing_seq: Option<u64>,
+    /// The state of the session's rate limit.
     pub(super) bucket: Bucket,
     /// The tick at which the retry timer started: the first send, the last resend or the last
     /// reply.
@@ -48,21 +59,25 @@ pub(crate) struct SessionQueue {
     repeated_bytes: usize,
 }
 
+/// An unanswered command of a session.
 #[derive(Debug)]
 pub(super) struct SessionCommand {
     /// `None` once the client has been notified that the outcome is unknown.
     pub(super) ticket: Option<Ticket>,
     seq: u64,
     pub(super) command: Bytes,
+    /// The estimated time to apply the command.
     work: Duration,
     /// The acknowledgement that `command` carries.
     acked: u64,
-    /// Whether it was refused, or was behind a command that was refused, for lack of room for
-    /// replies.
+    /// Whether the command was in flight when the session was paused. It is then resent with the
+    /// newest acknowledgement, because the old one left no room in the reply window.
     was_paused: bool,
+    /// The tick at which the command was submitted.
     tick: u64,
-    /// The tick at which the window last admitted it, and its position there.
+    /// The tick at which the window last admitted the command, and its position there.
     pub(super) sent: Option<(u64, Position)>,
+    /// Whether the request timeout applies to the command.
     times_out: bool,
 }
 
@@ -72,7 +87,7 @@ impl SessionCommand {
     }
 
     /// Returns a copy of the command that acknowledges the replies up to `newest`.
-    fn acknowledging(&mut self, newest: u64) -> Bytes {
+    fn encode_with_ack(&mut self, newest: u64) -> Bytes {
         let Some(Ok(mut command)) = Batch(self.command.clone()).next_command() else {
             unreachable!("a validated command is decodable");
         };
@@ -101,16 +116,19 @@ impl SessionQueue {
         if seq != self.next_seq {
             return Err(SubmitError::OutOfSequence { expected: self.next_seq, actual: seq });
         }
-        let window = seq - self.acked.max(acked.min(self.answered)).min(seq);
-        if window > window_max {
+
+        // A client cannot acknowledge a reply that it has not been given.
+        let acked = self.acked.max(acked.min(self.answered));
+        let unacknowledged = seq - acked.min(seq);
+        if unacknowledged > window_max {
             // This is temporary, because the client acknowledges replies as they arrive.
             return Err(SubmitError::Overloaded { what: "window_count_max", max: window_max });
         }
         Ok(())
     }
 
-    /// Returns `true` if the next command is refused because every reply in the window has been
-    /// given, and none acknowledged.
+    /// Returns `true` if `place` is the next command, and the reply window is full of replies that
+    /// were delivered but not acknowledged.
     pub(crate) fn lacks_acknowledgement(&self, place: &Seq, window_max: u64) -> bool {
         let unacknowledged = self.answered.saturating_sub(self.acked.max(place.acked));
         place.seq == self.next_seq && unacknowledged >= window_max
@@ -179,12 +197,16 @@ impl SessionQueue {
 
     /// Returns the load of the command with sequence number `seq`, if it is the next one to send.
     pub(super) fn sendable(&self, seq: u64) -> Option<Load> {
-        let next = self.pending.get(self.in_flight).filter(|next| next.seq == seq)?;
-        (!self.is_paused).then(|| next.load())
+        let next = self.pending.get(self.in_flight)?;
+        if next.seq != seq || self.is_paused {
+            return None;
+        }
+        Some(next.load())
     }
 
-    /// Returns the next command for sending. There must be one. Applying it takes `reading` longer
-    /// on this member.
+    /// Counts the next unsent command as in flight, and returns it. There must be such a command.
+    /// `reading` is the time for the pages that this member must read before it applies the
+    /// command.
     pub(super) fn send(&mut self, window: &mut Window, reading: Duration, tick: u64) -> Bytes {
         let next = &mut self.pending[self.in_flight];
         let load = next.load();
@@ -193,18 +215,23 @@ impl SessionQueue {
             self.sent_tick = tick;
         }
         self.in_flight += 1;
-        if next.was_paused { next.acknowledging(self.acked) } else { next.command.clone() }
+        if next.was_paused { next.encode_with_ack(self.acked) } else { next.command.clone() }
     }
 
-    /// Marks all commands as unsent, because the first has found the window of replies full.
-    /// Returns whether the client has acknowledged more replies since.
+    /// Marks all commands as unsent and stops sending, because the oldest command has found the
+    /// reply window full. Returns whether the client has already acknowledged more replies than
+    /// that command did.
     pub(super) fn pause(&mut self) -> bool {
         let in_flight = self.in_flight;
         self.restart();
         self.is_paused = true;
-        self.pending.range_mut(..in_flight).for_each(|pending| pending.was_paused = true);
+        for pending in self.pending.range_mut(..in_flight) {
+            pending.was_paused = true;
+        }
+
         let Some(first) = self.pending.front() else { return false };
-        // The commands behind it are about to report a gap.
+        // The later commands in flight are about to report a gap, which must not cause another
+        // resend.
         self.repeated_from = first.seq;
         self.acked > first.acked
     }
@@ -214,7 +241,8 @@ impl SessionQueue {
     }
 
     fn get(&self, seq: u64) -> Option<&SessionCommand> {
-        self.pending.get(usize::try_from(seq.checked_sub(self.pending.front()?.seq)?).ok()?)
+        let offset = seq.checked_sub(self.pending.front()?.seq)?;
+        self.pending.get(usize::try_from(offset).ok()?)
     }
 
     /// Returns the position in the window of the pending command with sequence number `seq`.
@@ -226,7 +254,9 @@ impl SessionQueue {
     #[cfg(feature = "driver")]
     pub(super) fn disable_timeout(&mut self, ticket: Ticket) {
         if let Some(newest) = self.pending.back_mut() {
-            newest.times_out &= newest.ticket != Some(ticket);
+            if newest.ticket == Some(ticket) {
+                newest.times_out = false;
+            }
         }
     }
 
@@ -238,7 +268,9 @@ impl SessionQueue {
         let pending = self.pending.pop_front()?;
         self.pending_bytes -= pending.command.len();
         debug_assert!(self.is_waiting() || self.pending_bytes == 0, "an empty queue has no bytes");
-        // It may have been sent only to an earlier leader.
+
+        // The command may have been sent only to an earlier leader, and so may not count as in
+        // flight.
         self.in_flight = self.in_flight.saturating_sub(1);
         self.answered = seq;
         self.sent_tick = tick;
@@ -246,10 +278,15 @@ impl SessionQueue {
         Some(pending)
     }
 
-    /// Returns the tickets of the commands that have timed out, each once. The commands themselves
-    /// stay in the sequence.
-    pub(super) fn give_up(&mut self, tick: u64, ticks: u64) -> impl Iterator<Item = Ticket> + '_ {
-        let late = self.pending.iter_mut().take_while(move |request| tick - request.tick >= ticks);
+    /// Takes the tickets of the commands that have timed out. The commands themselves stay queued
+    /// and are still sent, because later sequence numbers cannot be applied without them.
+    pub(super) fn take_timed_out(
+        &mut self,
+        tick: u64,
+        timeout_ticks: u64,
+    ) -> impl Iterator<Item = Ticket> + '_ {
+        let late =
+            self.pending.iter_mut().take_while(move |request| tick - request.tick >= timeout_ticks);
         late.filter(|request| request.times_out).filter_map(|request| request.ticket.take())
     }
 
@@ -265,8 +302,8 @@ impl SessionQueue {
         self.pending.range(..self.in_flight).map(|sent| sent.command.clone())
     }
 
-    /// Records a resend of only the newest command in flight, and returns it. If earlier commands
-    /// were lost, it reveals the gap.
+    /// Records a resend of only the newest command in flight, and returns that command. If earlier
+    /// commands were lost, applying it reports the gap.
     pub(super) fn repeat_newest(&mut self, tick: u64) -> Option<Bytes> {
         let newest = &self.pending[self.in_flight.checked_sub(1)?];
         self.sent_tick = tick;
@@ -300,9 +337,12 @@ impl SessionQueue {
         self.pending.iter().map(|pending| (pending.tick, pending.seq))
     }
 
-    /// Returns the transmissions of the oldest command, if it is in flight.
+    /// Returns the retry state of the oldest command, if it is in flight.
     pub(super) fn attempt(&self) -> Option<Attempt> {
-        let (first_tick, _) = self.pending.front().filter(|_| self.in_flight > 0)?.sent?;
+        if self.in_flight == 0 {
+            return None;
+        }
+        let (first_tick, _) = self.pending.front()?.sent?;
         Some(Attempt {
             first_tick,
             tick: self.sent_tick,
@@ -311,8 +351,9 @@ impl SessionQueue {
         })
     }
 
-    /// Returns whether the last resend started at the oldest pending command.
-    pub(super) fn is_repeated(&self) -> bool {
+    /// Returns whether the last resend started at the oldest pending command, or no command is
+    /// pending.
+    pub(super) fn is_resending_from_oldest(&self) -> bool {
         self.pending.front().is_none_or(|request| request.seq == self.repeated_from)
     }
 

@@ -1,9 +1,11 @@
-//! The bound on the bytes and the work that a member has sent to the leader and not yet seen in the
-//! log (docs/design/flow-control.md, "Windows").
+//! The window that bounds the commands which a member has sent to the leader and has not yet seen
+//! in the log (docs/design/flow-control.md, "Windows").
 //!
-//! Invariant: the window never stays shut. A command that is seen releases all that were sent
-//! before it, whatever became of them, and a silence admits a further one. Checked by
-//! `check_invariants`.
+//! The window limits both their bytes and their *work*, which is the estimated time to apply them.
+//!
+//! Invariant: the window never stays closed. A command that appears in the log releases all
+//! commands that were sent before it, even if those were lost. After 250 ms without an answer, one
+//! more command may be sent. Checked by `check_invariants`.
 
 use std::{mem, time::Duration};
 
@@ -11,45 +13,51 @@ use crate::flow::{LinkSpeed, QueueTime, Throughput, WINDOW_BYTES_MIN};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 
-/// Keeps short the queues on links, disks and the leader, and that of the entries to apply. The
-/// rest of a burst waits on its own member, where keep-alives and other flows pass it.
+/// The commands in flight from this member to the log.
+///
+/// Limiting them keeps the queues short on links, on disks, in the leader's buffer and among the
+/// entries to apply. The rest of a burst waits in this member's outbox, where keep-alives and other
+/// flows pass it.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// The bytes that have been sent.
+    /// The total size of all commands that have been sent.
     sent: u64,
-    /// The bytes up to the newest command that has been seen. Invariant: at most `sent`. Checked by
-    /// `check_invariants`.
+    /// The part of `sent` that is no longer in flight: all bytes up to the newest command that has
+    /// appeared in the log. Invariant: at most `sent`. Checked by `check_invariants`.
     released: u64,
     /// Like `sent` and `released`, for the work of the commands.
     sent_work: Duration,
     released_work: Duration,
-    /// Whether work was released since the outbox has last asked.
-    has_less_work: bool,
-    answered: Throughput,
+    /// Whether work was released since the last call of `take_has_released_work`.
+    has_released_work: bool,
+    /// The bytes of the recently answered commands, which determine the size of the window.
+    throughput: Throughput,
     queue_time: QueueTime,
-    /// The last time at which a command was sent or seen.
+    /// The last time at which a command was sent or appeared in the log.
     active_at: Duration,
     now: Duration,
 }
 
-/// The demands of a command.
+/// The room that a command takes in the window.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Load {
     pub(super) bytes: u64,
-    /// The estimated time to apply it, beyond that for its bytes.
+    /// The estimated time to apply the command, in addition to the time for its bytes.
     pub(super) work: Duration,
 }
 
 impl Load {
-    /// Returns its share of its flow's turns. Work counts like the bytes that 100 Mbit/s carry.
+    /// Returns the cost of the command in the outbox's fair queue. Work counts as the bytes that a
+    /// link of 100 Mbit/s carries in that time, which is one byte in 80 ns.
     pub(super) fn cost(self) -> u64 {
         self.bytes + (self.work.as_nanos() / 80) as u64
     }
 }
 
-/// The place of a command among all that were sent.
+/// The place of a command among all that were sent. The caller keeps it to release the command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Position {
+    /// The values of [`Window::sent`] and [`Window::sent_work`] just after the command was sent.
     end: u64,
     work_end: Duration,
     bytes: u64,
@@ -59,35 +67,45 @@ pub(super) struct Position {
 impl Window {
     pub(super) fn tick(&mut self, now: Duration) {
         self.now = now;
-        self.answered.expire(now, self.queue_time);
+        self.throughput.expire(now, self.queue_time);
     }
 
     pub(super) fn set_queue_time(&mut self, queue_time: QueueTime) {
         self.queue_time = queue_time;
     }
 
-    /// Returns whether a command of `bytes` may be sent. An open window takes any size.
+    /// Returns whether a command of `bytes` may be sent. A window that is not full admits a command
+    /// of any size.
     pub(super) fn admits(&self, bytes: u64) -> bool {
-        // What is in flight may be lost. If it is not, a silence adds to it at a low rate.
-        self.in_flight() < self.answered.window()
-            || self.silence() >= SILENCE + LinkSpeed::SLOWEST.time(bytes)
+        if self.in_flight() < self.throughput.window() {
+            return true;
+        }
+        // If all commands in flight were lost, no answer would ever open the window. They may also
+        // just be slow, so further commands follow no faster than the slowest link carries them.
+        self.idle_time() >= IDLE_TIMEOUT + LinkSpeed::SLOWEST.time(bytes)
     }
 
-    /// Returns whether a command with `work` may be sent, if applying it takes `reading` longer on
-    /// this member. An open window takes any `work`, but `reading` shrinks while the command waits.
+    /// Returns whether a command with `work` may be sent. `reading` is the time for the pages that
+    /// this member must read before it applies the command.
+    ///
+    /// A window that is not full admits any amount of `work`, because waiting would not reduce it.
+    /// `reading` must fit, because it shrinks as the pages are read.
     pub(super) fn admits_work(&self, work: Duration, reading: Duration) -> bool {
         if work.is_zero() && reading.is_zero() {
             return true;
         }
         let in_flight = self.sent_work - self.released_work;
         let work_max = self.queue_time.shared_by(WORK_WINDOWS).limit(WORK_MAX);
-        reading < work_max && (in_flight + reading < work_max || self.silence() >= SILENCE + work)
+        if reading >= work_max {
+            return false;
+        }
+        in_flight + reading < work_max || self.idle_time() >= IDLE_TIMEOUT + work
     }
 
     /// Returns whether [`admits_work`](Self::admits_work) may have changed since the last call,
     /// other than by a tick.
-    pub(super) fn take_has_less_work(&mut self) -> bool {
-        mem::take(&mut self.has_less_work)
+    pub(super) fn take_has_released_work(&mut self) -> bool {
+        mem::take(&mut self.has_released_work)
     }
 
     /// Returns whether so much is in flight that an answer may be queued for seconds.
@@ -95,6 +113,7 @@ impl Window {
         self.in_flight() > WINDOW_BYTES_MIN
     }
 
+    /// Counts a command as in flight, and returns its position.
     pub(super) fn send(&mut self, load: Load) -> Position {
         self.sent += load.bytes;
         self.sent_work += load.work;
@@ -102,10 +121,11 @@ impl Window {
         Position { end: self.sent, work_end: self.sent_work, bytes: load.bytes, sent_at: self.now }
     }
 
-    /// Records that a command was seen in the log without having an effect.
+    /// Records that the command at `position` has appeared in the log, possibly without an effect.
+    /// That command and all earlier ones are no longer in flight.
     pub(super) fn release(&mut self, position: Position) {
         self.released = self.released.max(position.end);
-        self.has_less_work |= position.work_end > self.released_work;
+        self.has_released_work |= position.work_end > self.released_work;
         self.released_work = self.released_work.max(position.work_end);
         self.active_at = self.now;
     }
@@ -113,20 +133,22 @@ impl Window {
     /// Records that the commands up to `position` will have no effect, and halves the window.
     pub(super) fn lose(&mut self, position: Position) {
         self.release(position);
-        self.answered.halve();
+        self.throughput.halve();
     }
 
+    /// Releases a command that was applied, and counts it towards the size of the window.
     pub(super) fn answer(&mut self, position: Position) {
-        self.answered.observe(self.now.saturating_sub(position.sent_at), self.in_flight());
-        self.answered.record(self.now, position.bytes);
+        self.throughput.observe(self.now.saturating_sub(position.sent_at), self.in_flight());
+        self.throughput.record(self.now, position.bytes);
         self.release(position);
     }
 
-    /// Starts over with only `bytes` in flight, because the others went to an earlier leader.
+    /// Starts over for a new leader, with only `bytes` in flight. The other commands will be sent
+    /// again.
     pub(super) fn restart(&mut self, bytes: usize) {
         self.released = self.sent.saturating_sub(bytes as u64);
         self.released_work = self.sent_work;
-        self.answered.forget_latency();
+        self.throughput.forget_latency();
         self.active_at = self.now;
     }
 
@@ -135,7 +157,8 @@ impl Window {
         self.released = self.sent.min(self.released + bytes as u64);
     }
 
-    fn silence(&self) -> Duration {
+    /// Returns the time since a command was last sent or appeared in the log.
+    fn idle_time(&self) -> Duration {
         self.now.saturating_sub(self.active_at)
     }
 
@@ -148,7 +171,7 @@ impl Window {
         let &Self { sent, released, active_at, now, .. } = self;
         ensure!(released <= sent, "the window has released {released} of {sent} bytes");
         ensure!(active_at <= now, "the window's silence begins at {active_at:?}, after {now:?}");
-        let must_admit = released == sent || now - active_at >= SILENCE;
+        let must_admit = released == sent || now - active_at >= IDLE_TIMEOUT;
         ensure!(!must_admit || self.admits(0), "the window is shut although it is idle or silent");
         Ok(())
     }
@@ -160,13 +183,13 @@ pub(super) fn excess_time(bytes: usize) -> Duration {
     LinkSpeed::SLOWEST.time((bytes as u64).saturating_sub(WINDOW_BYTES_MIN))
 }
 
-/// The work in flight from which further work waits. The commands of all members are applied in one
-/// line, and three such windows still take less than a second.
+/// The most work in flight before further commands with work have to wait. The commands of all
+/// members are applied one after another, and three full windows still take less than a second.
 const WORK_MAX: Duration = Duration::from_millis(200);
-/// The number of those windows that must together stay within the queue time of a short TTL.
+/// The number of full windows whose work must together fit into the queue time of a short TTL.
 const WORK_WINDOWS: u32 = 3;
-/// The time without an answer after which a shut window admits a small command.
-const SILENCE: Duration = Duration::from_millis(250);
+/// The time without an answer after which a full window admits one more small command.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! The turns in which lagging watches catch up (docs/design/flow-control.md, "Events").
+//! The order in which lagging watches catch up (docs/design/flow-control.md, "Events").
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,17 @@ use crate::{
     request::WatchId,
 };
 
-/// The lagging watches that have credit. They take turns by flow.
+/// The lagging watches that have credit. Each flow gets an equal share, so that a client with many
+/// watches does not delay the watches of other clients.
 #[derive(Debug, Default)]
 pub(super) struct Runnable {
-    /// The queue has each of these, and may also have watches that have ended.
+    /// The runnable watches. `queue` has each of them, and may also have watches that have ended.
     ids: BTreeSet<WatchId>,
     queue: FairQueue<WatchId>,
 }
 
 impl Runnable {
+    /// Queues a watch, unless it is already queued.
     pub(super) fn insert(&mut self, id: WatchId, flow: Flow) {
         if self.ids.insert(id) {
             self.queue.push(flow, 1, id);
@@ -23,6 +25,8 @@ impl Runnable {
     }
 
     pub(super) fn remove(&mut self, id: WatchId) {
+        // The queue keeps the id until `pop` reaches it. If no watch is left, `pop` is not called,
+        // so the stale ids are dropped here.
         if self.ids.remove(&id) && self.ids.is_empty() {
             *self = Self::default();
         }
@@ -32,9 +36,9 @@ impl Runnable {
         self.ids.is_empty()
     }
 
-    /// Removes and returns the watch whose turn it is.
+    /// Removes and returns the next watch to advance.
     pub(super) fn pop(&mut self) -> Option<WatchId> {
-        self.queue.separate();
+        self.queue.separate_flows();
         let ids = &mut self.ids;
         self.queue.pop(|_, id| if ids.remove(id) { Admission::Take } else { Admission::Discard })
     }

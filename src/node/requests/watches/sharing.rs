@@ -1,7 +1,11 @@
 //! The sharing of long lists of events among watches (docs/design/flow-control.md, "Events").
 //!
-//! [`Output::Events`] is public, and owns its events. For a shared list it is therefore queued
-//! without events, and the list waits here until the host or [`Sharing::unshare`] takes it.
+//! Watches that select the same events of a transaction share one list. Applying the transaction
+//! then takes time for the changes plus the watches, and not for their product.
+//!
+//! [`Output::Events`] is public, and owns its events. For a shared list, the output is therefore
+//! queued as a placeholder without events. The list waits here until the host takes it with
+//! [`Sharing::take`], or [`Sharing::unshare`] copies it into the placeholder.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,15 +25,18 @@ use crate::{
     request::{Output, Watch, WatchId},
 };
 
+/// A list of events, and the selection for which it was built.
 type SharedList = (Selection, Weak<SharedEvents>);
 
+/// The shared lists of events.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Sharing {
-    /// The lists that an owner may still hold, by transaction and watched path.
+    /// The lists that a recipient may still hold, by transaction and watched path.
     lists: BTreeMap<(Zxid, Path), Vec<SharedList>>,
-    /// The lists of the queued outputs that have no events, in the same order.
+    /// The lists for the queued placeholders, in the order of those outputs.
     queued: VecDeque<Arc<SharedEvents>>,
-    /// The number of events that a host has taken in such lists, until its meter takes that.
+    /// The number of events that the host has taken in shared lists, and has not added to its
+    /// metrics yet.
     #[cfg(feature = "metrics")]
     pub(in crate::node) taken_events: u64,
 }
@@ -40,6 +47,7 @@ struct Selection {
     filter: Filter,
     kinds: Vec<EventKind>,
     detail: Detail,
+    /// The effect of the ACLs on the watch's caller.
     sight: Sight,
 }
 
@@ -51,7 +59,8 @@ pub(super) struct Transaction<'a> {
 }
 
 impl Sharing {
-    /// Returns the events that `watch` gets for `changes`, which include all that it selects.
+    /// Returns the events that `watch` gets for a transaction. `changes` must include all changes
+    /// of the transaction that the watch selects, and may include others.
     pub(super) fn events<'a>(
         &mut self,
         txn: &Transaction<'_>,
@@ -65,6 +74,7 @@ impl Sharing {
         if is_short {
             return EventList::Own(events.collect());
         }
+
         let selection = Selection {
             filter: watch.filter.clone(),
             kinds: watch.kinds.clone(),
@@ -73,16 +83,19 @@ impl Sharing {
         };
         let known = self.lists.entry((txn.zxid, watch.filter.path().clone())).or_default();
         let mut same = known.iter().filter(|(other, _)| *other == selection);
-        let shared = same.find_map(|(_, list)| list.upgrade()).unwrap_or_else(|| {
-            let shared = Arc::new(SharedEvents::new(events.collect()));
-            known.retain(|(other, _)| *other != selection);
-            known.push((selection, Arc::downgrade(&shared)));
-            shared
-        });
+        if let Some(shared) = same.find_map(|(_, list)| list.upgrade()) {
+            return EventList::Shared(shared);
+        }
+
+        // `events` is lazy, so only the first watch with this selection pays for building them.
+        let shared = Arc::new(SharedEvents::new(events.collect()));
+        known.retain(|(other, _)| *other != selection);
+        known.push((selection, Arc::downgrade(&shared)));
         EventList::Shared(shared)
     }
 
-    /// Returns the output that delivers `events`. It must be queued before any further one.
+    /// Returns the output that delivers `events`. The caller must queue it before the next call,
+    /// because placeholders are matched with their lists by order.
     pub(super) fn output(&mut self, watch: WatchId, zxid: Zxid, events: EventList) -> Output {
         debug_assert!(!events.is_empty(), "no events would be taken for a shared list");
         let events = match events {
@@ -95,13 +108,14 @@ impl Sharing {
         Output::Events { watch, zxid, events }
     }
 
-    /// Returns the list of the oldest output that has no events.
+    /// Takes the list of the oldest placeholder.
     pub(in crate::node) fn take(&mut self) -> EventList {
         EventList::Shared(self.queued.pop_front().expect("each such output has queued a list"))
     }
 
-    /// Takes the first `outputs`, each with its own copy of its events, as far as the budget
-    /// allows. Without a budget, takes all.
+    /// Copies the shared lists into their placeholders as far as the budget allows, and removes and
+    /// returns the outputs before the first placeholder that is left. Without a budget, returns all
+    /// outputs.
     pub(in crate::node) fn unshare(
         &mut self,
         outputs: &mut Vec<Output>,
@@ -125,17 +139,20 @@ impl Sharing {
             cost::count(Unit::Event, events.len());
             work += Unit::Event.time(events.len() as u64);
         }
-        budget.into_iter().for_each(|budget| budget.charge(Stage::Events, work));
+        if let Some(budget) = budget {
+            budget.charge(Stage::Events, work);
+        }
+
         let rest = outputs.split_off(end);
         mem::replace(outputs, rest)
     }
 
-    /// Returns whether a queued output has no events.
+    /// Returns whether any placeholder is still waiting for its events.
     pub(in crate::node) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
 
-    /// Forgets the lists that no owner holds any more.
+    /// Forgets the lists that no recipient holds any more.
     pub(super) fn prune(&mut self) {
         self.lists.retain(|_, lists| {
             lists.retain(|(_, list)| list.strong_count() > 0);
@@ -143,7 +160,7 @@ impl Sharing {
         });
     }
 
-    /// Shares no earlier list from now on, because the state was replaced.
+    /// Stops sharing the existing lists, because the state from which they were built was replaced.
     pub(super) fn forget(&mut self) {
         self.lists.clear();
     }
@@ -158,7 +175,7 @@ impl Transaction<'_> {
         if who.is_super() {
             event.acl = change.acl().cloned();
             let above = self.namespace.acl_above(&self.lists, change);
-            event.acl_above = above.filter(|_| event.kind.is_of_parent()).cloned();
+            event.acl_above = if event.kind.is_of_parent() { above.cloned() } else { None };
         }
         Some(event)
     }
