@@ -14,7 +14,9 @@ use crate::{
 /// The message in a frame.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Body {
+    /// The handshake that a member sends after each boot, or the response to one.
     Hello(Hello),
+    /// The rejection of the receiver's store, boot or id.
     Refused {
         reason: Refusal,
         known: Option<Pin>,
@@ -23,14 +25,17 @@ pub(crate) enum Body {
         /// The boot nonce in the rejected frame. Releases before 0.6 do not send it.
         answers: Option<u64>,
     },
+    /// A message of the Raft protocol.
     Raft(RaftMessage),
     /// Commands forwarded to the leader for its next entry.
     Forward(Forward),
+    /// A request for the commit index that a linearizable read must wait for.
     ReadIndex {
         context: [u8; 16],
         /// Whether the request may wait for a round that the leader starts for another reason.
         is_deferrable: bool,
     },
+    /// The leader's response to the [`ReadIndex`](Self::ReadIndex) with the same `context`.
     ReadIndexReply {
         context: [u8; 16],
         index: u64,
@@ -38,41 +43,33 @@ pub(crate) enum Body {
         /// The size of the largest entry after `index`, if those do not commit.
         stalled_bytes: Option<u64>,
     },
-    SnapshotOffer {
-        index: u64,
-        term: u64,
-    },
-    SnapshotPull {
-        index: u64,
-        term: u64,
-        offset: u64,
-    },
+    /// The leader's offer of a snapshot, because it no longer has the entries that are needed.
+    SnapshotOffer { index: u64, term: u64 },
+    /// A request for the chunk at `offset` of an offered snapshot.
+    SnapshotPull { index: u64, term: u64, offset: u64 },
+    /// The response to a [`SnapshotPull`](Self::SnapshotPull).
     SnapshotChunk(Chunk),
-    SnapshotStaged {
-        index: u64,
-        term: u64,
-        crc: u32,
-    },
+    /// A report that the sender has durably staged and verified a snapshot.
+    SnapshotStaged { index: u64, term: u64, crc: u32 },
+    /// The digest of the sender's state, by which divergence is detected.
     DigestReport(DigestReport),
-    DigestAsk {
-        index: u64,
-    },
-    MarksAsk {
-        after: Zxid,
-    },
+    /// A request for a [`DigestReport`], once the receiver has applied the entry at `index`.
+    DigestAsk { index: u64 },
+    /// A request for the receiver's marks: its state digest after each transaction after `after`.
+    MarksAsk { after: Zxid },
+    /// The response to a [`MarksAsk`](Self::MarksAsk).
     Marks {
         after: Zxid,
         /// Pairs of zxid and digest, in ascending order. All zxids are greater than `after`.
         items: Vec<(Zxid, u64)>,
     },
-    StateAsk {
-        index: u64,
-    },
-    StateOffer {
-        index: u64,
-        term: u64,
-    },
+    /// A request for the receiver's state as of the entry at `index`, or a later one.
+    StateAsk { index: u64 },
+    /// The response to a [`StateAsk`](Self::StateAsk). The state can be pulled like a snapshot.
+    StateOffer { index: u64, term: u64 },
+    /// A request that the leader change the membership.
     ChangeAsk(ChangeAsk),
+    /// A report that the leader has not proposed the change with this `context`, and never will.
     ChangeRefused {
         context: [u8; 16],
         /// The reason, or `None` if the rejection is temporary and the request can be retried.
@@ -85,6 +82,7 @@ pub(crate) enum Body {
         /// A sequence number, shared with [`Forward`].
         number: u64,
     },
+    /// The sender's history, for a peer that need not be a member of the same cluster.
     PeerProbe(PeerProbe),
 }
 
@@ -168,6 +166,7 @@ impl Body {
         }
     }
 
+    /// Returns the number that identifies the variant in the frame's header.
     pub(super) fn kind(&self) -> u16 {
         match self {
             Self::Hello(_) => 1,
@@ -194,7 +193,7 @@ impl Body {
     }
 
     /// Estimates the encoded size generously, to avoid reallocating the buffer.
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(super) fn estimated_len(&self) -> usize {
         match self {
             Self::Raft(message) => 128 + message.entries_len() + message.context.len(),
             Self::Forward(forward) => 48 + forward.commands.len(),
@@ -275,12 +274,12 @@ impl Body {
             Self::ChangeAsk(_)
             | Self::ChangeRefused { .. }
             | Self::TransferAsk { .. }
-            | Self::PeerProbe(_) => self.encode_of_members(out),
+            | Self::PeerProbe(_) => self.encode_membership(out),
         }
     }
 
-    /// Encodes the messages for membership changes and leadership transfer.
-    fn encode_of_members(&self, out: &mut Vec<u8>) {
+    /// Encodes the messages for membership changes, leadership transfer and configured peers.
+    fn encode_membership(&self, out: &mut Vec<u8>) {
         match self {
             Self::ChangeAsk(ChangeAsk { change, term, number, force }) => {
                 let change = change.clone();
@@ -288,12 +287,14 @@ impl Body {
             }
             Self::ChangeRefused { context, why } => {
                 let context = Bytes::copy_from_slice(context);
-                let (node, number) = why.as_ref().map_or((0, 0), |why| (why.node, why.number));
-                let reason = why.as_ref().map(|why| why.reason);
-                let silent = why.iter().flat_map(|why| &why.silent);
-                let silent = silent.flat_map(|id| id.as_u64().to_le_bytes()).collect::<Vec<_>>();
-                let silent = silent.into();
-                put(out, &proto::ChangeRefused { context, reason, node, number, silent });
+                let mut record = proto::ChangeRefused { context, ..Default::default() };
+                if let Some(why) = why {
+                    record.reason = Some(why.reason);
+                    record.node = why.node;
+                    record.number = why.number;
+                    record.silent = nodes_to_bytes(&why.silent);
+                }
+                put(out, &record);
             }
             Self::TransferAsk { to, term, number } => {
                 put(out, &proto::TransferAsk { to: to.as_u64(), term: *term, number: *number });
@@ -331,12 +332,12 @@ impl Body {
             }
             5 => {
                 let record: proto::ReadIndex = parse(bytes, "read index")?;
-                let context = context(&record.context)?;
+                let context = context_from_bytes(&record.context)?;
                 Self::ReadIndex { context, is_deferrable: record.is_deferrable }
             }
             6 => {
                 let record: proto::ReadIndexReply = parse(bytes, "read index reply")?;
-                let context = context(&record.context)?;
+                let context = context_from_bytes(&record.context)?;
                 let proto::ReadIndexReply { index, term, stalled_bytes, .. } = record;
                 Self::ReadIndexReply { context, index, term, stalled_bytes }
             }
@@ -362,16 +363,16 @@ impl Body {
                 let record: proto::SnapshotStaged = parse(bytes, "snapshot staged")?;
                 Self::SnapshotStaged { index: record.index, term: record.term, crc: record.crc }
             }
-            11..=16 => return Self::decode_of_states(kind, bytes),
-            17..=20 => return Self::decode_of_members(kind, bytes),
+            11..=16 => return Self::decode_verification(kind, bytes),
+            17..=20 => return Self::decode_membership(kind, bytes),
             _ => {
                 return Err(FrameError::Field { field: "kind of body" });
             }
         })
     }
 
-    /// Decodes the messages for membership changes and leadership transfer.
-    fn decode_of_members(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
+    /// Decodes the messages for membership changes, leadership transfer and configured peers.
+    fn decode_membership(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             17 => {
                 let record: proto::ChangeAsk = parse(bytes, "change ask")?;
@@ -394,11 +395,12 @@ impl Body {
             18 => {
                 let record: proto::ChangeRefused = parse(bytes, "change refused")?;
                 let proto::ChangeRefused { node, number, .. } = record;
-                let silent = nodes(&record.silent)?;
-                let refusal = |reason| ChangeRefusal { reason, node, number, silent };
-                let why = record.reason.map(refusal);
-                Self::ChangeRefused { context: context(&record.context)?, why }
+                let silent = nodes_from_bytes(&record.silent)?;
+                let why =
+                    record.reason.map(|reason| ChangeRefusal { reason, node, number, silent });
+                Self::ChangeRefused { context: context_from_bytes(&record.context)?, why }
             }
+            // The only remaining kind is 19.
             _ => {
                 let proto::TransferAsk { to, term, number } = parse(bytes, "transfer ask")?;
                 let to = NodeId::new(to).ok_or(FrameError::Field { field: "transfer ask" })?;
@@ -408,7 +410,7 @@ impl Body {
     }
 
     /// Decodes the messages for detecting and repairing state divergence.
-    fn decode_of_states(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
+    fn decode_verification(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             11 => {
                 let record: proto::DigestReport = parse(bytes, "digest report")?;
@@ -426,6 +428,7 @@ impl Body {
                 Self::Marks { after, items: marks_from_bytes(after, &record.items)? }
             }
             15 => Self::StateAsk { index: parse::<proto::StateAsk>(bytes, "state ask")?.index },
+            // The only remaining kind is 16.
             _ => {
                 let record: proto::StateOffer = parse(bytes, "state offer")?;
                 Self::StateOffer { index: record.index, term: record.term }
@@ -442,18 +445,21 @@ fn parse<T: prost::Message + Default>(bytes: Bytes, field: &'static str) -> Resu
     T::decode(bytes).map_err(|_| FrameError::Field { field })
 }
 
-fn context(bytes: &[u8]) -> Result<[u8; 16], FrameError> {
+fn context_from_bytes(bytes: &[u8]) -> Result<[u8; 16], FrameError> {
     bytes.try_into().map_err(|_| FrameError::Field { field: "context" })
 }
 
+fn nodes_to_bytes(ids: &BTreeSet<NodeId>) -> Bytes {
+    ids.iter().flat_map(|id| id.as_u64().to_le_bytes()).collect::<Vec<u8>>().into()
+}
+
 /// Decodes a set of 8-byte member ids, limited to the maximum cluster size.
-fn nodes(bytes: &[u8]) -> Result<BTreeSet<NodeId>, FrameError> {
-    let field = FrameError::Field { field: "silent" };
+fn nodes_from_bytes(bytes: &[u8]) -> Result<BTreeSet<NodeId>, FrameError> {
+    let invalid = FrameError::Field { field: "silent" };
     if bytes.len() % 8 != 0 || bytes.len() > MEMBERS_MAX * 8 {
-        return Err(field);
+        return Err(invalid);
     }
-    let id = |mut bytes: &[u8]| NodeId::new(bytes.get_u64_le()).ok_or(field);
-    bytes.chunks_exact(8).map(id).collect()
+    bytes.chunks_exact(8).map(|mut id| NodeId::new(id.get_u64_le()).ok_or(invalid)).collect()
 }
 
 fn marks_to_bytes(items: &[(Zxid, u64)]) -> Bytes {
@@ -465,17 +471,18 @@ fn marks_to_bytes(items: &[(Zxid, u64)]) -> Bytes {
     bytes.freeze()
 }
 
+/// Decodes marks, whose zxids must ascend and be greater than `after`.
 fn marks_from_bytes(after: Zxid, bytes: &[u8]) -> Result<Vec<(Zxid, u64)>, FrameError> {
-    let field = FrameError::Field { field: "marks" };
+    let invalid = FrameError::Field { field: "marks" };
     if bytes.len() % MARK_BYTES != 0 || bytes.len() / MARK_BYTES > MARKS_MAX {
-        return Err(field);
+        return Err(invalid);
     }
     let mut last = after;
     let mut items = Vec::with_capacity(bytes.len() / MARK_BYTES);
     for mut item in bytes.chunks_exact(MARK_BYTES) {
         let zxid = Zxid::new(item.get_u64_le());
         if zxid <= last {
-            return Err(field);
+            return Err(invalid);
         }
         last = zxid;
         items.push((zxid, item.get_u64_le()));

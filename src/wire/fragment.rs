@@ -43,8 +43,10 @@ impl Split {
         Self { id: self.id | 1, ..self }
     }
 
-    /// Returns whether it has that mark. The ids of 0.3 are consecutive, so it marks half of all
-    /// frames, and the receiver requests its other pulled frames only when they have stalled.
+    /// Returns whether the id says that the pieces must be requested.
+    ///
+    /// Release 0.3 numbers its frames consecutively, so half of them appear to be marked. If one
+    /// of its unmarked frames must be requested, the receiver does so only once it has stalled.
     pub(crate) fn is_marked_pulled(&self) -> bool {
         self.id % 2 == 1
     }
@@ -53,13 +55,17 @@ impl Split {
         self.piece_bytes
     }
 
+    /// Returns the number of pieces.
     pub(crate) fn pieces(&self) -> u32 {
         self.frame_bytes.div_ceil(self.piece_bytes) as u32
     }
 
     /// Returns the position of a piece in the frame, or `None` if there is no such piece.
     pub(crate) fn range(&self, index: u32) -> Option<std::ops::Range<usize>> {
-        let start = (index < self.pieces()).then(|| index as usize * self.piece_bytes)?;
+        if index >= self.pieces() {
+            return None;
+        }
+        let start = index as usize * self.piece_bytes;
         Some(start..self.frame_bytes.min(start + self.piece_bytes))
     }
 }
@@ -80,7 +86,9 @@ impl Fragment {
             Self::Missing { id, indexes } => {
                 out.put_slice(MISSING_MAGIC);
                 out.put_u64_le(*id);
-                indexes.iter().for_each(|index| out.put_u32_le(*index));
+                for index in indexes {
+                    out.put_u32_le(*index);
+                }
             }
         }
         out.into()
@@ -101,19 +109,25 @@ impl Fragment {
         let frame_bytes = bytes.try_get_u32_le().ok()? as usize;
         let piece_bytes = bytes.try_get_u32_le().ok()? as usize;
         let index = bytes.try_get_u32_le().ok()?;
-        let sizes = FRAME_LIMIT_MIN - PIECE_HEADER_BYTES..frame_bytes;
-        if frame_bytes > FRAME_BYTES_MAX || !sizes.contains(&piece_bytes) {
+
+        // No sender has a limit below `FRAME_LIMIT_MIN`, or splits a frame that fits in one piece.
+        let valid_sizes = FRAME_LIMIT_MIN - PIECE_HEADER_BYTES..frame_bytes;
+        if frame_bytes > FRAME_BYTES_MAX || !valid_sizes.contains(&piece_bytes) {
             return None;
         }
         let frame = Split { id, frame_bytes, piece_bytes };
-        (frame.range(index)?.len() == bytes.len()).then_some(Self::Piece { frame, index, bytes })
+        if frame.range(index)?.len() != bytes.len() {
+            return None;
+        }
+        Some(Self::Piece { frame, index, bytes })
     }
 
     fn decode_missing(mut bytes: &[u8]) -> Option<Self> {
         let id = bytes.try_get_u64_le().ok()?;
-        let is_valid = bytes.len() % 4 == 0 && bytes.len() / 4 <= MISSING_MAX;
-        let indexes =
-            is_valid.then(|| bytes.chunks(4).map(|mut chunk| chunk.get_u32_le()).collect())?;
+        if bytes.len() % 4 != 0 || bytes.len() / 4 > MISSING_MAX {
+            return None;
+        }
+        let indexes = bytes.chunks(4).map(|mut chunk| chunk.get_u32_le()).collect();
         Some(Self::Missing { id, indexes })
     }
 }

@@ -44,6 +44,7 @@ pub(crate) struct SnapshotMeta {
 }
 
 impl RaftMessage {
+    /// Estimates the encoded size of the entries, with 40 bytes for the other fields of each.
     pub(super) fn entries_len(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len() + 40).sum()
     }
@@ -71,6 +72,8 @@ impl RaftMessage {
         if self.entries.is_empty() {
             return;
         }
+
+        // Protobuf allows fields in any order, so the omitted `entries` can follow the others.
         let records: Vec<proto::LogRecord> = self.entries.iter().map(LogEntry::to_record).collect();
         let sizes = records.iter().map(proto::LogRecord::encoded_len);
         let bytes: usize = sizes.map(|size| size + encoded_len_varint(size as u64)).sum();

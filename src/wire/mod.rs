@@ -10,25 +10,30 @@
 //! 72  4  length of the body   76  4  CRC32C of bytes 0..76 and the body
 //! 80  .. body: one prost message          all numbers little-endian
 //! ```
+//!
+//! Two other formats share the transport with frames, and are told apart by their magic numbers:
+//! the pieces of a large frame (`fragment`), and the reports of voters (`report`).
 
 mod body;
 mod entry;
 mod fragment;
 mod message;
 mod opening;
+#[cfg(feature = "driver")]
 mod report;
 
 use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
 
 pub use self::entry::{EntryKind, HardState, LogEntry};
+#[cfg(feature = "driver")]
+pub(crate) use self::report::ReportMessage;
 pub(crate) use self::{
     body::{Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, Forward, MARKS_MAX, PeerProbe},
     entry::ENTRIES_MAX,
     fragment::{Fragment, MISSING_MAX, Split},
     message::{RaftMessage, SnapshotMeta},
     opening::{Hello, Opening, Openings, Pin, Promise, Refusal},
-    report::ReportMessage,
 };
 use crate::{
     config::{SIZE_BYTES_MAX, TXN_OPS_MAX},
@@ -91,7 +96,7 @@ impl Frame {
     /// Encodes the frame, copying its payload once.
     pub(crate) fn encode(&self) -> Bytes {
         // Varints are written byte by byte, which is several times slower with a `BytesMut`.
-        let mut out = Vec::with_capacity(HEADER_BYTES + self.body.encoded_len());
+        let mut out = Vec::with_capacity(HEADER_BYTES + self.body.estimated_len());
         out.put_slice(MAGIC);
         out.put_u16_le(FRAME_VERSION);
         out.put_u16_le(self.body.kind());
@@ -101,10 +106,12 @@ impl Frame {
         out.put_slice(self.incarnation.store.as_bytes());
         out.put_u64_le(self.incarnation.boot.counter);
         out.put_u64_le(self.incarnation.boot.nonce);
+        // The length of the body and the checksum are filled in below.
         out.put_u64_le(0);
         self.body.encode(&mut out);
-        let body = u32::try_from(out.len() - HEADER_BYTES).unwrap_or(u32::MAX);
-        out[72..76].copy_from_slice(&body.to_le_bytes());
+
+        let body_bytes = u32::try_from(out.len() - HEADER_BYTES).unwrap_or(u32::MAX);
+        out[72..76].copy_from_slice(&body_bytes.to_le_bytes());
         let crc = checksum(&out);
         out[76..80].copy_from_slice(&crc.to_le_bytes());
         out.into()
@@ -119,6 +126,7 @@ impl Frame {
         if actual < HEADER_BYTES {
             return Err(FrameError::Length { expected: HEADER_BYTES, actual });
         }
+
         let mut head = &bytes[..HEADER_BYTES];
         let mut magic = [0; 4];
         head.copy_to_slice(&mut magic);
@@ -129,6 +137,7 @@ impl Frame {
         if version != FRAME_VERSION {
             return Err(FrameError::Version { actual: version });
         }
+
         let kind = head.get_u16_le();
         let mut cluster = [0; 16];
         head.copy_to_slice(&mut cluster);
@@ -137,6 +146,7 @@ impl Frame {
         let mut store = [0; 16];
         head.copy_to_slice(&mut store);
         let boot = Boot { counter: head.get_u64_le(), nonce: head.get_u64_le() };
+
         let expected = HEADER_BYTES.saturating_add(head.get_u32_le() as usize);
         if expected != actual {
             return Err(FrameError::Length { expected, actual });
@@ -144,6 +154,7 @@ impl Frame {
         if head.get_u32_le() != checksum(bytes) {
             return Err(FrameError::Checksum);
         }
+
         Ok(Self {
             cluster: ClusterId::from_bytes(cluster),
             from,
@@ -154,6 +165,7 @@ impl Frame {
     }
 }
 
+/// Returns the checksum of a whole frame, which covers all bytes except the checksum's own field.
 fn checksum(frame: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&frame[..HEADER_BYTES - 4]), &frame[HEADER_BYTES..])
 }

@@ -15,11 +15,17 @@ use crate::{
 /// A handshake message, with the sender's initial state and its knowledge of the other stores.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Hello {
+    /// The checksum of the bootstrap snapshot, on which all founders must agree.
     pub(crate) bootstrap: u32,
+    /// Whether the sender is a founder.
     pub(crate) founder: bool,
+    /// Whether the sender's bootstrap is complete.
     pub(crate) founded: bool,
+    /// The stores that the sender has durably recorded.
     pub(crate) pins: Vec<Pin>,
+    /// Whether the sender requests a `Hello` in response.
     pub(crate) reply: bool,
+    /// The state with which the sender's store has booted.
     pub(crate) opening: Opening,
     /// The receiver's store id, according to the sender's log.
     pub(crate) receiver: Option<StoreId>,
@@ -40,6 +46,7 @@ pub(crate) struct Hello {
 /// The state of a store at the start of a boot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Opening {
+    /// The boots before this one.
     pub(crate) before: Openings,
     pub(crate) term: u64,
     /// The vote in `term`, or 0 if there is none.
@@ -78,10 +85,15 @@ pub(crate) struct Pin {
 /// The reason why a member rejects messages from a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub(crate) enum Refusal {
+    /// The peer's id is known with another store, so its disk was lost or swapped.
     Wiped,
+    /// The peer's store is an older copy of the one that is known.
     RolledBack,
+    /// The peer has been removed from the cluster.
     Removed,
+    /// The peer is not in the sender's membership.
     NotAMember,
+    /// The peer was bootstrapped with other members or parameters.
     OtherBootstrap,
 }
 
@@ -98,9 +110,10 @@ impl Hello {
             pins: pins.into(),
             reply: self.reply,
             opening: Some(self.opening.to_record()),
-            receiver: self
-                .receiver
-                .map_or(Bytes::new(), |store| Bytes::copy_from_slice(store.as_bytes())),
+            receiver: match self.receiver {
+                Some(store) => Bytes::copy_from_slice(store.as_bytes()),
+                None => Bytes::new(),
+            },
             release: self.release.to_told(),
             disk_full: self.disk_full,
             member_since_ms: self.member_since_ms,
@@ -156,9 +169,14 @@ impl Opening {
 }
 
 impl Openings {
+    /// Encodes the earlier boots, each as its counter and its nonce.
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let both = |boot: &Boot| [boot.counter.to_le_bytes(), boot.nonce.to_le_bytes()];
-        self.earlier.iter().flat_map(both).flatten().collect::<Vec<u8>>().into()
+        let mut bytes = Vec::with_capacity(self.earlier.len() * 16);
+        for boot in &self.earlier {
+            bytes.extend_from_slice(&boot.counter.to_le_bytes());
+            bytes.extend_from_slice(&boot.nonce.to_le_bytes());
+        }
+        bytes.into()
     }
 
     /// Decodes the list. Returns `None` if it is malformed or too long.
@@ -214,11 +232,11 @@ impl Pin {
     }
 
     pub(crate) fn from_record(record: proto::PinRecord) -> Result<Self, FrameError> {
-        let field = FrameError::Field { field: "pin" };
-        let store = <[u8; 16]>::try_from(&record.store[..]).map_err(|_| field)?;
+        let invalid = FrameError::Field { field: "pin" };
+        let store = <[u8; 16]>::try_from(&record.store[..]).map_err(|_| invalid)?;
         let boot = Boot { counter: record.boot, nonce: record.nonce };
         Ok(Self {
-            node: NodeId::new(record.node).ok_or(field)?,
+            node: NodeId::new(record.node).ok_or(invalid)?,
             incarnation: Incarnation { store: StoreId::from_bytes(store), boot },
         })
     }
