@@ -20,8 +20,9 @@ pub struct BackgroundTask(Work);
 enum Work {
     /// Large values to drop.
     Drop(Garbage),
+    /// File work of the write-ahead log.
     Log(Chore),
-    /// Disconnects the channel, to show that all earlier tasks have finished.
+    /// A sender to drop, which shows its receiver that all earlier tasks have finished.
     #[cfg(feature = "tcp")]
     Barrier(Sender<()>),
 }
@@ -71,9 +72,11 @@ impl TaskQueue {
         let done = Arc::new(Mutex::new(Vec::new()));
         let results = Arc::clone(&done);
         let body = move |signal: &HostSignal| {
-            for finished in received.into_iter().filter_map(BackgroundTask::run) {
-                results.lock().push(finished);
-                signal.request_turn();
+            for task in received {
+                if let Some(finished) = BackgroundTask::run(task) {
+                    results.lock().push(finished);
+                    signal.request_turn();
+                }
             }
         };
         (Self { tasks, done }, body)
@@ -81,7 +84,10 @@ impl TaskQueue {
 
     /// Queues a task. If the queue is full, runs it on this thread and returns its result.
     pub(super) fn submit(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
-        self.tasks.try_send(task).err()?.into_inner().run()
+        match self.tasks.try_send(task) {
+            Ok(()) => None,
+            Err(refused) => refused.into_inner().run(),
+        }
     }
 
     pub(super) fn take_done(&self) -> Vec<BackgroundTaskDone> {

@@ -47,10 +47,12 @@ pub struct ClientHost {
     context: HostContext,
     /// `None` if the clock is simulated.
     turn_clock: Option<TurnClock>,
-    host: LinkLoop,
+    link_loop: LinkLoop,
+    /// The reliable channels that carry the link's frames over the application's transport.
     channels: ClientChannels,
 }
 
+/// The options, which are kept so that [`ClientHost::simulated`] can assemble the client again.
 #[derive(Clone, Debug)]
 struct Settings {
     cluster: ClusterId,
@@ -111,7 +113,7 @@ impl ClientHost {
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.settings.link = self.settings.link.with_request_timeout(timeout);
-        self.host.set_options(self.settings.link);
+        self.link_loop.set_options(self.settings.link);
         self
     }
 
@@ -134,16 +136,21 @@ impl ClientHost {
         let shared = Shared::remote(Arc::clone(&inbox.mailbox), clock);
         shared.set_logger(settings.logger.clone());
         let context = HostContext::of(inbox, shared, SystemClock::start());
+
+        let secrets = settings.random.clone();
+        let mut link_loop = LinkLoop::new(settings.link, &context, move || secrets.bytes());
+        link_loop.link.expect_cluster(settings.cluster);
+
         let random = settings.random.clone();
-        let secrets = random.clone();
-        let mut host = LinkLoop::new(settings.link, &context, move || secrets.bytes());
-        host.link.expect_cluster(settings.cluster);
-        // The hash spreads the values of a simulation's source, which may be a counter.
-        let number = move || random.number().unwrap_or(0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let Settings { members, bytes_max, logger, .. } = &settings;
-        let channels =
-            ClientChannels::new(members, *bytes_max, FRAME_BYTES_MAX, logger.clone(), number);
-        Self { settings, context, turn_clock: None, host, channels }
+        let channels = ClientChannels::new(
+            &settings.members,
+            settings.bytes_max,
+            FRAME_BYTES_MAX,
+            settings.logger.clone(),
+            // The hash spreads the values of a simulation's source, which may be a counter.
+            move || random.number().unwrap_or(0).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+        );
+        Self { settings, context, turn_clock: None, link_loop, channels }
     }
 
     /// Queues a message from `member` for the next turn. It is safe to pass any bytes.
@@ -154,23 +161,30 @@ impl ClientHost {
     /// Runs one iteration of the loop, like [`Host::turn`](super::Host::turn). It never blocks, and
     /// [`Turn::ended`] is always `None`.
     pub fn turn(&mut self, now: Now) -> Turn {
-        let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
+        let lag = match &mut self.turn_clock {
+            Some(clock) => clock.align(now.mono),
+            None => Duration::ZERO,
+        };
         let now = now.mono.saturating_add(lag);
-        self.host.begin_turn(now);
+        self.link_loop.begin_turn(now);
+
         let arrivals = self.context.inbox.take_all();
         for (member, message) in arrivals.frames {
-            self.channels.receive(member, &message, &mut self.host.link, now);
+            self.channels.receive(member, &message, &mut self.link_loop.link, now);
         }
         for member in arrivals.disconnected {
-            self.channels.disconnected(member, &mut self.host.link, now);
+            self.channels.disconnected(member, &mut self.link_loop.link, now);
         }
-        self.channels.dial(&mut self.host.link, now);
-        let turn = self.host.turn(now);
-        let link = &mut self.host.link;
+        self.channels.dial(&mut self.link_loop.link, now);
+
+        let turn = self.link_loop.turn(now);
+
+        let link = &mut self.link_loop.link;
         let messages = self.channels.transmit(link, now);
+        // A link that wants to leave its member does so in the next turn.
         let more = turn.more || link.leaves().is_some();
         if more {
-            // Timers of async runtimes round even a zero timeout up.
+            // Timers of async runtimes round even a zero timeout up, so `woken` must be ready.
             self.context.shared.signal.request_turn();
         }
         let next = if more { now } else { turn.next.min(self.channels.deadline(link)) };
@@ -206,7 +220,7 @@ impl ClientHost {
         self.context.inbox.clone()
     }
 
-    /// Returns the member that it uses, for the simulator's checks.
+    /// Returns the member that the client uses, for the simulator's checks.
     #[cfg(feature = "sim")]
     pub(crate) fn member(&self) -> Option<NodeId> {
         self.channels.member()
@@ -223,14 +237,14 @@ impl ClientHost {
     /// Checks the invariants of the link, the dialer and the channel, between turns.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
-        self.host.link.check_invariants()?;
-        self.channels.check_invariants(&self.host.link)
+        self.link_loop.link.check_invariants()?;
+        self.channels.check_invariants(&self.link_loop.link)
     }
 }
 
 impl Drop for ClientHost {
     fn drop(&mut self) {
-        self.host.end("the `ClientHost` was dropped");
+        self.link_loop.end("the `ClientHost` was dropped");
     }
 }
 
@@ -260,7 +274,7 @@ mod tests {
         assert_detected::<ClientHost>(
             valid,
             ClientHost::check_invariants,
-            &[("connected without a socket", |client| client.host.link.connected())],
+            &[("connected without a socket", |client| client.link_loop.link.connected())],
         );
     }
 }

@@ -1,4 +1,9 @@
-//! The system clocks. No other file of this module reads them.
+//! The clocks of hosts and their handles. No other file of this module takes the time of a turn
+//! from the system.
+//!
+//! [`SystemClock`] reads the system's clocks, and detects pauses of a virtual machine.
+//! [`TurnClock`] gives the handles a clock that agrees with the times that an application passes to
+//! its turns.
 
 use std::{
     sync::Arc,
@@ -31,6 +36,7 @@ use crate::{
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
+    /// The system's monotonic time at the creation of this clock.
     start: Duration,
     /// The reading of this clock at `start`.
     origin: Duration,
@@ -62,10 +68,12 @@ impl SystemClock {
             .with_wall(wall)
     }
 
+    /// Converts a monotonic time of the system to a reading of this clock.
     fn reading(&self, monotonic: Duration) -> Duration {
         monotonic.saturating_sub(self.start).saturating_add(self.origin)
     }
 
+    /// Returns the total length of the pauses that were detected since the reading `moment`.
     fn paused_since(&self, moment: Duration) -> Duration {
         // Reading the clocks is what detects a pause.
         self.now();
@@ -85,6 +93,7 @@ impl SystemClock {
 /// earlier lease.
 #[derive(Debug)]
 pub(super) struct TurnClock {
+    /// `None` until the first turn.
     clock: Arc<Mutex<Option<SystemClock>>>,
     logger: Logger,
     /// The lag in the last warning, or a smaller one that was seen since.
@@ -113,9 +122,11 @@ impl TurnClock {
         let start = monotonic();
         let lag = clock.and_then(|clock| clock.reading(start).checked_sub(now));
         if lag.is_none() {
+            // This is the first turn, or the caller's clock is ahead.
             *clock = Some(SystemClock { start, origin: now });
         }
         drop(clock);
+
         // The lag is measured anew for each turn. One that was remembered from a stale reading
         // would make the time run fast afterwards.
         let lag = lag.filter(|lag| *lag > LAG_IGNORED).unwrap_or_default();
@@ -123,6 +134,7 @@ impl TurnClock {
         lag
     }
 
+    /// Logs a warning if the lag has grown, at most once per [`REPORT_INTERVAL`].
     fn report(&mut self, lag: Duration, now: Duration) {
         self.reported_lag = self.reported_lag.min(lag);
         if lag - self.reported_lag < LAG_REPORTED || now < self.next_report {
@@ -145,14 +157,19 @@ impl TurnClock {
         *self.clock.lock().get_or_insert_with(SystemClock::start)
     }
 
+    /// Returns this clock in the form that client handles use.
     pub(super) fn handle(&self) -> Clock {
         let for_time = Arc::clone(&self.clock);
         let for_pauses = Arc::clone(&self.clock);
-        let read =
-            move || for_time.lock().map_or(Duration::ZERO, |clock| clock.reading(monotonic()));
-        let paused =
-            move |at| for_pauses.lock().map_or(Duration::ZERO, |clock| clock.paused_since(at));
-        Clock::new(read).with_pauses(paused).with_wall(wall)
+        Clock::new(move || match *for_time.lock() {
+            Some(clock) => clock.reading(monotonic()),
+            None => Duration::ZERO,
+        })
+        .with_pauses(move |moment| match *for_pauses.lock() {
+            Some(clock) => clock.paused_since(moment),
+            None => Duration::ZERO,
+        })
+        .with_wall(wall)
     }
 }
 
@@ -161,15 +178,18 @@ pub(super) fn simulated_now(clock: &Clock) -> Now {
     Now { mono: clock.now(), wall_ms: u64::try_from(clock.wall().as_millis()).unwrap_or(u64::MAX) }
 }
 
-/// A smaller lag of the caller's clock may just be the age of its reading.
+/// The largest lag of the caller's clock that is ignored. It may just be the age of the reading.
 const LAG_IGNORED: Duration = Duration::from_millis(100);
-/// The growth of the lag that is logged, and the shortest time between two warnings.
+/// The smallest growth of the lag that is logged.
 const LAG_REPORTED: Duration = Duration::from_secs(1);
+/// The shortest time between two warnings about the lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A smaller jump may just be the delay between the two readings.
+/// The smallest jump of the wall clock that counts. A smaller one may just be the delay between the
+/// readings of the two clocks.
 const JUMP_MIN: Duration = Duration::from_millis(100);
 
+/// The detector for the whole process, because a pause affects all of its clocks.
 static WALL_CLOCK: Mutex<WallClock> = Mutex::new(WallClock::NEW);
 
 /// A detector of jumps of the wall clock relative to the monotonic clock.
@@ -183,6 +203,7 @@ struct WallClock {
 impl WallClock {
     const NEW: Self = Self { ahead_us: None, pauses: Pauses::NONE };
 
+    /// Compares simultaneous readings of both clocks, and records a forward jump as a pause.
     fn compare(&mut self, mono: Duration, wall: Duration) {
         let ahead_us = wall.as_micros() as i128 - mono.as_micros() as i128;
         let jump_us = ahead_us - *self.ahead_us.get_or_insert(ahead_us);
@@ -190,6 +211,7 @@ impl WallClock {
             return;
         }
         self.ahead_us = Some(ahead_us);
+        // A backward jump is a correction of the wall clock, and no pause.
         if let Ok(jump_us) = u64::try_from(jump_us) {
             self.pauses.add(mono, Duration::from_micros(jump_us));
         }

@@ -16,6 +16,7 @@ pub(crate) struct HostContext {
     pub(crate) inbox: Inbox,
     pub(crate) shared: Arc<Shared>,
     pub(crate) clock: SystemClock,
+    /// This process's knowledge of its permission to stop.
     pub(crate) permission: Arc<Permission>,
 }
 
@@ -24,6 +25,7 @@ impl HostContext {
         Self { inbox, shared: Arc::new(shared), clock, permission: Arc::default() }
     }
 
+    /// Creates the context of a member, on the system's clock.
     #[cfg(feature = "tcp")]
     pub(crate) fn new(inbox: Inbox) -> Self {
         let clock = SystemClock::start();

@@ -47,12 +47,16 @@ pub struct Inbox {
     queue: Arc<Mutex<FrameQueue>>,
 }
 
+/// The input from the network that the host has not taken yet, and its limits.
 #[derive(Debug)]
 struct FrameQueue {
     arrivals: Arrivals,
-    /// The newest responses to a request to stop, which a host also takes while its disk hangs.
+    /// The newest reports of other voters. They are kept apart from the frames, because a host that
+    /// wants to stop needs them even while its disk hangs and it takes no frames.
     reports: VecDeque<ReportMessage>,
+    /// The total size of `arrivals.frames`.
     bytes: usize,
+    /// The total size of `arrivals.packets`.
     client_bytes: usize,
     frames_max: usize,
     bytes_max: usize,
@@ -105,23 +109,14 @@ impl Inbox {
         let Some(mut queue) = self.lock_if_open() else { return 0 };
         let mut taken = 0;
         for bytes in frames {
-            if let Some(report) = ReportMessage::decode(&bytes).filter(ReportMessage::is_response) {
-                if queue.reports.len() == MEMBERS_MAX {
-                    queue.reports.pop_front();
-                }
-                queue.reports.push_back(report);
-                taken += 1;
-                continue;
-            }
-            let waiting = queue.arrivals.frames.len();
-            if !queue.has_room(waiting, queue.bytes.saturating_add(bytes.len())) {
+            if !queue.push(from, bytes) {
                 break;
             }
-            queue.bytes += bytes.len();
-            queue.arrivals.frames.push_back((from, bytes));
             taken += 1;
         }
+
         if taken > 0 {
+            // The peer has connected again, so an earlier close no longer suggests that it is down.
             queue.arrivals.disconnected.retain(|peer| *peer != from);
             self.raise(Work::Frames, queue);
         }
@@ -246,9 +241,16 @@ impl Inbox {
     fn lock_if_open(&self) -> Option<MutexGuard<'_, FrameQueue>> {
         let queue = self.queue.lock();
         // Checked under the lock, so that no frame stays behind when the last host empties it.
-        (!self.mailbox.is_closed()).then_some(queue)
+        if self.mailbox.is_closed() {
+            return None;
+        }
+        Some(queue)
     }
 
+    /// Signals `work` to the host, and unlocks the queue.
+    ///
+    /// The flag is raised under the lock, because [`take`](Self::take) clears it under the lock.
+    /// The host is woken only afterwards, so that it does not have to wait for the lock.
     fn raise(&self, work: Work, queue: MutexGuard<'_, FrameQueue>) {
         let must_wake = self.signal().raise(work);
         drop(queue);
@@ -260,12 +262,30 @@ impl Inbox {
 
 impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The frames of workers have the secrets of their sessions.
+        // The contents are omitted, because the frames of workers have the secrets of sessions.
         f.debug_struct("Inbox").finish_non_exhaustive()
     }
 }
 
 impl FrameQueue {
+    /// Queues a message from a member. Returns `false` and drops it if there is no room.
+    fn push(&mut self, from: NodeId, bytes: Bytes) -> bool {
+        if let Some(report) = ReportMessage::decode(&bytes).filter(ReportMessage::is_response) {
+            if self.reports.len() == MEMBERS_MAX {
+                self.reports.pop_front();
+            }
+            self.reports.push_back(report);
+            return true;
+        }
+
+        if !self.has_room(self.arrivals.frames.len(), self.bytes.saturating_add(bytes.len())) {
+            return false;
+        }
+        self.bytes += bytes.len();
+        self.arrivals.frames.push_back((from, bytes));
+        true
+    }
+
     /// Returns whether a message fits behind `waiting` others, with `bytes` as their total size.
     fn has_room(&self, waiting: usize, bytes: usize) -> bool {
         // An empty queue accepts a frame of any size, or it could never be delivered.
@@ -273,6 +293,7 @@ impl FrameQueue {
     }
 }
 
+/// Adds `peer` to a list without duplicates, unless the list is full.
 fn add_peer(peers: &mut Vec<NodeId>, peer: NodeId) {
     if peers.len() < MEMBERS_MAX && !peers.contains(&peer) {
         peers.push(peer);

@@ -125,7 +125,7 @@ impl Log {
         Ok((Self::Wal(Box::new(wal)), restored))
     }
 
-    /// Warns if every user can read a file of the store, as one that an earlier release created.
+    /// Warns if every user can read a file of the store. Earlier releases created such files.
     pub(super) fn warn_if_exposed(&self, logger: &slog::Logger) {
         let Self::Wal(wal) = self else { return };
         if let Some(file) = wal.find_exposed() {
@@ -154,6 +154,7 @@ impl Log {
     }
 
     /// Drops the snapshot of a write that failed transiently, unless the write depends on it.
+    /// Returns whether the snapshot was dropped.
     pub(super) fn skip_snapshot(&mut self) -> bool {
         match self {
             Self::Wal(wal) => wal.skip_snapshot(),
@@ -161,6 +162,7 @@ impl Log {
         }
     }
 
+    /// Takes the next piece of slow file work that the log wants to have done in the background.
     pub(super) fn chore(&mut self) -> Option<Chore> {
         match self {
             Self::Wal(wal) => wal.chore(),
@@ -168,8 +170,9 @@ impl Log {
         }
     }
 
-    /// Retries the work that failed transiently. Otherwise verifies part of a file if `reads` is
-    /// set. A store removes obsolete records instead.
+    /// Returns the chore that retries work that has failed transiently. If there is none and
+    /// `reads` is set, returns one that verifies part of a file. A log in a `Store` removes its
+    /// obsolete records instead.
     pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
             Self::Wal(wal) if reads => wal.scrub(),
@@ -201,8 +204,8 @@ impl Log {
             log_bytes: status.bytes,
             snapshot_bytes: status.snapshot_bytes,
             is_full: status.no_space,
-            log_room_bytes: status.no_space.then_some(status.room_bytes),
-            free_bytes: Some(status.free_bytes).filter(|free| *free < u64::MAX),
+            log_room_bytes: if status.no_space { Some(status.room_bytes) } else { None },
+            free_bytes: if status.free_bytes < u64::MAX { Some(status.free_bytes) } else { None },
         }
     }
 }

@@ -1,4 +1,4 @@
-//! An in-process network.
+//! A transport between the hosts of one process, for tests and examples.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,8 +114,9 @@ impl Transport for MemoryTransport {
             if let Some((.., bundle)) = bundles.iter_mut().find(|(receiver, ..)| *receiver == to) {
                 bundle.push(bytes);
             } else if !links.cut.contains(&(self.from, to)) {
-                let inbox = links.inboxes.get(&to).cloned();
-                bundles.extend(inbox.map(|inbox| (to, inbox, vec![bytes])));
+                if let Some(inbox) = links.inboxes.get(&to) {
+                    bundles.push((to, inbox.clone(), vec![bytes]));
+                }
             }
         }
         drop(links);

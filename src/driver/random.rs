@@ -15,13 +15,17 @@ type Generator = dyn FnMut() -> [u8; 16] + Send;
 
 impl RandomSource {
     pub(super) fn new(mut generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
-        // A counter is a valid source, and some uses take only a part of each draw.
+        // The draws are hashed: a counter is a valid source, but some uses take only a part of each
+        // draw, and that part must differ too.
         let mixed = move || *Sha256::digest(generate()).first_chunk().expect("it has 32 bytes");
         Self(Some(Arc::new(Mutex::new(mixed))))
     }
 
     pub(super) fn bytes(&self) -> Result<[u8; 16], String> {
-        self.0.as_ref().map_or_else(crate::random::bytes, |generate| Ok(generate.lock()()))
+        match &self.0 {
+            Some(generate) => Ok(generate.lock()()),
+            None => crate::random::bytes(),
+        }
     }
 
     pub(super) fn number(&self) -> Result<u64, String> {
@@ -34,6 +38,7 @@ impl RandomSource {
         [generate(), generate()].as_flattened().try_into().ok()
     }
 
+    /// Returns this source in the form that the dispatcher uses.
     pub(super) fn entropy(&self) -> Entropy {
         let source = self.clone();
         Entropy::new(move || source.bytes())

@@ -1,4 +1,4 @@
-//! The handle of the threads that run a host.
+//! [`Driver`], the public handle of the threads that run a host. `run_loop` has their code.
 
 use std::{io, sync::atomic::Ordering};
 
@@ -36,7 +36,8 @@ use crate::{
 pub struct Driver {
     client: Client,
     threads: Option<Threads>,
-    /// `None` for a sequence of hosts, whose data directory has a lock.
+    /// The flag that keeps the log from starting further jobs after [`stop`](Self::stop). It is
+    /// `None` for a sequence of hosts, whose data directory is protected by a lock.
     is_closed: Option<ClosedFlag>,
 }
 
@@ -84,7 +85,7 @@ impl Driver {
     /// Returns whether the node is running. If it has ended, [`stop`](Self::stop) returns the
     /// cause.
     pub fn is_running(&self) -> bool {
-        self.threads.as_ref().is_some_and(Threads::loop_runs)
+        self.threads.as_ref().is_some_and(Threads::is_loop_running)
     }
 
     /// Stops the node, completes all pending requests, and waits until its files and sockets are
@@ -99,17 +100,24 @@ impl Driver {
         self.join()
     }
 
+    /// Stops the member and waits for its threads. A second call does nothing.
     fn join(&mut self) -> Option<Ended> {
+        // Closing the services blocks until the host has served them, which needs another thread.
         if self.threads.as_ref()?.may_wait() && !self.client.signal().is_simulated() {
             self.client.close_services();
         }
         self.client.signal().stop();
+
         let threads = self.threads.take()?;
-        // On the loop's own thread, the host is still running.
-        let is_closed = self.is_closed.as_ref().filter(|_| threads.may_wait());
+        let may_wait = threads.may_wait();
         let ended = threads.join();
-        if let Some(is_closed) = is_closed {
-            is_closed.store(true, Ordering::Release);
+
+        // The caller may now reopen the store, so a disk thread that still hangs must start no
+        // further commit. On the loop's own thread, the host is still running and needs its log.
+        if may_wait {
+            if let Some(is_closed) = &self.is_closed {
+                is_closed.store(true, Ordering::Release);
+            }
         }
         ended
     }

@@ -89,11 +89,14 @@ pub struct MadeFor {
     pub cluster: Option<ClusterId>,
     /// The inbox to which the transport delivers.
     pub inbox: Option<Inbox>,
+    /// The transport's sockets, if a driver can serve them.
     pub(crate) sockets: Option<Sockets>,
+    /// Set if the transport can probe every address of a name.
     pub(crate) name_probes: Option<NameProbes>,
 }
 
-/// The ability of a transport to reach every address of a member's name, which frames do not
+/// A transport's function for probing every address of a member's DNS name. Frames reach only one
+/// address, so they could miss a process that already has a cluster
 /// (docs/design/identity.md, "The bootstrap check").
 #[derive(Clone)]
 #[expect(clippy::type_complexity, reason = "one function, which several threads may call")]
@@ -108,8 +111,8 @@ impl NameProbes {
         Self(Arc::new(exchange))
     }
 
-    /// Sets this member's presence, sends it to every address of `members`, and returns the
-    /// findings since the last call.
+    /// Sets the `presence`, the encoded state with which this member answers probes, and sends it
+    /// to every address of `members`. Returns the findings since the last call.
     pub(super) fn exchange(&self, presence: Bytes, members: &BTreeSet<NodeId>) -> Findings {
         (self.0)(presence, members)
     }
@@ -149,14 +152,16 @@ impl fmt::Debug for Sockets {
 impl MadeFor {
     /// Returns the first mismatch with the given host.
     pub(super) fn differs(&self, id: NodeId, cluster: ClusterId, inbox: &Inbox) -> Option<Differs> {
-        let other = |known: &Inbox| !Arc::ptr_eq(&known.mailbox, &inbox.mailbox);
         if let Some(made_for) = self.id.filter(|made_for| *made_for != id) {
             return Some(Differs::Member { made_for, id });
         }
         if let Some(made_for) = self.cluster.filter(|made_for| *made_for != cluster) {
             return Some(Differs::Cluster { made_for, cluster });
         }
-        self.inbox.as_ref().is_some_and(other).then_some(Differs::Inbox)
+        if self.inbox.as_ref().is_some_and(|own| !Arc::ptr_eq(&own.mailbox, &inbox.mailbox)) {
+            return Some(Differs::Inbox);
+        }
+        None
     }
 }
 

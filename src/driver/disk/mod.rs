@@ -1,4 +1,8 @@
-//! The persistence of a host's writes, within its turn, on a driver's disk thread, or in jobs.
+//! The persistence of a host's writes.
+//!
+//! The host submits each [`Job`] to its [`Disk`], and later takes the [`JobResult`]. A [`Worker`]
+//! owns the log and runs the jobs: within the host's turn, on a driver's disk thread (`queue`), or
+//! in closures that an executor runs (`spawned`).
 //!
 //! A write that lacks disk space or file descriptors waits and is retried. The host keeps running
 //! meanwhile, as it does while a disk hangs. On the disk thread, all writes that arrive during one
@@ -41,8 +45,11 @@ use crate::{
 /// The host's interface to its log.
 #[derive(Debug)]
 pub(super) enum Disk {
+    /// Jobs run on the thread that turns the host.
     Inline(Box<Inline>),
+    /// Jobs run on the threads of a driver.
     Offloaded(Offloaded),
+    /// Jobs run on an [`Executor`].
     Spawned(Spawned),
 }
 
@@ -53,7 +60,7 @@ pub(super) type ClosedFlag = Arc<AtomicBool>;
 #[derive(Debug)]
 pub(super) struct Inline {
     worker: Worker,
-    ends: VecDeque<JobResult>,
+    results: VecDeque<JobResult>,
     /// The jobs that wait for [`Disk::resume`], or `None` if jobs run on submission.
     deferred: Option<Vec<Job>>,
 }
@@ -70,7 +77,9 @@ pub(super) struct Offloaded {
 #[derive(Debug)]
 pub(super) enum Job {
     Write(Write, Token),
+    /// Gives the log the result of a chore, which is slow file work that has run elsewhere.
     ChoreDone(ChoreDone),
+    /// Lets the log verify stored data, or retry work that has failed transiently.
     Scrub,
 }
 
@@ -83,6 +92,7 @@ pub(super) enum JobResult {
     Broken(DiskError),
     /// The next write to complete was persisted without its snapshot.
     SnapshotDropped,
+    /// The log needs this chore to be run as a background task.
     Chore(Chore),
 }
 
@@ -98,14 +108,15 @@ pub(super) struct Worker {
     /// The number of scrub jobs so far.
     scrubs: u64,
     is_closed: ClosedFlag,
-    /// Declared after `log`, so that dropping it signals that the log is closed.
-    open: Option<Sender<()>>,
+    /// The sender of [`Queue::log_closed`]. It is declared after `log`, so that it disconnects only
+    /// when the log is closed.
+    log_open: Option<Sender<()>>,
 }
 
 impl Disk {
     pub(super) fn new(log: Log, member: NodeId) -> Self {
         let worker = Worker::new(log, member);
-        Self::Inline(Box::new(Inline { worker, ends: VecDeque::new(), deferred: None }))
+        Self::Inline(Box::new(Inline { worker, results: VecDeque::new(), deferred: None }))
     }
 
     /// Makes jobs wait for [`resume`](Self::resume).
@@ -132,17 +143,17 @@ impl Disk {
     /// Moves the jobs to the thread that calls [`Queue::work`]. The loop's thread must call
     /// [`Queue::write_lone`].
     pub(super) fn offload(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
-        let (worker, ends) = self.take_worker()?;
+        let (worker, results) = self.take_worker()?;
         let queue = Arc::new(Queue::new(tick_interval));
-        queue.set_worker(worker, ends);
+        queue.set_worker(worker, results);
         *self = Self::Offloaded(Offloaded { queue: Arc::clone(&queue), inputs: 0 });
         Some(queue)
     }
 
     /// Moves the jobs to `executor`, unless they already run elsewhere.
     pub(super) fn spawn_on(&mut self, executor: Executor, signal: &Arc<HostSignal>) {
-        if let Some((worker, ends)) = self.take_worker() {
-            *self = Self::Spawned(Spawned::new(worker, ends, executor, Arc::clone(signal)));
+        if let Some((worker, results)) = self.take_worker() {
+            *self = Self::Spawned(Spawned::new(worker, results, executor, Arc::clone(signal)));
         }
     }
 
@@ -154,7 +165,7 @@ impl Disk {
         }
         inline.run_deferred();
         let unused = Worker::new(Log::Memory, inline.worker.member);
-        Some((mem::replace(&mut inline.worker, unused), mem::take(&mut inline.ends)))
+        Some((mem::replace(&mut inline.worker, unused), mem::take(&mut inline.results)))
     }
 
     /// Runs a background task, here or as a job. Returns its result if it ran here.
@@ -197,39 +208,42 @@ impl Disk {
         }
     }
 
-    /// Submits a job. [`ended`](Self::ended) returns its result.
-    pub(super) fn give(&mut self, job: Job) {
+    /// Submits a job. [`take_results`](Self::take_results) returns its result.
+    pub(super) fn submit(&mut self, job: Job) {
         match self {
             Self::Inline(inline) => match &mut inline.deferred {
                 Some(jobs) => jobs.push(job),
-                None => inline.worker.run([job], &mut inline.ends),
+                None => inline.worker.run([job], &mut inline.results),
             },
             Self::Offloaded(Offloaded { queue, inputs }) => {
+                // The loop's thread may perform a lone write itself, because no other work waits
+                // (docs/design/run-loop.md, "Lone writes").
                 let is_lone = mem::take(inputs) <= LONE_INPUTS_MAX && job.is_small();
-                queue.give(job, is_lone);
+                queue.submit(job, is_lone);
             }
-            Self::Spawned(spawned) => spawned.give(job),
+            Self::Spawned(spawned) => spawned.submit(job),
         }
     }
 
     /// Returns the results since the last call, in order.
-    pub(super) fn ended(&mut self) -> VecDeque<JobResult> {
+    pub(super) fn take_results(&mut self) -> VecDeque<JobResult> {
         match self {
             Self::Inline(inline) => {
+                // No other thread retries the writes of an inline log.
                 if inline.worker.is_waiting() {
-                    inline.worker.run([], &mut inline.ends);
+                    inline.worker.run([], &mut inline.results);
                 }
-                mem::take(&mut inline.ends)
+                mem::take(&mut inline.results)
             }
-            Self::Offloaded(away) => away.queue.ended(),
-            Self::Spawned(spawned) => spawned.ended(),
+            Self::Offloaded(offloaded) => offloaded.queue.take_results(),
+            Self::Spawned(spawned) => spawned.take_results(),
         }
     }
 
     pub(super) fn disk_use(&self) -> DiskUse {
         match self {
             Self::Inline(inline) => inline.worker.disk_use,
-            Self::Offloaded(away) => away.queue.disk_use(),
+            Self::Offloaded(offloaded) => offloaded.queue.disk_use(),
             Self::Spawned(spawned) => spawned.disk_use(),
         }
     }
@@ -249,8 +263,9 @@ impl Disk {
 
 impl Inline {
     fn run_deferred(&mut self) {
-        if let Some(jobs) = self.deferred.as_mut().filter(|jobs| !jobs.is_empty()) {
-            self.worker.run(mem::take(jobs), &mut self.ends);
+        let Some(jobs) = &mut self.deferred else { return };
+        if !jobs.is_empty() {
+            self.worker.run(mem::take(jobs), &mut self.results);
         }
     }
 }
@@ -285,7 +300,7 @@ impl Worker {
             waiting: VecDeque::new(),
             scrubs: 0,
             is_closed,
-            open: None,
+            log_open: None,
         }
     }
 
@@ -300,64 +315,85 @@ impl Worker {
 
     /// Retries the waiting writes, and then runs `jobs`. Consecutive writes share an fsync if
     /// possible.
-    fn run(&mut self, jobs: impl IntoIterator<Item = Job>, ends: &mut VecDeque<JobResult>) {
-        self.persist(ends);
+    fn run(&mut self, jobs: impl IntoIterator<Item = Job>, results: &mut VecDeque<JobResult>) {
+        self.persist(results);
+
         let mut jobs = jobs.into_iter().peekable();
-        while let Some(job) = jobs.next_if(|_| !self.is_closed()) {
-            match job {
+        while jobs.peek().is_some() && !self.is_closed() {
+            match jobs.next().expect("it was peeked") {
                 Job::Write(mut write, token) => {
                     let mut tokens = vec![token];
-                    while let Some(next) = jobs.next_if(|next| match next {
-                        Job::Write(next, _) => write.takes(next),
-                        _ => false,
-                    }) {
-                        if let Job::Write(next, token) = next {
-                            write.append(next);
-                            tokens.push(token);
-                        }
+                    while let Some(Job::Write(next, token)) =
+                        jobs.next_if(|job| matches!(job, Job::Write(next, _) if write.takes(next)))
+                    {
+                        write.append(next);
+                        tokens.push(token);
                     }
-                    let first = !self.is_waiting();
-                    self.waiting.push_back((write, tokens));
-                    if first {
-                        self.persist(ends);
-                    }
+                    self.enqueue_write(write, tokens, results);
                 }
-                // These may free the space that a write is waiting for.
+                // The other jobs run even while a write waits, because they may free the space that
+                // it is waiting for.
                 Job::ChoreDone(done) => {
-                    let result = self.log.chore_done(done);
-                    ends.extend(result.err().map(JobResult::Broken));
+                    if let Err(error) = self.log.chore_done(done) {
+                        results.push_back(JobResult::Broken(error));
+                    }
                 }
-                Job::Scrub => {
-                    let reads = self.scrubs < EAGER_SCRUBS || self.scrubs % SCRUBS_PER_READ == 0;
-                    self.scrubs += 1;
-                    ends.extend(self.log.scrub(reads).map(JobResult::Chore));
-                }
+                Job::Scrub => self.scrub(results),
             }
         }
+
         while let Some(chore) = self.log.chore() {
-            ends.push_back(JobResult::Chore(chore));
+            results.push_back(JobResult::Chore(chore));
         }
         self.disk_use = self.log.disk_use();
     }
 
+    /// Persists `write` now, unless it has to stay behind a write that is waiting to be retried.
+    fn enqueue_write(
+        &mut self,
+        write: Write,
+        tokens: Vec<Token>,
+        results: &mut VecDeque<JobResult>,
+    ) {
+        let is_first = !self.is_waiting();
+        self.waiting.push_back((write, tokens));
+        if is_first {
+            self.persist(results);
+        }
+    }
+
+    fn scrub(&mut self, results: &mut VecDeque<JobResult>) {
+        let reads_data = self.scrubs < EAGER_SCRUBS || self.scrubs % SCRUBS_PER_READ == 0;
+        self.scrubs += 1;
+        if let Some(chore) = self.log.scrub(reads_data) {
+            results.push_back(JobResult::Chore(chore));
+        }
+    }
+
     /// Persists the waiting writes, up to the first that fails transiently.
-    fn persist(&mut self, ends: &mut VecDeque<JobResult>) {
-        while let Some((write, _)) = self.waiting.front().filter(|_| !self.is_closed()) {
-            let mut persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
-            let mut result = persist(&mut self.log);
-            if matches!(result, Err(WriteError::Transient)) && self.log.skip_snapshot() {
-                ends.push_back(JobResult::SnapshotDropped);
-                result = persist(&mut self.log);
+    fn persist(&mut self, results: &mut VecDeque<JobResult>) {
+        while let Some((write, _)) = self.waiting.front() {
+            if self.is_closed() {
+                return;
             }
-            let result = match result {
-                Ok(()) => Ok(()),
-                Err(WriteError::Fatal(why)) => Err(why),
+
+            let mut result = self.timer.time(write, || self.log.persist(write));
+            // A full disk may still have room for the entries, which must not wait for a snapshot.
+            if matches!(result, Err(WriteError::Transient)) && self.log.skip_snapshot() {
+                results.push_back(JobResult::SnapshotDropped);
+                result = self.timer.time(write, || self.log.persist(write));
+            }
+            let failure = match result {
+                Ok(()) => None,
+                Err(WriteError::Fatal(why)) => Some(why),
                 Err(WriteError::Transient) => return,
             };
-            for token in self.waiting.pop_front().into_iter().flat_map(|(_, tokens)| tokens) {
-                ends.push_back(match &result {
-                    Ok(()) => JobResult::Durable(token),
-                    Err(why) => JobResult::Failed(token, why.clone()),
+
+            let (_, tokens) = self.waiting.pop_front().expect("the write is still the first");
+            for token in tokens {
+                results.push_back(match &failure {
+                    None => JobResult::Durable(token),
+                    Some(why) => JobResult::Failed(token, why.clone()),
                 });
             }
         }
@@ -415,7 +451,7 @@ mod tests {
         }
     }
 
-    fn describe(ends: VecDeque<JobResult>) -> Vec<String> {
+    fn describe(results: VecDeque<JobResult>) -> Vec<String> {
         let tell = |end| match end {
             JobResult::Durable(token) => {
                 let told = format!("durable {}", token.number);
@@ -431,50 +467,52 @@ mod tests {
             JobResult::SnapshotDropped => Some("no snapshot".into()),
             JobResult::Chore(_) => None,
         };
-        ends.into_iter().filter_map(tell).collect()
+        results.into_iter().filter_map(tell).collect()
     }
 
     #[test]
     fn writes_that_follow_each_other_share_an_fsync_and_others_do_not() {
         let fs = MemoryFs::new();
         let mut worker = worker(&fs);
-        let mut ends = VecDeque::new();
+        let mut results = VecDeque::new();
         let snapshot = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let step = Write { snapshot, ..Write::default() };
         let local = Write { local: Some("me".into()), ..Write::default() };
         let jobs = [entries(1, 2), entries(3, 3), entries(4, 6), step, local, entries(7, 7)];
         let jobs = jobs.into_iter().zip(1..).map(|(write, number)| job(number, write));
-        worker.run(jobs.collect::<Vec<_>>(), &mut ends);
+        worker.run(jobs.collect::<Vec<_>>(), &mut results);
         assert_eq!(syncs(&worker), 3, "1 to 6; the record; 7");
         let in_order: Vec<_> = (1..=6).map(|number| format!("durable {number}")).collect();
-        assert_eq!(describe(ends), in_order);
+        assert_eq!(describe(results), in_order);
         // Snapshot data that is only staged does not need an fsync of its own.
         let begin = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let staging = Write { snapshot: begin, ..entries(8, 8) };
-        let mut ends = VecDeque::new();
-        worker.run([job(9, staging), job(10, entries(9, 9))], &mut ends);
-        assert_eq!((syncs(&worker), describe(ends).len()), (4, 2));
+        let mut results = VecDeque::new();
+        worker.run([job(9, staging), job(10, entries(9, 9))], &mut results);
+        assert_eq!((syncs(&worker), describe(results).len()), (4, 2));
         // A write that overwrites the tail of the log is not merged with the previous one.
-        let mut ends = VecDeque::new();
-        worker.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut ends);
-        assert_eq!((syncs(&worker), describe(ends).len()), (6, 2));
+        let mut results = VecDeque::new();
+        worker.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut results);
+        assert_eq!((syncs(&worker), describe(results).len()), (6, 2));
     }
 
     #[test]
     fn files_are_read_back_at_once_after_an_opening_and_then_slowly() {
-        let (mut worker, mut ends) = (worker(&MemoryFs::new()), VecDeque::new());
+        let (mut worker, mut results) = (worker(&MemoryFs::new()), VecDeque::new());
         let large = LogEntry::new(2, 2, EntryKind::Normal, vec![7; 1 << 20].into());
         let large = Write { entries: vec![large], ..Write::default() };
-        worker.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut ends);
-        assert_eq!(describe(ends).len(), 2, "the first segment is full");
-        let reads = (1..300).filter(|_| {
-            let mut ends = VecDeque::new();
-            worker.run([Job::Scrub], &mut ends);
-            let Some(JobResult::Chore(chore)) = ends.pop_front() else { return false };
-            worker.run([Job::ChoreDone(chore.run())], &mut ends);
-            true
-        });
-        assert!(reads.eq((1..10).chain([120, 240])));
+        worker.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut results);
+        assert_eq!(describe(results).len(), 2, "the first segment is full");
+        let mut reads = Vec::new();
+        for scrub in 1..300 {
+            let mut results = VecDeque::new();
+            worker.run([Job::Scrub], &mut results);
+            if let Some(JobResult::Chore(chore)) = results.pop_front() {
+                worker.run([Job::ChoreDone(chore.run())], &mut results);
+                reads.push(scrub);
+            }
+        }
+        assert!(reads.into_iter().eq((1..10).chain([120, 240])));
     }
 
     #[test]
@@ -482,9 +520,9 @@ mod tests {
         let fs = MemoryFs::new();
         let mut worker = worker(&fs);
         fs.arm(&[Fault::FailSync(1)]);
-        let mut ends = VecDeque::new();
-        worker.run([job(1, entries(1, 1)), job(2, entries(2, 2))], &mut ends);
-        worker.run([job(3, entries(3, 3))], &mut ends);
-        assert_eq!(describe(ends), ["failed 1", "failed 2", "failed 3"]);
+        let mut results = VecDeque::new();
+        worker.run([job(1, entries(1, 1)), job(2, entries(2, 2))], &mut results);
+        worker.run([job(3, entries(3, 3))], &mut results);
+        assert_eq!(describe(results), ["failed 1", "failed 2", "failed 3"]);
     }
 }

@@ -4,6 +4,9 @@
 //! write on a fast disk itself. It parks the loop here meanwhile, and the other thread stands by.
 //! If the write stalls, the threads swap roles (docs/design/run-loop.md, "Lone writes").
 //!
+//! To *stand by* is to leave lone writes to the loop's thread, and to check at short intervals that
+//! none has stalled.
+//!
 //! Invariant: the loop is parked here only while the other thread stands by or is being woken.
 
 use std::{
@@ -33,16 +36,17 @@ struct State {
     jobs: Vec<Job>,
     /// Whether `jobs` is a single small write of an otherwise idle member.
     is_lone: bool,
-    ends: VecDeque<JobResult>,
+    results: VecDeque<JobResult>,
     disk_use: DiskUse,
     /// `None` while a thread is running jobs, or after it has panicked in one.
     worker: Option<Worker>,
     /// The run loop, while it is parked.
     run_loop: Option<Box<RunLoop>>,
-    /// Whether lone writes are left to the loop's thread.
+    /// Whether the disk thread stands by, so that lone writes are left to the loop's thread.
     stands_by: bool,
     /// The number of lone writes that the loop's thread has started.
-    begun: u64,
+    lone_writes_begun: u64,
+    /// Whether the host is gone, so that no more jobs will be submitted.
     closed: bool,
 }
 
@@ -52,24 +56,29 @@ impl Queue {
         Self { state: Mutex::default(), changed: Condvar::new(), check_interval }
     }
 
-    pub(super) fn set_worker(&self, worker: Worker, ends: VecDeque<JobResult>) {
-        self.state.lock().publish_results(worker, ends);
+    pub(super) fn set_worker(&self, worker: Worker, results: VecDeque<JobResult>) {
+        self.state.lock().publish_results(worker, results);
     }
 
     /// Returns a channel that disconnects when the log is closed. Call this before any job runs.
     pub(in crate::driver) fn log_closed(&self) -> Receiver<()> {
         let (open, closed) = crossbeam_channel::bounded(0);
         if let Some(worker) = &mut self.state.lock().worker {
-            worker.open = Some(open);
+            worker.log_open = Some(open);
         }
         closed
     }
 
-    pub(super) fn give(&self, job: Job, is_lone: bool) {
+    /// Queues a job. `is_lone` is whether it is a small write of an otherwise idle member.
+    pub(super) fn submit(&self, job: Job, is_lone: bool) {
         let mut state = self.state.lock();
         state.is_lone = is_lone && state.jobs.is_empty();
         state.jobs.push(job);
-        state.stands_by &= state.is_lone;
+
+        // Any other job ends the standby, and wakes the disk thread.
+        if !state.is_lone {
+            state.stands_by = false;
+        }
         if !state.stands_by {
             drop(state);
             self.changed.notify_one();
@@ -84,8 +93,8 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    pub(super) fn ended(&self) -> VecDeque<JobResult> {
-        mem::take(&mut self.state.lock().ends)
+    pub(super) fn take_results(&self) -> VecDeque<JobResult> {
+        mem::take(&mut self.state.lock().results)
     }
 
     pub(super) fn disk_use(&self) -> DiskUse {
@@ -106,9 +115,12 @@ impl Queue {
         }
         debug_assert!(state.run_loop.is_none(), "a queue serves only one run loop");
         state.run_loop = Some(run_loop);
-        state.begun += 1;
+        state.lone_writes_begun += 1;
         let was_quick = self.run(&mut state);
-        state.stands_by &= was_quick;
+        if !was_quick {
+            // The disk is too slow for the loop to wait, so the disk thread takes the next write.
+            state.stands_by = false;
+        }
         state.run_loop.take()
     }
 
@@ -116,6 +128,7 @@ impl Queue {
     /// thread must call [`work`](Self::work).
     pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
+        // The other thread is still in its stalled write.
         if state.worker.is_none() {
             return Some(run_loop);
         }
@@ -131,22 +144,28 @@ impl Queue {
     pub(in crate::driver) fn work(&self, signal: &HostSignal) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         loop {
-            if !state.ends.is_empty() {
+            if !state.results.is_empty() {
                 MutexGuard::unlocked(&mut state, || signal.request_turn());
             }
             self.stand_by(&mut state);
             self.await_jobs(&mut state);
+
+            // The loop is parked because its thread has stalled in a write, or is handing it back.
+            // In the second case, that thread waits for this notification.
             if let Some(run_loop) = state.run_loop.take() {
                 self.changed.notify_one();
                 return Some(run_loop);
             }
+
             // Jobs submitted before the close still run, because they may record its cause.
             if state.jobs.is_empty() && state.closed {
+                // Closing the log may block, so it happens outside the lock.
                 let worker = state.worker.take();
                 drop(state);
                 drop(worker);
                 return None;
             }
+
             let is_lone = state.is_lone;
             let was_quick = self.run(&mut state);
             state.stands_by = is_lone && was_quick && state.jobs.is_empty() && !state.closed;
@@ -156,20 +175,22 @@ impl Queue {
     /// Waits for as long as lone writes keep coming and none stalls.
     fn stand_by(&self, state: &mut MutexGuard<'_, State>) {
         while state.stands_by {
-            let begun = state.begun;
+            let begun_before = state.lone_writes_begun;
             let waited = self.changed.wait_for(state, self.check_interval);
-            state.stands_by &= !waited.timed_out() || state.begun > begun;
+            // If no write has begun for a whole interval, the last one has stalled, or the member
+            // has stopped writing.
+            if waited.timed_out() && state.lone_writes_begun <= begun_before {
+                state.stands_by = false;
+            }
         }
     }
 
     /// Waits for jobs, for the parked loop, or for the time to retry a write.
     fn await_jobs(&self, state: &mut MutexGuard<'_, State>) {
-        let rests =
-            |queue: &mut State| queue.jobs.is_empty() && queue.run_loop.is_none() && !queue.closed;
         if state.worker.as_ref().is_some_and(Worker::is_waiting) {
-            self.changed.wait_while_for(state, rests, RETRY_INTERVAL);
+            self.changed.wait_while_for(state, |state| state.is_idle(), RETRY_INTERVAL);
         } else {
-            self.changed.wait_while(state, rests);
+            self.changed.wait_while(state, |state| state.is_idle());
         }
     }
 
@@ -179,22 +200,27 @@ impl Queue {
         let jobs = mem::take(&mut state.jobs);
         let began = Instant::now();
         let Some(mut worker) = state.worker.take() else { return false };
-        let mut ends = VecDeque::new();
-        MutexGuard::unlocked(state, || worker.run(jobs, &mut ends));
+        let mut results = VecDeque::new();
+        MutexGuard::unlocked(state, || worker.run(jobs, &mut results));
         let is_done = !worker.is_waiting();
-        state.publish_results(worker, ends);
+        state.publish_results(worker, results);
         is_done && began.elapsed() <= self.check_interval / QUICK_WRITES_PER_CHECK
     }
 }
 
 impl State {
+    /// Returns whether the disk thread has nothing to run, to take over or to close.
+    fn is_idle(&self) -> bool {
+        self.jobs.is_empty() && self.run_loop.is_none() && !self.closed
+    }
+
     fn has_lone_write(&self) -> bool {
         self.stands_by && !self.jobs.is_empty()
     }
 
     /// Stores the worker and its results.
-    fn publish_results(&mut self, worker: Worker, mut ends: VecDeque<JobResult>) {
-        self.ends.append(&mut ends);
+    fn publish_results(&mut self, worker: Worker, mut results: VecDeque<JobResult>) {
+        self.results.append(&mut results);
         self.disk_use = worker.disk_use;
         self.worker = Some(worker);
     }
@@ -206,22 +232,22 @@ impl State {
 pub(crate) struct Writer {
     queue: std::sync::Arc<Queue>,
     worker: Worker,
-    ends: VecDeque<JobResult>,
+    results: VecDeque<JobResult>,
 }
 
 #[cfg(feature = "sim")]
 impl Writer {
     pub(in crate::driver) fn new(queue: std::sync::Arc<Queue>) -> Option<Self> {
         let worker = queue.state.lock().worker.take()?;
-        Some(Self { queue, worker, ends: VecDeque::new() })
+        Some(Self { queue, worker, results: VecDeque::new() })
     }
 
     /// Runs the queued jobs. Returns whether there were any.
     pub(crate) fn work(&mut self) -> bool {
         let jobs = mem::take(&mut self.queue.state.lock().jobs);
-        let any = !jobs.is_empty() || self.worker.is_waiting();
-        self.worker.run(jobs, &mut self.ends);
-        any
+        let has_work = !jobs.is_empty() || self.worker.is_waiting();
+        self.worker.run(jobs, &mut self.results);
+        has_work
     }
 
     /// Returns the delay before a write that failed transiently is retried.
@@ -232,14 +258,15 @@ impl Writer {
     /// Makes the results visible to the host.
     pub(crate) fn publish_results(&mut self) {
         let mut state = self.queue.state.lock();
-        state.ends.append(&mut self.ends);
+        state.results.append(&mut self.results);
         state.disk_use = self.worker.disk_use;
     }
 }
 
 /// A stalled write blocks the loop for at most two check intervals.
 const CHECKS_PER_TICK: u32 = 10;
-/// Unit tests raise it with a long tick, so that a busy machine makes lone writes too.
+/// The longest check interval. It is higher in unit tests, which also use a long tick, so that they
+/// get lone writes even on a busy machine.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 5 });
 /// A disk is fast if this many writes fit in a check interval: by default, 1 ms per write.
 const QUICK_WRITES_PER_CHECK: u32 = 5;

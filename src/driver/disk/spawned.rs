@@ -1,4 +1,8 @@
-//! Disk work as jobs, which the application or the threads of `Host::with_disk_threads` run.
+//! The disk work of a host on the application's loop, when that work must not block the loop.
+//!
+//! The host spawns closures on an [`Executor`], which is either the application's pool
+//! (`HostBuilder::disk_jobs`) or the threads of `Host::with_disk_threads`. These closures are the
+//! *jobs* of this file. One of them runs all the [`Job`]s that are queued for the log.
 //!
 //! Invariants: at most one job has the log. Only the host's thread spawns jobs. The storage closes
 //! when the host is gone and its last job has ended, never on the host's thread.
@@ -52,6 +56,7 @@ pub(in crate::driver) struct Spawned {
     pub(in crate::driver) holds_results: bool,
 }
 
+/// The log, as the host shares it with its jobs. The storage closes when this is dropped.
 #[derive(Debug)]
 struct SharedLog {
     state: Mutex<State>,
@@ -71,12 +76,14 @@ struct State {
     is_broken: bool,
     /// Bounded by the node's writes in flight and the log's outstanding chores.
     jobs: Vec<Job>,
-    ends: VecDeque<JobResult>,
+    results: VecDeque<JobResult>,
     disk_use: DiskUse,
-    tasks_out: usize,
+    /// The number of background tasks that have been spawned and have not ended.
+    outstanding_tasks: usize,
     tasks_done: Vec<BackgroundTaskDone>,
 }
 
+/// A promise that is fulfilled when it is dropped.
 #[derive(Debug)]
 struct FillOnDrop(Option<Promise<()>>);
 
@@ -87,27 +94,37 @@ struct Outstanding {
 }
 
 impl Executor {
+    /// Creates an executor on the application's pool, which other hosts may use too.
     pub(in crate::driver) fn shared(spawn: Spawn) -> Self {
         Self { writes: Arc::clone(&spawn), tasks: spawn, is_dedicated: false }
     }
 
     /// Starts one thread for writes, and one for background tasks. They end with the host.
     pub(in crate::driver) fn threads(member: NodeId) -> io::Result<Self> {
-        let start = |role: &str| -> io::Result<Spawn> {
-            // The host bounds its outstanding jobs.
-            let (sender, jobs) = crossbeam_channel::unbounded::<Box<dyn FnOnce() + Send>>();
-            let thread = Builder::new().name(format!("quorate-{member}-{role}"));
-            thread.spawn(move || jobs.into_iter().for_each(|job| job()))?;
-            Ok(Arc::new(move |job| drop(sender.send(job))))
-        };
-        Ok(Self { writes: start("disk")?, tasks: start("tasks")?, is_dedicated: true })
+        Ok(Self {
+            writes: Self::start_thread(member, "disk")?,
+            tasks: Self::start_thread(member, "tasks")?,
+            is_dedicated: true,
+        })
+    }
+
+    /// Starts a thread that runs jobs until the returned function is dropped.
+    fn start_thread(member: NodeId, role: &str) -> io::Result<Spawn> {
+        // The host bounds its outstanding jobs.
+        let (sender, jobs) = crossbeam_channel::unbounded::<Box<dyn FnOnce() + Send>>();
+        Builder::new().name(format!("quorate-{member}-{role}")).spawn(move || {
+            for job in jobs {
+                job();
+            }
+        })?;
+        Ok(Arc::new(move |job| drop(sender.send(job))))
     }
 }
 
 impl Spawned {
     pub(super) fn new(
         worker: Worker,
-        ends: VecDeque<JobResult>,
+        results: VecDeque<JobResult>,
         executor: Executor,
         signal: Arc<HostSignal>,
     ) -> Self {
@@ -115,7 +132,8 @@ impl Spawned {
         let closed = Some(closed.simulated(signal.is_simulated()));
         let is_closed = Arc::clone(&worker.is_closed);
         let disk_use = worker.disk_use;
-        let state = Mutex::new(State { worker: Some(worker), ends, disk_use, ..State::default() });
+        let state =
+            Mutex::new(State { worker: Some(worker), results, disk_use, ..State::default() });
         let shared = SharedLog { state, signal, is_closed, _closed: FillOnDrop(Some(promise)) };
         Self {
             shared: Some(Arc::new(shared)),
@@ -127,9 +145,9 @@ impl Spawned {
         }
     }
 
-    pub(super) fn give(&self, job: Job) {
+    pub(super) fn submit(&self, job: Job) {
         self.state().jobs.push(job);
-        self.spawn_if(true);
+        self.spawn_writer();
     }
 
     /// Spawns a job for the writes that have arrived during the last one, or that are due for a
@@ -139,23 +157,26 @@ impl Spawned {
         let has_jobs = !state.jobs.is_empty();
         let retries = now >= self.retry_at && state.worker.as_ref().is_some_and(Worker::is_waiting);
         drop(state);
+
         if retries {
             self.retry_at = now.saturating_add(RETRY_INTERVAL);
         }
-        self.spawn_if(has_jobs || retries);
+        if has_jobs || retries {
+            self.spawn_writer();
+        }
     }
 
     /// Spawns a background task. If too many are outstanding, runs it here and returns its result.
     pub(super) fn run_task(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
-        if self.state().tasks_out >= TASKS_MAX {
+        if self.state().outstanding_tasks >= TASKS_MAX {
             return task.run();
         }
-        self.state().tasks_out += 1;
+        self.state().outstanding_tasks += 1;
         self.spawn(&self.executor.tasks, move |shared| {
             let done = if shared.is_closed.load(Ordering::Acquire) { None } else { task.run() };
             let needs_turn = done.is_some();
             let mut state = shared.state.lock();
-            state.tasks_out -= 1;
+            state.outstanding_tasks -= 1;
             state.tasks_done.extend(done);
             needs_turn
         });
@@ -170,25 +191,28 @@ impl Spawned {
         self.closed.take()
     }
 
-    pub(super) fn ended(&self) -> VecDeque<JobResult> {
+    pub(super) fn take_results(&self) -> VecDeque<JobResult> {
         #[cfg(feature = "sim")]
         if self.holds_results {
             return VecDeque::new();
         }
-        mem::take(&mut self.state().ends)
+        mem::take(&mut self.state().results)
     }
 
     pub(super) fn disk_use(&self) -> DiskUse {
         self.state().disk_use
     }
 
+    /// Returns whether a write is queued or running, and can still be expected to complete.
     pub(super) fn is_busy(&self) -> bool {
         let state = self.state();
         (state.is_spawned || !state.jobs.is_empty()) && !state.is_broken
     }
 
-    fn spawn_if(&self, has_work: bool) {
-        if has_work && !mem::replace(&mut self.state().is_spawned, true) {
+    /// Spawns the job that writes the log, unless one is outstanding.
+    fn spawn_writer(&self) {
+        let was_spawned = mem::replace(&mut self.state().is_spawned, true);
+        if !was_spawned {
             let continues = self.executor.is_dedicated;
             self.spawn(&self.executor.writes, move |shared| shared.write(continues));
         }
@@ -217,18 +241,21 @@ impl SharedLog {
         let mut worker = state.worker.take().expect("only one job is spawned at a time");
         loop {
             let jobs = mem::take(&mut state.jobs);
-            let mut ends = VecDeque::new();
-            MutexGuard::unlocked(&mut state, || worker.run(jobs, &mut ends));
-            state.ends.append(&mut ends);
+            let mut results = VecDeque::new();
+            MutexGuard::unlocked(&mut state, || worker.run(jobs, &mut results));
+            state.results.append(&mut results);
             state.disk_use = worker.disk_use;
             if !continues || state.jobs.is_empty() {
                 break;
             }
+            // The results of this batch must not wait for the next one.
             MutexGuard::unlocked(&mut state, || self.signal.request_turn());
         }
+
         state.worker = Some(worker);
         state.is_spawned = false;
-        !(state.ends.is_empty() && state.jobs.is_empty())
+        // Only the host spawns jobs, so it also needs a turn for the writes that have arrived.
+        !state.results.is_empty() || !state.jobs.is_empty()
     }
 }
 
@@ -246,7 +273,7 @@ impl Drop for Outstanding {
         if !self.has_finished {
             let mut state = self.shared.state.lock();
             state.is_broken = true;
-            state.ends.push_back(JobResult::Broken(JOB_LOST.into()));
+            state.results.push_back(JobResult::Broken(JOB_LOST.into()));
             drop(state);
             self.shared.signal.request_turn();
         }
@@ -259,7 +286,11 @@ impl Drop for Spawned {
         shared.is_closed.store(true, Ordering::Release);
         // Closing a store may block. A runtime that has shut down may panic instead of spawning.
         guarded(|| (self.executor.writes)(Box::new(move || drop(shared))));
-        if let Some(closed) = self.closed.take().filter(|_| self.executor.is_dedicated) {
+
+        // Only threads of this host are waited for. With its own pool, the application waits
+        // through `Host::close`.
+        let Some(closed) = self.closed.take() else { return };
+        if self.executor.is_dedicated {
             let _ = closed.simulated(false).wait_timeout(DISK_TIMEOUT);
         }
     }
@@ -279,5 +310,6 @@ impl fmt::Debug for Executor {
     }
 }
 
+/// The error with which a member stops if the executor does not complete a job.
 pub(in crate::driver) const JOB_LOST: &str =
     "a disk job has panicked, or was dropped without being run";

@@ -1,4 +1,4 @@
-//! The options of a host, and the order in which they take effect.
+//! [`HostBuilder`], which collects the options of a host and applies them when it is opened.
 
 use std::{
     fmt,
@@ -173,25 +173,41 @@ impl HostBuilder {
     /// Fails if the storage cannot be opened, or if it or the transport does not match the
     /// configuration.
     pub fn open(self, storage: impl Into<Storage>) -> Result<Host, HostError> {
-        self.open_unless(storage.into(), Arc::default())
+        self.open_cancellable(storage.into(), Arc::default())
     }
 
-    fn open_unless(self, storage: Storage, is_closed: Arc<AtomicBool>) -> Result<Host, HostError> {
+    /// Opens the host. A `Store` gets no further commit once `is_closed` is set.
+    fn open_cancellable(
+        self,
+        storage: Storage,
+        is_closed: Arc<AtomicBool>,
+    ) -> Result<Host, HostError> {
         let Self { mut config, heals, spawn, clock, random, transport } = self;
         if heals {
             Healing::configure(&mut config)?;
         }
         let (log, restored) = storage.open(&config, random.store_seed(), is_closed)?;
-        let outbox = transport.is_none().then(Outbox::default);
-        let (transport, inbox) = transport
-            .or_else(|| Some((Box::new(outbox.clone()?), Inbox::new())))
-            .expect("there is a transport or an outbox");
+
+        // Without a transport, an outbox collects the messages that each turn returns.
+        let mut outbox = None;
+        let (transport, inbox) = match transport {
+            Some(supplied) => supplied,
+            None => {
+                let collector = Outbox::default();
+                outbox = Some(collector.clone());
+                (Box::new(collector) as Box<dyn Transport>, Inbox::new())
+            }
+        };
+
         let mut host = Host::standalone(config, log, restored, transport, inbox, heals)?;
         if let Some(clock) = clock {
             host.simulate(clock, random);
         }
         host.drains_before_first_tick = true;
+
         if let Some(outbox) = outbox {
+            // The application sends the messages only after a turn. A write within the turn would
+            // make the followers start their fsync after the leader's has ended.
             host.disk.defer();
             if let Some(spawn) = spawn {
                 host.disk.spawn_on(Executor::shared(spawn), &host.shared.signal);
@@ -212,21 +228,25 @@ impl HostBuilder {
     pub async fn open_async(self, storage: impl Into<Storage>) -> Result<Host, HostError> {
         let storage = storage.into();
         let Some(spawn) = self.spawn.clone() else { return self.open(storage) };
+
         let (opened, promise) = Completion::pair();
         let is_closed = Arc::<AtomicBool>::default();
         let mut guard = CloseOnDrop(Some(Arc::clone(&is_closed)));
         spawn(Box::new(move || {
             if !is_closed.load(Ordering::Acquire) {
-                promise.fill(Ok(self.open_unless(storage, is_closed)));
+                promise.fill(Ok(self.open_cancellable(storage, is_closed)));
             }
         }));
+
         let result = opened.await;
+        // The host now owns the flag, and setting it would stop the host's commits.
         guard.0 = None;
         result.unwrap_or_else(|_| Err(StoreError::Load(JOB_LOST.into()).into()))
     }
 }
 
-/// A guard that keeps an abandoned open from writing to the store of its successor.
+/// A guard that cancels an open when its future is dropped. The application may then open the store
+/// again, and the abandoned job must not write to it.
 struct CloseOnDrop(Option<Arc<AtomicBool>>);
 
 impl Drop for CloseOnDrop {

@@ -3,63 +3,37 @@
 use super::Host;
 use crate::{
     driver::{
-        BackgroundTask,
-        disk::{Job, JobResult},
+        BackgroundTask, Transport,
+        disk::{Disk, Job, JobResult},
     },
     node::{Message, Ready},
 };
 
 impl Host {
-    /// Returns whether there is more to drain.
+    /// Drains the node, and flushes its output. Returns whether there is more to drain.
     pub(super) fn drain(&mut self) -> bool {
         let more = self.drain_node();
-        self.hand_over();
+        self.flush_output();
         more
     }
 
     /// Flushes messages and wakes handles in one batch, before this thread does anything slow.
-    fn hand_over(&mut self) {
+    fn flush_output(&mut self) {
         self.transport.flush();
         self.server.hand_over(&mut self.node, &mut self.dispatcher.routes, &self.shared.name);
         self.dispatcher.wake();
     }
 
     /// Drains the node for a bounded number of rounds, because a recipe that gets an immediate
-    /// response may send another request.
+    /// response may send another request. Returns whether there is more to drain.
     fn drain_node(&mut self) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
-            while let Some(ready) = self.ready() {
-                self.send(ready.messages);
-                if let Some((write, token)) = ready.write {
-                    // Flush first, so that followers write in parallel.
-                    self.hand_over();
-                    self.disk.give(Job::Write(write, token));
-                    self.settle_disk();
-                }
-                self.told |= !ready.outputs.is_empty();
-                if !ready.outputs.is_empty() {
-                    self.renew_view();
-                }
-                for output in ready.outputs {
-                    self.dispatcher.deliver(output, &mut self.node);
-                    self.server.deliver(&mut self.node, &mut self.dispatcher);
-                }
-                if !ready.garbage.is_empty() {
-                    self.background.push(BackgroundTask::drop(ready.garbage));
-                }
+            while let Some(ready) = self.next_ready() {
+                self.handle_ready(ready);
             }
-            // The removal of a claim need not come with any output.
-            if self.node.has_claim_updates() {
-                self.told = true;
-                self.renew_view();
-                self.dispatcher.deliver_claim_updates(&mut self.node);
-                self.server.deliver(&mut self.node, &mut self.dispatcher);
-            }
-            for (ticket, error) in self.node.take_late_refusals() {
-                self.told = true;
-                self.dispatcher.refused(ticket, error, &mut self.node);
-                self.server.deliver(&mut self.node, &mut self.dispatcher);
-            }
+            self.deliver_claim_updates();
+            self.deliver_late_refusals();
+
             if self.node.is_blocked() || !self.pump() {
                 return false;
             }
@@ -71,37 +45,84 @@ impl Host {
         true
     }
 
-    /// Submits the requests that wait in the host. Returns whether this gave the node work.
-    fn pump(&mut self) -> bool {
-        let own = self.dispatcher.pump(&mut self.node);
-        self.server.pump(&mut self.node, &mut self.dispatcher.routes) || own
+    /// Sends the messages of `ready`, submits its write, and delivers its outputs.
+    fn handle_ready(&mut self, ready: Ready) {
+        self.send(ready.messages);
+
+        if let Some((write, token)) = ready.write {
+            // Flush first, so that followers write in parallel.
+            self.flush_output();
+            self.disk.submit(Job::Write(write, token));
+            self.settle_disk();
+        }
+
+        if !ready.outputs.is_empty() {
+            self.woke_handles = true;
+            self.renew_view();
+        }
+        for output in ready.outputs {
+            self.dispatcher.deliver(output, &mut self.node);
+            self.server.deliver(&mut self.node, &mut self.dispatcher);
+        }
+
+        // Freeing large values would delay the turn.
+        if !ready.garbage.is_empty() {
+            self.background_tasks.push(BackgroundTask::drop(ready.garbage));
+        }
     }
 
-    /// Gets the next `Ready`. With a disk thread, its write and messages start before the node
-    /// applies.
-    fn ready(&mut self) -> Option<Ready> {
+    /// Delivers the changes of claims. They are checked separately, because the removal of a claim
+    /// need not come with any output.
+    fn deliver_claim_updates(&mut self) {
+        if self.node.has_claim_updates() {
+            self.woke_handles = true;
+            self.renew_view();
+            self.dispatcher.deliver_claim_updates(&mut self.node);
+            self.server.deliver(&mut self.node, &mut self.dispatcher);
+        }
+    }
+
+    /// Fails the requests that the node has refused after it had first accepted them.
+    fn deliver_late_refusals(&mut self) {
+        for (ticket, error) in self.node.take_late_refusals() {
+            self.woke_handles = true;
+            self.dispatcher.refused(ticket, error, &mut self.node);
+            self.server.deliver(&mut self.node, &mut self.dispatcher);
+        }
+    }
+
+    /// Submits the requests that wait in the host. Returns whether this gave the node work.
+    fn pump(&mut self) -> bool {
+        let from_handles = self.dispatcher.pump(&mut self.node);
+        let from_server = self.server.pump(&mut self.node, &mut self.dispatcher.routes);
+        from_handles || from_server
+    }
+
+    /// Gets the next `Ready`. If another thread writes the log, the write and the messages start
+    /// before the node applies committed entries, so that all three proceed in parallel.
+    fn next_ready(&mut self) -> Option<Ready> {
         let is_offloaded = self.disk.is_offloaded();
-        let mut ahead = |Ready { messages, write, .. }| {
-            messages.into_iter().for_each(|message| self.transport.send(message));
-            self.transport.flush();
-            if let Some((write, token)) = write {
-                self.disk.give(Job::Write(write, token));
-            }
-        };
         self.meter.drain(&mut self.node, &self.shared.clock, |node| {
-            if is_offloaded { node.ready_ahead(Some(&mut ahead)) } else { node.ready() }
+            if is_offloaded {
+                node.ready_ahead(Some(&mut |ready| {
+                    start_ahead(ready, &mut *self.transport, &mut self.disk);
+                }))
+            } else {
+                node.ready()
+            }
         })
     }
 
     /// Handles completed disk jobs. Returns whether the node has to be drained.
     pub(super) fn settle_disk(&mut self) -> bool {
         let mut settled = false;
-        for end in self.disk.ended() {
+        for result in self.disk.take_results() {
             settled = true;
-            match end {
+            match result {
                 JobResult::Durable(token) => {
-                    let confirmed = self.node.confirm_and_take(token);
-                    if let Some(messages) = confirmed.ok().filter(|_| !self.node.is_withdrawn()) {
+                    let Ok(messages) = self.node.confirm_and_take(token) else { continue };
+                    // A withdrawn member may stop at any moment, so no peer may count on it.
+                    if !self.node.is_withdrawn() {
                         self.send(messages);
                     }
                 }
@@ -109,8 +130,8 @@ impl Host {
                 JobResult::Broken(why) => self.node.disk_failed(why),
                 JobResult::SnapshotDropped => self.node.snapshot_dropped(),
                 JobResult::Chore(chore) => {
-                    self.log_tasks_out += 1;
-                    self.background.push(BackgroundTask::log(chore));
+                    self.outstanding_log_tasks += 1;
+                    self.background_tasks.push(BackgroundTask::log(chore));
                 }
             }
         }
@@ -121,6 +142,17 @@ impl Host {
         for message in messages {
             self.transport.send(message);
         }
+    }
+}
+
+/// Sends the messages and submits the write that the node has issued before applying entries.
+fn start_ahead(ready: Ready, transport: &mut dyn Transport, disk: &mut Disk) {
+    for message in ready.messages {
+        transport.send(message);
+    }
+    transport.flush();
+    if let Some((write, token)) = ready.write {
+        disk.submit(Job::Write(write, token));
     }
 }
 

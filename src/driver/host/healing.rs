@@ -20,6 +20,7 @@ use crate::{
     node::{Node, OpenError, Restored},
 };
 
+/// The state that only a self-healing host has.
 #[derive(Debug)]
 pub(super) struct Healing {
     supervisor: Supervisor,
@@ -27,8 +28,10 @@ pub(super) struct Healing {
     must_reopen: bool,
     /// The server's configuration as a joining member, under its number.
     joining: Config,
-    /// Created on first use, because the handles may be replaced until then.
+    /// The executor of membership changes. It is created on first use, because it holds a handle,
+    /// and [`Host::simulated`] replaces the handles' state after the host is opened.
     controller: Option<Controller>,
+    /// The earliest time at which the supervisor is consulted again.
     next_update: Duration,
 }
 
@@ -46,14 +49,17 @@ impl Healing {
                 max: MODULUS.get() - 1,
             });
         }
+
         config.id_modulus = Some(MODULUS);
         config.heals = true;
         config.addresses_by_number = true;
         if config.configured_voters == 0 {
             config.configured_voters = config.configured_members.len();
         }
+
         if config.backup.is_some() && config.configured_members.len() > 1 {
-            // The others join. It listens first, because it may have restored the backup before.
+            // The server with the backup founds alone, and the others join. It listens for a
+            // cluster first: it may have restored the backup before, and lost its disk since.
             config.founders = Some(BTreeSet::from([config.id]));
             config.found_at_once = false;
         }
@@ -63,19 +69,23 @@ impl Healing {
     /// Opens the node of a server under the id that its store has last taken.
     pub(super) fn open(config: Config, restored: Restored) -> Result<(Self, Node), OpenError> {
         let joining = Config { founders: None, backup: None, ..config.clone() };
-        // The node refuses a backup for a store that has joined, unless it has replaced this
-        // server's own.
+
+        // A store that has joined under a new id has replaced the one that this server restored, so
+        // the backup is ignored. For any other store that has joined, the node refuses a backup.
         let joined_as =
             restored.joined_as().filter(|id| config.backup.is_none() || *id != config.id);
         if joined_as.is_some() && config.backup.is_some() {
             warn!(config.logger, "the backup is ignored: change this server to `Config::founding`");
         }
+
         let joins = config.founders.is_none() || joined_as.is_some();
         let mut supervisor = Supervisor::by_number(config.id, joins);
         let id = joined_as.unwrap_or(config.id);
-        let store = facts(StoreState::of(&restored, id, config.id), id);
+        let store = store_facts(StoreState::of(&restored, id, config.id), id);
         let opening = supervisor.open(store, 0).expect("a host can be reached, and has not ended");
-        // Any other store is opened as configured, so that the node reports a mismatch.
+
+        // Only a store that has joined is opened as a joiner. Any other one is opened as
+        // configured, so that the node reports a mismatch with the configuration.
         let has_joined = opening.role == Role::Joiner && joined_as.is_some();
         let config = if has_joined { Config { id: opening.id, ..joining.clone() } } else { config };
         let healing = Self {
@@ -94,10 +104,11 @@ impl Host {
     pub(super) fn supervise(&mut self, now: Duration) {
         // The supervisor has nothing to decide for a follower that has data.
         let has_decisions = self.node.is_leader() || !self.node.has_state();
-        let is_due = |healing: &Healing| now >= healing.next_update;
-        if !self.healing.as_ref().is_some_and(is_due) || !has_decisions {
+        let is_due = self.healing.as_ref().is_some_and(|healing| now >= healing.next_update);
+        if !is_due || !has_decisions {
             return;
         }
+
         let client = self.client();
         let Some(healing) = &mut self.healing else { return };
         healing.next_update = now.saturating_add(UPDATE_INTERVAL);
@@ -110,7 +121,9 @@ impl Host {
         let change = match healing.supervisor.decide(&self.node.status(), &peers) {
             Some(Action::Change(change)) => Some(change),
             Some(Action::Reopen(reason)) => {
-                if !std::mem::replace(&mut healing.must_reopen, true) {
+                // The supervisor repeats this until the node is replaced, so log it only once.
+                if !healing.must_reopen {
+                    healing.must_reopen = true;
                     info!(logger, "{}", reason);
                 }
                 None
@@ -118,6 +131,7 @@ impl Host {
             // The application manages the connections.
             Some(Action::Dial(..) | Action::Disconnect(_)) | None => None,
         };
+
         let controller = healing.controller.get_or_insert_with(|| Controller::new(client));
         if let Some(completed) = controller.carry_out(change) {
             info!(logger, "{}", completed);
@@ -126,10 +140,9 @@ impl Host {
 
     /// Returns whether the node has ended, and will be replaced once its writes are durable.
     pub(super) fn awaits_new_id(&self) -> bool {
-        let Some((healing, ended)) = self.healing.as_ref().zip(self.node.ended()) else {
-            return false;
-        };
-        !self.over && healing.supervisor.continues_after(ended, self.node.has_state())
+        let Some(healing) = &self.healing else { return false };
+        let Some(ended) = self.node.ended() else { return false };
+        !self.has_ended && healing.supervisor.continues_after(ended, self.node.has_state())
     }
 
     /// Replaces a drained node that has to join, under its id or a new one. Returns whether it has
@@ -138,11 +151,15 @@ impl Host {
         let needs_new_id = self.awaits_new_id();
         let Some(healing) = &mut self.healing else { return false };
         // The node may have adopted a bootstrap while its last write was in flight.
-        healing.must_reopen &= self.node.ended().is_none() && !self.node.has_state();
+        if self.node.ended().is_some() || self.node.has_state() {
+            healing.must_reopen = false;
+        }
+        // The next node uses the same store, so no write of this node may be in flight.
         if !(needs_new_id || healing.must_reopen) || self.node.is_writing() {
             return false;
         }
         healing.must_reopen = false;
+
         let old = self.node.id();
         let mut random = 0;
         if let Some(ended) = self.node.ended() {
@@ -150,7 +167,7 @@ impl Host {
             // Without randomness, the previous id selects the next one.
             random = self.random.number().unwrap_or(old.as_u64() / MODULUS);
         }
-        let opening = healing.supervisor.open(facts(StoreState::Expected, old), random);
+        let opening = healing.supervisor.open(store_facts(StoreState::Expected, old), random);
         let id = opening.expect("an empty store is never kept from joining").id;
         if needs_new_id {
             warn!(
@@ -158,6 +175,7 @@ impl Host {
                 "the cluster has known member {} with other data: rejoining as member {}", old, id
             );
         }
+
         let config = Config { id, ..healing.joining.clone() };
         self.replace_node(config);
         true
@@ -168,20 +186,24 @@ impl Host {
         let restored = self.node.restored_as_joiner();
         self.node = Node::open(config, restored).expect("a joining node opens on an empty store");
         self.node.set_hosted();
+
+        // The handles stay valid, but their requests to the old node fail.
         self.dispatcher.end(&NodeGone::Replaced);
         self.server.end(&NodeGone::Replaced, &mut *self.transport);
         self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), self.random.entropy());
         self.shared.published.publish(None);
+
+        // The new node needs its first tick and the state of its peers at once.
         self.next_tick = Duration::ZERO;
-        self.next_peers = Duration::ZERO;
+        self.next_peers_update = Duration::ZERO;
         self.next_name_probes = Duration::ZERO;
         self.deferred_ticks = 0;
-        self.told = true;
+        self.woke_handles = true;
     }
 }
 
 /// Describes the store of a host, which never sets one aside.
-fn facts(state: StoreState, id: NodeId) -> StoreFacts {
+fn store_facts(state: StoreState, id: NodeId) -> StoreFacts {
     StoreFacts { state, id, was_removed: false, hides_data: false }
 }
 

@@ -42,6 +42,7 @@ pub(super) struct Outbox(Arc<Mutex<Vec<Message>>>);
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Woken {
     signal: Arc<HostSignal>,
+    /// Whether the host takes no input, so that frames and most calls must not wake it.
     is_blocked: bool,
     has_yielded: bool,
 }
@@ -100,6 +101,7 @@ impl Host {
         self.shared.signal.wait_for_work(self.is_paused(), timeout);
     }
 
+    /// Returns whether the host has no transport, so that the application sends its messages.
     pub(in crate::driver) fn is_manual(&self) -> bool {
         self.manual.is_some()
     }
@@ -110,33 +112,42 @@ impl Host {
             self.background_task_done(done);
         }
         self.disk.resume(now.mono);
+
         let mut turn = self.run_turn(now);
+
         for task in mem::take(&mut turn.housework) {
             if let Some(done) = self.disk.run_task(task) {
                 self.background_task_done(done);
             }
         }
-        if self.over {
+        if self.has_ended {
             // The last write may record the reason for which the node has stopped.
             self.disk.resume(now.mono);
         }
+
         turn.more |= self.disk.has_deferred();
         turn.timeout = if turn.more {
-            // Timers of async runtimes round even a zero timeout up.
+            // Timers of async runtimes round even a zero timeout up, so `woken` must be ready.
             self.shared.signal.request_turn();
             Duration::ZERO
-        } else if self.over {
+        } else if self.has_ended {
             self.tick_interval
         } else {
             self.sleep_for(turn.next_tick, now.mono)
         };
+
         let manual = self.manual.as_mut().expect("only a manual host has such turns");
         turn.messages = mem::take(&mut manual.outbox.0.lock());
-        if self.over {
-            // The application drops a host that has ended, which would cancel that last write.
-            let waited = now.mono.saturating_sub(*manual.ended_at.get_or_insert(now.mono));
-            let is_writing = self.disk.is_busy() && waited < DISK_TIMEOUT;
-            turn.ended.take_if(|ended| is_writing && !matches!(ended, Ended::DiskFailed { .. }));
+
+        if self.has_ended {
+            // The application drops a host that has ended, which would cancel that last write. The
+            // end is therefore reported only after the write, unless the disk hangs or has failed.
+            let ended_at = *manual.ended_at.get_or_insert(now.mono);
+            let is_writing =
+                self.disk.is_busy() && now.mono.saturating_sub(ended_at) < DISK_TIMEOUT;
+            if is_writing && !matches!(turn.ended, Some(Ended::DiskFailed { .. })) {
+                turn.ended = None;
+            }
         }
         turn
     }
@@ -158,7 +169,9 @@ impl Future for Woken {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if !mem::replace(&mut self.has_yielded, true) {
+        // Without this yield, a busy host would starve the other tasks of its thread.
+        if !self.has_yielded {
+            self.has_yielded = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -1,4 +1,9 @@
-//! One turn of the run loop.
+//! [`Host`], which connects a node to its log, its transport and its client handles, and one turn
+//! of its run loop.
+//!
+//! This file has the state of a host, the outline of a turn, and the end of the node. The steps of
+//! a turn are in `steps` (input and timeouts), `ticks` and `drain` (output), and those of optional
+//! features in `healing`, `stopping` and `manual`. `builder`, `open` and `variants` create hosts.
 //!
 //! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
 //! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
@@ -76,6 +81,7 @@ pub struct Host {
     transport: Box<dyn Transport>,
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
+    /// The member's side of remote clients and gateways.
     server: Server,
     clock: SystemClock,
     /// The handles' clock, while the application supplies the time of each turn.
@@ -94,28 +100,36 @@ pub struct Host {
     has_successor: bool,
     /// The transport's sockets, until a driver serves them.
     sockets: Option<Sockets>,
-    background: Vec<BackgroundTask>,
+    /// The tasks that this turn returns in [`Turn::housework`].
+    background_tasks: Vec<BackgroundTask>,
     /// The time until which views are published even if they are not read.
     publish_until: Option<Duration>,
     /// The number of outstanding background tasks of the log.
-    log_tasks_out: usize,
+    outstanding_log_tasks: usize,
     next_scrub: Duration,
     /// The time at which the transport is next asked for the reachability of peers.
-    next_peers: Duration,
+    next_peers_update: Duration,
     name_probes: Option<NameProbes>,
     next_name_probes: Duration,
     meter: Meter,
     /// Whether this turn has notified any handle.
-    told: bool,
-    over: bool,
+    woke_handles: bool,
+    /// Whether the host has failed its pending requests for good. Further turns do nothing.
+    has_ended: bool,
     /// Whether the first turn drains the node, so that it can take its first tick at once.
     drains_before_first_tick: bool,
     random: RandomSource,
+    /// `None` unless the host is [self-healing](HostBuilder::self_healing).
     healing: Option<Healing>,
+    /// Created on first use, so that a host without probes does not copy its status for them.
     probes: OnceLock<Probes>,
+    /// This process's knowledge of its permission to stop.
     permission: Arc<Permission>,
-    next_release: Duration,
-    next_renewal: Duration,
+    /// The earliest time at which a stale permission to stop is released again.
+    next_permission_release: Duration,
+    /// The earliest time at which the permission to stop is renewed again.
+    next_permission_renewal: Duration,
+    /// `None` if the host has a transport. Otherwise the application sends the messages.
     manual: Option<Manual>,
 }
 
@@ -159,22 +173,29 @@ impl Host {
     /// that much. For virtual time, use [`HostBuilder::simulated`].
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
-        let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
+        let lag = match &mut self.turn_clock {
+            Some(clock) => clock.align(now.mono),
+            None => Duration::ZERO,
+        };
         let now = Now { mono: now.mono.saturating_add(lag), ..now };
+
         let mut turn = if self.is_manual() { self.manual_turn(now) } else { self.run_turn(now) };
+
+        // The caller compares this time with its own clock, which is behind by `lag`.
         turn.next_tick = turn.next_tick.saturating_sub(lag);
         turn
     }
 
+    /// Runs the part of a turn that is the same with and without a transport.
     fn run_turn(&mut self, now: Now) -> Turn {
         self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
-        if self.over {
-            return self.done(false, now.mono);
+        if self.has_ended {
+            return self.finish_turn(false, now.mono);
         }
 
         let served = self.serve_handles(now);
-        self.told |= served.ran_timers_or_tasks;
+        self.woke_handles |= served.ran_timers_or_tasks;
         let mut has_more = served.has_more;
 
         let has_client_work = self.server.transmit(&mut *self.transport, now.mono);
@@ -184,14 +205,14 @@ impl Host {
         has_more |= self.rejoin();
 
         self.end_with_node();
-        self.measure(now.mono);
-        self.done(has_more, now.mono)
+        self.update_metrics_and_probes(now.mono);
+        self.finish_turn(has_more, now.mono)
     }
 
     /// Accepts the result of [`BackgroundTask::run`]. A failed task ends the node in the next turn.
     pub fn background_task_done(&mut self, done: BackgroundTaskDone) {
-        self.log_tasks_out = self.log_tasks_out.saturating_sub(1);
-        self.disk.give(Job::ChoreDone(done.0));
+        self.outstanding_log_tasks = self.outstanding_log_tasks.saturating_sub(1);
+        self.disk.submit(Job::ChoreDone(done.0));
     }
 
     /// The old name of [`background_task_done`](Self::background_task_done).
@@ -222,7 +243,8 @@ impl Host {
             let permission = Arc::clone(&self.permission);
             Probes::new(self.client(), &self.node, is_numbered, clock, self.sleep_max(), permission)
         });
-        if let Some(ended) = self.node.ended().filter(|_| self.over) {
+        // Probes that are created after the end have missed it.
+        if let Some(ended) = self.final_end() {
             probes.stop(&ended.to_string());
         }
         probes.clone()
@@ -276,17 +298,28 @@ impl Host {
     /// after several if the members are far apart or their disks are slow.
     #[doc(alias = "shutdown")]
     pub fn prepare_to_stop(&mut self) -> bool {
-        !self.over
-            && (self.shared.mailbox.gives_back()
-                || self.calls.iter().any(|(_, call)| call.gives_back())
-                || self.dispatcher.gives_back()
-                || self.node.hand_over()
-                || self.server.dismiss_clients(&mut self.node, self.dispatcher.routes.now))
+        if self.has_ended {
+            return false;
+        }
+        // Each step starts only when the previous one has finished.
+        self.is_releasing()
+            || self.node.hand_over()
+            || self.server.dismiss_clients(&mut self.node, self.dispatcher.routes.now)
+    }
+
+    /// Returns whether the release of a guard or a session is queued or in flight.
+    fn is_releasing(&self) -> bool {
+        self.shared.mailbox.gives_back()
+            || self.calls.iter().any(|(_, call)| call.gives_back())
+            || self.dispatcher.gives_back()
     }
 
     /// Moves the transport's sockets, if any, to the given event loop.
     pub(super) fn move_sockets(&mut self, to: &LoopHandle) -> io::Result<()> {
-        self.sockets.take().map_or(Ok(()), |sockets| sockets.move_to(to))
+        match self.sockets.take() {
+            Some(sockets) => sockets.move_to(to),
+            None => Ok(()),
+        }
     }
 
     /// Takes the gauges that the host has published, so that they can be retired later.
@@ -295,9 +328,13 @@ impl Host {
         self.meter.take_gauges()
     }
 
-    /// Returns the clock for all further turns.
+    /// Returns the clock with which a driver must run all further turns. It continues the time of
+    /// any turns that the application has already run.
     pub(super) fn take_clock(&mut self) -> SystemClock {
-        self.turn_clock.take().map_or(self.clock, TurnClock::into_system)
+        match self.turn_clock.take() {
+            Some(turn_clock) => turn_clock.into_system(),
+            None => self.clock,
+        }
     }
 
     /// Moves the log's writes to the thread that calls [`Queue::work`].
@@ -305,6 +342,7 @@ impl Host {
         self.disk.offload(self.tick_interval)
     }
 
+    /// Returns the flag that stops the log's jobs, or `None` if the log has left this thread.
     pub(super) fn closed_flag(&self) -> Option<ClosedFlag> {
         self.disk.closed_flag()
     }
@@ -334,18 +372,18 @@ impl Host {
         if published.take_wanted() {
             self.publish_until = Some(now.saturating_add(self.tick_interval * PUBLISH_TICKS));
         }
-        match self.publish_until {
-            None => {}
-            Some(until) if now < until && self.may_publish() => {
-                drop(published.publish(Some(self.node.view())))
-            }
-            Some(_) => {
-                self.publish_until = None;
-                drop(published.publish(None));
-            }
+
+        let Some(until) = self.publish_until else { return };
+        if now < until && self.may_publish() {
+            drop(published.publish(Some(self.node.view())));
+        } else {
+            self.publish_until = None;
+            drop(published.publish(None));
         }
     }
 
+    /// Returns whether handles may read the tree. They must not see one that has diverged from the
+    /// cluster's, or that is older than the tree of the node that this one replaces.
     fn may_publish(&self) -> bool {
         !self.node.is_quarantined() && self.node.check_floor().is_ok()
     }
@@ -360,45 +398,59 @@ impl Host {
 
     /// Schedules a scrub of the stored files. It has the lowest priority, so the log must be idle.
     fn scrub(&mut self, now: Duration) {
-        if now < self.next_scrub || self.log_tasks_out > 0 || self.node.is_blocked() {
+        if now < self.next_scrub || self.outstanding_log_tasks > 0 || self.node.is_blocked() {
             return;
         }
         self.next_scrub = now.saturating_add(SCRUB_INTERVAL);
-        self.disk.give(Job::Scrub);
+        self.disk.submit(Job::Scrub);
     }
 
-    fn measure(&mut self, now: Duration) {
-        if !self.over {
-            let mailbox = &self.shared.mailbox;
-            self.meter.publish(now, &self.node, &*self.transport, mailbox);
-            if let Some(probes) = self.probes.get() {
-                probes.observe(&self.node, &mut *self.transport);
-            }
+    fn update_metrics_and_probes(&mut self, now: Duration) {
+        if self.has_ended {
+            return;
+        }
+        self.meter.publish(now, &self.node, &*self.transport, &self.shared.mailbox);
+        if let Some(probes) = self.probes.get() {
+            probes.observe(&self.node, &mut *self.transport);
         }
     }
 
+    /// Ends the host if its node has ended, unless self-healing is about to replace that node.
     fn end_with_node(&mut self) {
-        if let Some(ended) = self.node.ended().filter(|_| !self.awaits_new_id()) {
+        let Some(ended) = self.node.ended() else { return };
+        if !self.awaits_new_id() {
             let why = ended.to_string();
             self.end(&why);
         }
     }
 
+    /// Returns the cause of the node's end, once the host has ended too. A node that will be
+    /// replaced is not reported.
+    fn final_end(&self) -> Option<&Ended> {
+        if self.has_ended { self.node.ended() } else { None }
+    }
+
     /// Fails all pending requests, and stops taking input.
     fn end(&mut self, why: &str) {
-        self.over = true;
+        self.has_ended = true;
         if let Some(probes) = self.probes.get() {
             probes.stop(why);
         }
         self.meter.end(&self.node, &*self.transport, &self.shared.mailbox);
+
+        // If another host follows, the handles stay open, and only their pending calls fail.
         let is_last = !self.has_successor || self.shared.signal.is_stopped() || thread::panicking();
         let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
         self.shared.mailbox.detach_host(&gone);
         self.shared.published.publish(None);
+        // The next host must not serve reads from a tree that is older than this one.
         *self.shared.read_position.lock() = Some(self.node.read_position());
+
         self.inbox.take_all();
         self.arrivals = Arrivals::default();
-        self.calls.drain(..).for_each(|(_, call)| call.fail(Failure::Gone(&gone)));
+        for (_, call) in self.calls.drain(..) {
+            call.fail(Failure::Gone(&gone));
+        }
         self.dispatcher.end(&gone);
         self.server.end(&gone, &mut *self.transport);
         if is_last {
@@ -406,7 +458,8 @@ impl Host {
         }
     }
 
-    fn done(&mut self, more: bool, now: Duration) -> Turn {
+    /// Builds the result of a turn. `more` is whether work remains.
+    fn finish_turn(&mut self, more: bool, now: Duration) -> Turn {
         let next_tick = if self.is_paused() {
             // Nothing can happen until the disk completes, which causes a turn of its own.
             self.next_tick.max(now.saturating_add(self.tick_interval))
@@ -419,16 +472,16 @@ impl Host {
             timeout: if more { Duration::ZERO } else { next_tick.saturating_sub(now) },
             more,
             next_tick,
-            housework: std::mem::take(&mut self.background),
-            told: std::mem::take(&mut self.told) || self.over,
-            ended: self.node.ended().filter(|_| self.over).cloned(),
+            housework: std::mem::take(&mut self.background_tasks),
+            told: std::mem::take(&mut self.woke_handles) || self.has_ended,
+            ended: self.final_end().cloned(),
         }
     }
 }
 
 impl Drop for Host {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.has_ended {
             self.end(if thread::panicking() {
                 "the node stopped because of a panic: see the standard error of the process"
             } else {
@@ -443,7 +496,7 @@ impl fmt::Debug for Host {
         f.debug_struct("Host")
             .field("id", &self.id)
             .field("next_tick", &self.next_tick)
-            .field("over", &self.over)
+            .field("over", &self.has_ended)
             .finish_non_exhaustive()
     }
 }

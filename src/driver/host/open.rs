@@ -1,4 +1,4 @@
-//! The constructors of a host.
+//! The assembly of a host from an open log. The builder and all other constructors end here.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -47,7 +47,7 @@ pub enum HostError {
 }
 
 impl Host {
-    /// Creates a host that has no successor.
+    /// Creates a host that owns its handles, so that they close when it ends.
     pub(super) fn standalone(
         config: Config,
         log: Log,
@@ -77,6 +77,8 @@ impl Host {
         Self::assemble(config, log, restored, Box::new(transport), host_context, false)
     }
 
+    /// Checks that the parts belong together, opens the node, and attaches the host to the handles
+    /// of `host_context`. `heals` is whether the host is self-healing.
     fn assemble(
         mut config: Config,
         log: Log,
@@ -87,14 +89,18 @@ impl Host {
     ) -> Result<Self, HostError> {
         let HostContext { inbox, shared, clock, permission } = host_context;
         let shared = Arc::clone(shared);
+
         let made_for = transport.made_for();
-        made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
+        if let Some(mismatch) = made_for.differs(config.id(), config.cluster(), inbox) {
+            return Err(mismatch.into());
+        }
         if let Some(bytes) = transport.frame_bytes_max() {
             config.limit_frames(bytes)?;
         }
         if !inbox.mailbox.occupy() {
             return Err(HostError::InboxTaken);
         }
+
         #[cfg(feature = "zookeeper")]
         inbox.mailbox.set_logger(Some(config.logger.clone()));
         log.warn_if_exposed(&config.logger);
@@ -102,15 +108,19 @@ impl Host {
         let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
         *shared.request_timeout.lock() = request_timeout;
         shared.configure(&config);
+
         let id = config.id();
         let server = Server::new(config.frame_bytes_max.unwrap_or(usize::MAX), restored.boot.nonce);
         let (healing, mut node) = if heals {
-            Healing::open(config, restored).map(|(healing, node)| (Some(healing), node))?
+            let (healing, node) = Healing::open(config, restored)?;
+            (Some(healing), node)
         } else {
             (None, Node::open(config, restored)?)
         };
         node.set_hosted();
+        // The handles may have read from an earlier host, and must not see an older tree now.
         node.set_read_floor(*shared.read_position.lock());
+
         let meter = Meter::new(id, &*transport);
         let random = RandomSource::default();
         let dispatcher = Dispatcher::new(Arc::clone(&shared), random.entropy());
@@ -133,27 +143,29 @@ impl Host {
             calls: Calls::new(),
             has_successor: true,
             sockets: made_for.sockets,
-            background: Vec::new(),
+            background_tasks: Vec::new(),
             publish_until: None,
-            log_tasks_out: 0,
+            outstanding_log_tasks: 0,
             next_scrub: Duration::ZERO,
-            next_peers: Duration::ZERO,
+            next_peers_update: Duration::ZERO,
             name_probes: made_for.name_probes,
             next_name_probes: Duration::ZERO,
             meter,
-            told: false,
-            over: false,
+            woke_handles: false,
+            has_ended: false,
             drains_before_first_tick: false,
             random,
             healing,
             probes: OnceLock::new(),
             permission: Arc::clone(permission),
-            next_release: Duration::ZERO,
-            next_renewal: Duration::ZERO,
+            next_permission_release: Duration::ZERO,
+            next_permission_renewal: Duration::ZERO,
             manual: None,
         })
     }
 
+    /// Replaces the handles' clock and the source of randomness. This replaces the state that the
+    /// host shares with its handles, so it must be called before any handle exists.
     pub(super) fn simulate(&mut self, clock: Clock, random: RandomSource) {
         let mailbox = Arc::clone(&self.shared.mailbox);
         mailbox.signal().simulate();

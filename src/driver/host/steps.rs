@@ -58,7 +58,7 @@ impl HandleLoop for Host {
 
         let call_count = self.calls.len().min(CALLS_PER_TURN);
         if call_count > 0 || has_writes {
-            self.told = true;
+            self.woke_handles = true;
             self.renew_view();
         }
         self.disk.count_inputs(frame_count);
@@ -115,7 +115,7 @@ impl Host {
         let error = Error::Submit(refusal.clone());
         let GivenUp { status, failed } =
             self.shared.mailbox.give_up(&mut self.calls, cutoff, &error);
-        self.told |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
+        self.woke_handles |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
         let failed_writes = self.shared.writes.give_up(&error);
         self.meter.gave_up(&refusal, failed + failed_writes);
 

@@ -3,23 +3,35 @@
 //! Invariants: a late turn takes one tick, with the actual time. Deferred ticks run before any
 //! input that arrived after they were due.
 
-use std::{collections::BTreeSet, mem, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    time::Duration,
+};
 
 use super::Host;
-use crate::{id::NodeId, mutant::Mutant, node::Peer, task::HOST_SLEEP_MAX, time::Now};
+use crate::{mutant::Mutant, task::HOST_SLEEP_MAX, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
     /// `next_tick` of the last turn, or later if the member is idle.
     pub(crate) fn sleep_until(&mut self, next_tick: Duration) -> Duration {
-        let is_awaited = self.dispatcher.waits_for_a_tick();
-        self.deferred_ticks = if is_awaited { 0 } else { self.node.idle_ticks().min(DEFERRED_MAX) };
+        self.deferred_ticks = if self.dispatcher.waits_for_a_tick() {
+            0
+        } else {
+            self.node.idle_ticks().min(DEFERRED_MAX)
+        };
         if self.deferred_ticks == 0 {
             return next_tick;
         }
-        let idle_until = self.tick_after(self.deferred_ticks).min(self.server.deadline());
-        let idle_until = self.shared.timers.next_deadline(idle_until);
-        self.dispatcher.next_keep_alive().map_or(idle_until, |at| at.min(idle_until)).max(next_tick)
+
+        // Sleeping through ticks must not delay a remote client, a timer or a keep-alive.
+        let mut idle_until = self.tick_after(self.deferred_ticks).min(self.server.deadline());
+        idle_until = self.shared.timers.next_deadline(idle_until);
+        if let Some(keep_alive) = self.dispatcher.next_keep_alive() {
+            idle_until = idle_until.min(keep_alive);
+        }
+        idle_until.max(next_tick)
     }
 
     /// Returns the time from `now` to [`sleep_until`](Self::sleep_until).
@@ -32,56 +44,74 @@ impl Host {
         self.tick_interval.saturating_mul(DEFERRED_MAX + 1).min(HOST_SLEEP_MAX)
     }
 
-    /// Returns the most time that the node counts of a `pause` of this host.
+    /// Returns how much of a `pause` of this host the node counts as elapsed time, at most.
     #[cfg(feature = "sim")]
     pub(crate) fn counted_of(&self, pause: Duration) -> Duration {
         pause.min(self.node.turn_time_max())
     }
 
+    /// Runs the ticks that the idle host has slept through, and then the one that is due now.
     pub(super) fn tick(&mut self, now: Now) {
         let deferred = mem::take(&mut self.deferred_ticks);
+        // A host that wakes later than it had planned was stalled, and takes only one late tick.
         let was_held_up = now.mono >= self.tick_after(deferred + 1);
         for _ in 0..deferred {
             if was_held_up || now.mono < self.next_tick || self.node.idle_ticks() == 0 {
                 break;
             }
-            // With a later time, the node would take its rest for a delay.
+            // The tick gets the time at which it was due. With the actual time, the node would
+            // mistake the sleep for a stall of its loop.
             let on_time = self.node.now().saturating_add(self.tick_interval);
             self.tick_node(Now { mono: now.mono.min(on_time), ..now });
             self.drain();
         }
+
         if now.mono >= self.next_tick {
             self.tick_node(now);
         }
     }
 
+    /// Ticks the node, and does the host's periodic work. A node that refuses the tick is ticked
+    /// again in the next turn.
     fn tick_node(&mut self, now: Now) {
         if self.node.tick(now).is_err() {
             return;
         }
-        // A late tick delays the next one.
-        self.next_tick = match self.tick_after(1) {
-            due if due > now.mono => due,
-            _ => now.mono.saturating_add(self.tick_interval),
-        };
+
+        // A tick that is late by a whole interval delays the next one, so that no burst follows.
+        let due = self.tick_after(1);
+        self.next_tick =
+            if due > now.mono { due } else { now.mono.saturating_add(self.tick_interval) };
+
         // A tick can pause the node, which would then refuse everything that is due. The next tick
         // follows as soon as the pause ends.
         if !self.node.is_blocked() || Mutant::DropsKeepAlive.active() {
             self.dispatcher.tick(&mut self.node);
             self.server.tick(&self.node, now.mono);
         }
-        if now.mono >= self.next_peers {
-            self.next_peers = now.mono.saturating_add(PEERS_INTERVAL);
-            let of_members = |(address, peer): (NodeId, Peer)| {
-                self.node.ids_at(address).into_iter().map(move |id| (id, peer.clone()))
-            };
-            let peers = self.transport.peers().into_iter().flat_map(of_members).collect();
-            self.node.set_peers(peers);
-            self.node.set_certificates(self.shared.mailbox.certificates());
-        }
+
+        self.update_peers(now.mono);
         self.probe_names(now.mono);
         self.release_stale_permission(now.mono);
         self.renew_permission(now.mono);
+    }
+
+    /// Passes the reachability of peers and the expiry of certificates to the node, if that is due.
+    fn update_peers(&mut self, now: Duration) {
+        if now < self.next_peers_update {
+            return;
+        }
+        self.next_peers_update = now.saturating_add(PEERS_INTERVAL);
+
+        // If the transport names server numbers, one address can stand for several member ids.
+        let mut peers = BTreeMap::new();
+        for (address, peer) in self.transport.peers() {
+            for id in self.node.ids_at(address) {
+                peers.insert(id, peer.clone());
+            }
+        }
+        self.node.set_peers(peers);
+        self.node.set_certificates(self.shared.mailbox.certificates());
     }
 
     /// Lets the transport probe the names that are due, and passes its findings to the node.
@@ -91,6 +121,8 @@ impl Host {
         if self.node.is_blocked() || !(is_due || self.node.needs_findings()) {
             return;
         }
+
+        // If no probe is due, the exchange only collects the findings of earlier ones.
         let mut addresses = BTreeSet::new();
         if is_due {
             let (members, interval) = self.node.names_to_probe();

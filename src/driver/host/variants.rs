@@ -1,4 +1,5 @@
-//! Other ways to do what the builder and the inbox do.
+//! The rarely needed constructors and options of a host. Most are shorthands for calls on
+//! [`HostBuilder`](super::HostBuilder) or on [`Inbox`].
 
 use std::{io, path::Path, sync::Arc};
 

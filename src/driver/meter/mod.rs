@@ -35,13 +35,13 @@ pub(super) struct Meter {
     apply: Histogram,
     /// The last index and the start time of each uncommitted write of a leader.
     proposed: VecDeque<(u64, Duration)>,
-    /// By kind and outcome, in the order of [`KINDS`] and [`OUTCOMES`].
-    answers: [[u64; OUTCOMES.len()]; KINDS.len()],
+    /// The number of responses by kind and outcome, indexed like [`KINDS`] and [`OUTCOMES`].
+    responses: [[u64; OUTCOMES.len()]; KINDS.len()],
     watch_events: u64,
     /// The node's count of elections at the last drain.
     elections: u64,
     /// The number of requests that were refused while the node was blocked, by reason.
-    gave_up: BTreeMap<&'static str, u64>,
+    blocked_refusals: BTreeMap<&'static str, u64>,
     /// The transport's totals at the last publication.
     links: BTreeMap<NodeId, Link>,
     /// The number of requests refused because the inbox was full.
@@ -49,7 +49,7 @@ pub(super) struct Meter {
     /// The number of ZooKeeper clients refused at a connection limit.
     #[cfg(feature = "zookeeper")]
     refused_clients: u64,
-    publishes_at: Duration,
+    next_publication: Duration,
 }
 
 impl Meter {
@@ -58,21 +58,21 @@ impl Meter {
         series::describe();
         let mut series = Series::new(member);
         let traffic = transport.traffic();
-        publish_inbound(&mut series, &traffic, Series::begin);
+        publish_inbound(&mut series, &traffic, Series::set_baseline);
         Self {
             commit: series.histogram("quorate_commit_seconds"),
             apply: series.histogram("quorate_apply_seconds"),
             series,
             proposed: VecDeque::new(),
-            answers: Default::default(),
+            responses: Default::default(),
             watch_events: 0,
             elections: 0,
-            gave_up: BTreeMap::new(),
+            blocked_refusals: BTreeMap::new(),
             links: traffic.peers,
             overflows: 0,
             #[cfg(feature = "zookeeper")]
             refused_clients: 0,
-            publishes_at: Duration::ZERO,
+            next_publication: Duration::ZERO,
         }
     }
 
@@ -85,38 +85,61 @@ impl Meter {
     ) -> Option<Ready> {
         let began = clock.now();
         let applied = node.applied_index();
-        let last = node.last_index();
+        let last_index = node.last_index();
         self.watch_events += node.take_shared_event_count();
+
         let ready = drain(node);
+
         if node.applied_index() > applied {
             self.apply.record(clock.now().saturating_sub(began));
         }
+        self.time_election(node);
+        self.time_commits(node, last_index, began);
+
+        let ready = ready?;
+        for output in &ready.outputs {
+            self.count(output);
+        }
+        Some(ready)
+    }
+
+    /// Records the duration of an election that has ended since the last drain.
+    fn time_election(&mut self, node: &Node) {
         if node.counts().elections > self.elections {
             self.elections = node.counts().elections;
             if let Some(time) = node.last_election_time() {
                 self.series.histogram("quorate_election_seconds").record(time);
             }
         }
+    }
+
+    /// Records the duration of the leader's writes that have committed, and starts timing the
+    /// entries after `last_index_before`, which the drain at `now` has appended.
+    fn time_commits(&mut self, node: &Node, last_index_before: u64, now: Duration) {
         if !node.is_leader() {
+            // Another leader may replace the uncommitted entries.
             self.proposed.clear();
+            return;
         }
+
         let committed = node.committed_index();
-        while let Some((_, at)) = self.proposed.front().filter(|(index, _)| *index <= committed) {
-            self.commit.record(began.saturating_sub(*at));
+        while let Some(&(index, proposed_at)) = self.proposed.front() {
+            if index > committed {
+                break;
+            }
+            self.commit.record(now.saturating_sub(proposed_at));
             self.proposed.pop_front();
         }
-        if node.is_leader() && node.last_index() > last && self.proposed.len() < PROPOSED_MAX {
-            self.proposed.push_back((node.last_index(), began));
+
+        if node.last_index() > last_index_before && self.proposed.len() < PROPOSED_MAX {
+            self.proposed.push_back((node.last_index(), now));
         }
-        let ready = ready?;
-        ready.outputs.iter().for_each(|output| self.count(output));
-        Some(ready)
     }
 
     /// Counts requests that were refused with `error` while the node was blocked.
     pub(super) fn gave_up(&mut self, error: &SubmitError, requests: usize) {
         let reason = if *error == SubmitError::DiskFull { "disk_full" } else { "disk_hangs" };
-        *self.gave_up.entry(reason).or_default() += requests as u64;
+        *self.blocked_refusals.entry(reason).or_default() += requests as u64;
     }
 
     /// Publishes the metrics if they are due.
@@ -127,11 +150,11 @@ impl Meter {
         transport: &dyn Transport,
         mailbox: &Mailbox,
     ) {
-        if now >= self.publishes_at {
-            self.publishes_at = now.saturating_add(INTERVAL);
+        if now >= self.next_publication {
+            self.next_publication = now.saturating_add(INTERVAL);
             let status = node.status();
             self.publish_all(&status, node, transport, mailbox);
-            self.publish_role(Some(role(status.role)));
+            self.publish_role(Some(role_label(status.role)));
         }
     }
 
@@ -141,11 +164,13 @@ impl Meter {
             // The node's state may be inconsistent.
             return;
         }
-        // The node no longer tracks the progress of its peers.
+        // The node no longer tracks the progress of its peers, so it must not report as a leader.
         let status = Status { role: Role::Follower, ..node.status() };
         self.publish_all(&status, node, transport, mailbox);
-        self.publish_role(node.ended().map(|_| ENDED));
-        if node.ended().is_none() {
+        if node.ended().is_some() {
+            self.publish_role(Some(ENDED));
+        } else {
+            self.publish_role(None);
             // An orderly stop must not leave an alert firing.
             self.take_gauges().retire();
         }
@@ -156,20 +181,23 @@ impl Meter {
         self.series.take_gauges()
     }
 
+    /// Counts a response by its kind and outcome, or the events of a watch.
     fn count(&mut self, output: &Output) {
         let (kind, outcome) = match output {
-            Output::Reply { result, .. } => (0, outcome(result)),
+            Output::Reply { result, .. } => (KIND_WRITE, outcome(result)),
             // A missing znode is an answer, as it is for `exists`.
-            Output::Read { result: Err(RequestError::Op(OpError::NoNode { .. })), .. } => (1, 0),
-            Output::Read { result, .. } => (1, outcome(result)),
-            Output::Session { result, .. } => (2, outcome(result)),
+            Output::Read { result: Err(RequestError::Op(OpError::NoNode { .. })), .. } => {
+                (KIND_READ, OUTCOME_OK)
+            }
+            Output::Read { result, .. } => (KIND_READ, outcome(result)),
+            Output::Session { result, .. } => (KIND_SESSION, outcome(result)),
             Output::Events { events, .. } => {
                 self.watch_events += events.len() as u64;
                 return;
             }
             _ => return,
         };
-        self.answers[kind][outcome] += 1;
+        self.responses[kind][outcome] += 1;
     }
 
     fn publish_all(
@@ -186,19 +214,22 @@ impl Meter {
         for name in ["quorate_election_seconds", "quorate_snapshot_seconds"] {
             drop(self.series.histogram(name));
         }
+
         self.publish_consensus(status, node);
         self.publish_sizes(status);
         self.publish_requests(node, mailbox);
+
         let traffic = transport.traffic();
         publish_inbound(&mut self.series, &traffic, Series::counter);
         peers::publish_links(&mut self.series, &status.members, &self.links, &traffic.peers);
         self.links = traffic.peers;
     }
 
-    fn publish_role(&mut self, present: Option<&str>) {
+    /// Sets the gauge of the `current` role to 1 and all others to 0, and ends the publication.
+    fn publish_role(&mut self, current: Option<&str>) {
         for role in ROLES.into_iter().chain([ENDED]) {
-            let is_present = u64::from(present == Some(role));
-            self.series.gauge("quorate_role", &[("role", role)], is_present);
+            let is_current = u64::from(current == Some(role));
+            self.series.gauge("quorate_role", &[("role", role)], is_current);
         }
         self.series.retire_others();
     }
@@ -206,13 +237,15 @@ impl Meter {
     fn publish_consensus(&mut self, status: &Status, node: &Node) {
         let series = &mut self.series;
         let others = status.members.keys().filter(|id| **id != status.id).count();
-        let if_leader = u64::from(status.role == Role::Leader);
-        let behind = others.saturating_sub(status.synced.len()) as u64 * if_leader;
+        // Only a leader knows the progress of its peers.
+        let is_leader = status.role == Role::Leader;
+        let behind = if is_leader { others.saturating_sub(status.synced.len()) as u64 } else { 0 };
         series.gauge("quorate_term", &[], status.term);
         series.gauge("quorate_has_leader", &[], status.leader.is_some().into());
         series.gauge("quorate_waiting", &[], status.waiting.is_some().into());
         series.gauge("quorate_members_behind", &[], behind);
-        let lags = node.lags().into_iter().map(|(peer, lag)| (peer, lag * if_leader));
+        let lags =
+            node.lags().into_iter().map(|(peer, lag)| (peer, if is_leader { lag } else { 0 }));
         peers::publish_lags(series, &status.members, lags);
         series.counter("quorate_elections_total", &[], node.counts().elections);
         for (cause, total) in &node.counts().leader_losses {
@@ -221,11 +254,11 @@ impl Meter {
         let voters = status.members.values().filter(|member| member.voter).count();
         series.gauge("quorate_voters", &[], voters as u64);
         for certificate in node.certificates() {
-            let of = [("port", certificate.port)];
+            let labels = [("port", certificate.port)];
             let ends_at = certificate.ends_at.as_secs();
-            series.gauge("quorate_certificate_expiry_timestamp_seconds", &of, ends_at);
+            series.gauge("quorate_certificate_expiry_timestamp_seconds", &labels, ends_at);
             let is_due_at = certificate.is_due_at.as_secs();
-            series.gauge("quorate_certificate_renewal_timestamp_seconds", &of, is_due_at);
+            series.gauge("quorate_certificate_renewal_timestamp_seconds", &labels, is_due_at);
         }
         series.counter("quorate_refused_frames_total", &[], status.refused_frames);
     }
@@ -252,28 +285,29 @@ impl Meter {
     fn publish_requests(&mut self, node: &Node, mailbox: &Mailbox) {
         self.overflows += mailbox.take_overflows();
         let series = &mut self.series;
-        for (kind, answers) in KINDS.into_iter().zip(self.answers) {
-            for (outcome, total) in OUTCOMES.into_iter().zip(answers) {
-                let of = [("kind", kind), ("outcome", outcome)];
-                series.counter("quorate_requests_total", &of, total);
+        for (kind, totals) in KINDS.into_iter().zip(self.responses) {
+            for (outcome, total) in OUTCOMES.into_iter().zip(totals) {
+                let labels = [("kind", kind), ("outcome", outcome)];
+                series.counter("quorate_requests_total", &labels, total);
             }
         }
         for (&reason, &refused) in &node.counts().refused {
-            let total = refused + self.gave_up.get(reason).unwrap_or(&0);
+            let total = refused + self.blocked_refusals.get(reason).unwrap_or(&0);
             series.counter("quorate_refusals_total", &[("reason", reason)], total);
         }
-        let of = [("reason", "inbox_full")];
-        series.counter("quorate_refusals_total", &of, self.overflows);
+        let labels = [("reason", "inbox_full")];
+        series.counter("quorate_refusals_total", &labels, self.overflows);
         series.counter("quorate_watch_events_total", &[], self.watch_events);
         #[cfg(feature = "zookeeper")]
         {
             self.refused_clients += mailbox.take_refused_clients();
-            let of = [("reason", "zookeeper_full")];
-            series.counter("quorate_refused_connections_total", &of, self.refused_clients);
+            let labels = [("reason", "zookeeper_full")];
+            series.counter("quorate_refused_connections_total", &labels, self.refused_clients);
         }
     }
 }
 
+/// Passes each counter of incoming traffic to `count`, which publishes it or sets its baseline.
 fn publish_inbound(
     series: &mut Series,
     traffic: &Traffic,
@@ -321,6 +355,7 @@ impl DiskTimer {
         Ok(())
     }
 
+    /// Adds a write to the duration of its snapshot, and records the sum with the installation.
     fn count_snapshot(&mut self, steps: &[SnapshotWrite], took: Duration) {
         self.snapshot_time += took;
         for step in steps {
@@ -336,14 +371,14 @@ impl DiskTimer {
 /// Returns the index of the result in [`OUTCOMES`].
 fn outcome<T>(result: &Result<T, RequestError>) -> usize {
     match result {
-        Ok(_) => 0,
-        Err(RequestError::Op(_)) => 1,
-        Err(RequestError::Unknown(_)) => 3,
-        Err(_) => 2,
+        Ok(_) => OUTCOME_OK,
+        Err(RequestError::Op(_)) => OUTCOME_REFUSED,
+        Err(RequestError::Unknown(_)) => OUTCOME_UNKNOWN,
+        Err(_) => OUTCOME_FAILED,
     }
 }
 
-fn role(role: Role) -> &'static str {
+fn role_label(role: Role) -> &'static str {
     match role {
         Role::Follower => ROLES[0],
         Role::PreCandidate | Role::Candidate => ROLES[1],
@@ -353,11 +388,25 @@ fn role(role: Role) -> &'static str {
 }
 
 const ROLES: [&str; 4] = ["follower", "candidate", "leader", "learner"];
+/// The role of a member whose node has ended by itself.
 const ENDED: &str = "ended";
+
+/// The labels for the kinds of requests. The constants below are its indexes.
 const KINDS: [&str; 3] = ["write", "read", "session"];
-/// In order: succeeded; rejected by the state machine; not applied, for lack of a leader or of
-/// time; outcome unknown.
+const KIND_WRITE: usize = 0;
+const KIND_READ: usize = 1;
+const KIND_SESSION: usize = 2;
+
+/// The labels for the outcomes of requests. The constants below are its indexes.
 const OUTCOMES: [&str; 4] = ["ok", "refused", "failed", "unknown"];
+const OUTCOME_OK: usize = 0;
+/// The state machine has rejected the request.
+const OUTCOME_REFUSED: usize = 1;
+/// The request was not applied, for lack of a leader or of time.
+const OUTCOME_FAILED: usize = 2;
+/// The request may or may not have been applied.
+const OUTCOME_UNKNOWN: usize = 3;
+
 /// The interval between publications.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The most writes whose commit is timed at once. It is exceeded only without a quorum.

@@ -47,6 +47,7 @@ pub(super) fn publish_links(
         // The transport may still dial a removed member, which is not expected to answer. A node
         // that is still joining does not know the membership yet.
         if members.is_empty() || members.contains_key(id) {
+            // A label that several peers share is connected only if all of them are.
             *connected.entry(peer).or_insert(true) &= link.connected;
         }
     }
@@ -55,6 +56,7 @@ pub(super) fn publish_links(
     }
 }
 
+/// Returns the value of the `peer` label.
 fn label(members: &Members, peer: NodeId) -> String {
     if members.get(&peer).is_some_and(|member| member.voter) {
         peer.to_string()

@@ -13,7 +13,7 @@ pub(in crate::driver) struct PlaceholderMeter {
     series: Series,
     /// The gauges of the previous node, which show that it has ended until it is replaced.
     previous: Gauges,
-    publishes_at: Duration,
+    next_publication: Duration,
 }
 
 impl PlaceholderMeter {
@@ -23,16 +23,16 @@ impl PlaceholderMeter {
         Self {
             series: Series::new(NO_MEMBER),
             previous: previous.unwrap_or_default(),
-            publishes_at: now.saturating_add(INTERVAL),
+            next_publication: now.saturating_add(INTERVAL),
         }
     }
 
     /// Publishes the series if they are due.
     pub(in crate::driver) fn publish(&mut self, now: Duration) {
-        if now < self.publishes_at {
+        if now < self.next_publication {
             return;
         }
-        self.publishes_at = now.saturating_add(INTERVAL);
+        self.next_publication = now.saturating_add(INTERVAL);
         series::describe();
         self.series.gauge("quorate_has_leader", &[], 0);
         self.series.gauge("quorate_waiting", &[], 1);

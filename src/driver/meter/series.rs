@@ -24,7 +24,9 @@ pub(in crate::driver) struct Gauges(BTreeSet<Key>);
 
 impl Gauges {
     pub(super) fn retire(&mut self) {
-        mem::take(&mut self.0).iter().for_each(retire);
+        for key in mem::take(&mut self.0) {
+            retire(&key);
+        }
     }
 }
 
@@ -65,7 +67,9 @@ impl Series {
     /// Ends a publication, and retires the gauges that were only part of the previous one, such as
     /// those of a removed peer.
     pub(super) fn retire_others(&mut self) {
-        self.gauges_before.difference(&self.gauges).for_each(retire);
+        for key in self.gauges_before.difference(&self.gauges) {
+            retire(key);
+        }
         self.gauges_before = mem::take(&mut self.gauges);
     }
 
@@ -100,7 +104,7 @@ impl Series {
     }
 
     /// Sets the baseline of a counter, so that only later increases are published.
-    pub(super) fn begin(
+    pub(super) fn set_baseline(
         &mut self,
         name: &'static str,
         labels: &[(&'static str, &str)],
@@ -119,18 +123,19 @@ impl Series {
 /// Describes the metrics to the exporter. docs/observing.md lists the same names.
 pub(super) fn describe() {
     with_recorder(|recorder| {
-        for (name, unit, what) in GAUGES {
-            recorder.describe_gauge(name.into(), Some(unit), what.into());
+        for (name, unit, description) in GAUGES {
+            recorder.describe_gauge(name.into(), Some(unit), description.into());
         }
-        for (name, unit, what) in COUNTERS {
-            recorder.describe_counter(name.into(), Some(unit), what.into());
+        for (name, unit, description) in COUNTERS {
+            recorder.describe_counter(name.into(), Some(unit), description.into());
         }
-        for (name, unit, what) in HISTOGRAMS {
-            recorder.describe_histogram(name.into(), Some(unit), what.into());
+        for (name, unit, description) in HISTOGRAMS {
+            recorder.describe_histogram(name.into(), Some(unit), description.into());
         }
     });
 }
 
+/// The gauges for which 0 would trigger an alert.
 const UNHEALTHY_AT_ZERO: [&str; 5] = [
     "quorate_certificate_expiry_timestamp_seconds",
     "quorate_certificate_renewal_timestamp_seconds",

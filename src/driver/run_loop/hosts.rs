@@ -1,4 +1,7 @@
 //! Successive hosts on one run loop, which share handles and sockets.
+//!
+//! A `Member` has no host until it has a store, and needs a new host whenever it replaces that
+//! store. Between two hosts, a [`PlaceholderEndpoint`] serves the handles.
 
 use std::{fmt, io, sync::Arc};
 
@@ -15,23 +18,25 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct HostSequence {
     spawner: Spawner,
-    next: Arc<Mutex<Next>>,
+    handover: Arc<Mutex<Handover>>,
 }
 
 /// The run loop's side of a [`HostSequence`].
 pub(super) struct SequenceState {
     placeholder: PlaceholderEndpoint,
-    next: Arc<Mutex<Next>>,
+    handover: Arc<Mutex<Handover>>,
     context: HostContext,
 }
 
-/// The next host, and the fate of the previous one.
+/// The state that the owner of a sequence shares with the run loop.
 #[derive(Debug, Default)]
-struct Next {
+struct Handover {
+    /// The host that runs next.
     running_host: Option<RunningHost>,
+    /// The cause for which the previous host ended.
     ended: Option<Ended>,
     /// The reason for which no further host will follow.
-    over: Option<String>,
+    close_reason: Option<String>,
     observer: Option<NodeObserver>,
 }
 
@@ -43,7 +48,7 @@ impl HostSequence {
     /// Sets the host that runs next.
     pub(crate) fn put(&self, host: Host) -> io::Result<()> {
         let running_host = self.spawner.attach_host(host)?;
-        self.next.lock().running_host = Some(running_host);
+        self.handover.lock().running_host = Some(running_host);
         self.spawner.signal.request_turn();
         Ok(())
     }
@@ -51,7 +56,7 @@ impl HostSequence {
     /// Sets a callback that receives the node after each turn, and `None` once the node is gone, so
     /// that no thread has to poll. `observe` must not block.
     pub(crate) fn set_observer(&self, observe: impl FnMut(Option<&Node>) + Send + 'static) {
-        self.next.lock().observer = Some(NodeObserver(Box::new(observe)));
+        self.handover.lock().observer = Some(NodeObserver(Box::new(observe)));
     }
 
     /// Returns the event loop that serves the member's sockets.
@@ -61,12 +66,12 @@ impl HostSequence {
 
     /// Takes the cause for which the last host ended.
     pub(crate) fn take_ended(&self) -> Option<Ended> {
-        self.next.lock().ended.take()
+        self.handover.lock().ended.take()
     }
 
     /// Ends the sequence. Requests then fail with `why`.
     pub(crate) fn close(&self, why: String) {
-        self.next.lock().over = Some(why);
+        self.handover.lock().close_reason = Some(why);
         self.spawner.signal.request_turn();
     }
 }
@@ -78,15 +83,15 @@ impl RunLoop {
         placeholder: PlaceholderEndpoint,
         context: HostContext,
     ) -> HostSequence {
-        let hosts = HostSequence { spawner: self.spawner.clone(), next: Arc::default() };
-        let next = Arc::clone(&hosts.next);
-        self.sequence = Some(SequenceState { placeholder, next, context });
+        let hosts = HostSequence { spawner: self.spawner.clone(), handover: Arc::default() };
+        let handover = Arc::clone(&hosts.handover);
+        self.sequence = Some(SequenceState { placeholder, handover, context });
         hosts
     }
 
     pub(super) fn notify_observer(&self) {
         let Some(sequence) = &self.sequence else { return };
-        if let Some(NodeObserver(observe)) = &mut sequence.next.lock().observer {
+        if let Some(NodeObserver(observe)) = &mut sequence.handover.lock().observer {
             observe(self.running_host.as_ref().map(|running| running.host.node()));
         }
     }
@@ -97,7 +102,8 @@ impl RunLoop {
         let log_closed = self.running_host.as_mut().and_then(|running| running.log_closed.take());
         let gauges = self.running_host.as_mut().map(|running| running.host.take_gauges());
         self.drop_host();
-        let Some(SequenceState { placeholder, next, context }) = &self.sequence else {
+
+        let Some(SequenceState { placeholder, handover, context }) = &self.sequence else {
             return false;
         };
         if let Some(closed) = log_closed {
@@ -106,12 +112,13 @@ impl RunLoop {
             // Chores name their files by path, and must not touch those of the next store.
             self.tasks.flush();
         }
-        next.lock().ended.clone_from(&self.loop_status.lock().ended);
+        handover.lock().ended.clone_from(&self.loop_status.lock().ended);
         self.notify_observer();
+
         let signal = &self.spawner.signal;
         let mut meter = PlaceholderMeter::new(self.clock.now().mono, gauges);
         let why = loop {
-            self.running_host = next.lock().running_host.take();
+            self.running_host = handover.lock().running_host.take();
             if self.running_host.is_some() {
                 meter.retire_previous();
                 return true;
@@ -120,14 +127,17 @@ impl RunLoop {
                 meter.retire_previous();
                 break "the member was stopped".to_owned();
             }
-            if let Some(why) = next.lock().over.take() {
+            if let Some(why) = handover.lock().close_reason.take() {
                 break why;
             }
+
             meter.publish(self.clock.now().mono);
-            let next_at = placeholder.turn(context, self.clock.now());
-            let follows = || next.lock().running_host.is_some() || signal.has_work(true);
-            let left = next_at.saturating_sub(self.clock.now().mono);
-            self.sockets.serve_until(left, follows);
+            let next_turn = placeholder.turn(context, self.clock.now());
+            let pause = next_turn.saturating_sub(self.clock.now().mono);
+            // Queued calls must not end the wait, because the placeholder leaves them queued.
+            self.sockets.serve_until(pause, || {
+                handover.lock().running_host.is_some() || signal.has_work(true)
+            });
         };
         context.shared.end(&why);
         context.inbox.take_all();

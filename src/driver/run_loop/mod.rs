@@ -1,4 +1,8 @@
-//! A member's run loop and its threads.
+//! A member's run loop and its threads, which a [`Driver`](super::Driver) starts.
+//!
+//! One thread turns the host and serves its sockets, one writes the log, and one runs background
+//! tasks. Channels on which nothing is ever sent signal by their disconnection that a thread has
+//! exited, or that the log is closed.
 //!
 //! The loop is a movable value, so that the disk thread can take it over while the loop's thread is
 //! stalled in a write (docs/design/run-loop.md, "Lone writes").
@@ -40,8 +44,9 @@ pub(super) struct RunLoop {
     spawner: Spawner,
     tasks: TaskQueue,
     loop_status: Arc<Mutex<LoopStatus>>,
-    /// Declared last, so that it is dropped after the sockets are closed.
-    _runs: Sender<()>,
+    /// The sender of [`Threads::loop_alive`]. It is declared last, so that it is dropped after the
+    /// sockets are closed.
+    _alive: Sender<()>,
 }
 
 /// A host whose threads are running.
@@ -54,8 +59,9 @@ struct RunningHost {
     #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "no other host follows"))]
     log_closed: Option<Receiver<()>>,
     /// The thread that was started as the disk thread.
-    writer: Option<ThreadId>,
-    stopped_at: Option<Duration>,
+    disk_thread: Option<ThreadId>,
+    /// The time at which the loop first saw the request to stop.
+    stop_requested_at: Option<Duration>,
 }
 
 /// The state needed to start a member's threads.
@@ -64,7 +70,7 @@ struct Spawner {
     name: String,
     signal: Arc<HostSignal>,
     sockets: LoopHandle,
-    /// Each thread holds a clone while it runs.
+    /// The sender of [`Threads::any_alive`]. Each thread holds a clone while it runs.
     running: Sender<()>,
 }
 
@@ -72,10 +78,13 @@ struct Spawner {
 #[derive(Debug)]
 pub(super) struct Threads {
     loop_status: Arc<Mutex<LoopStatus>>,
-    loop_runs: Receiver<()>,
-    any_runs: Receiver<()>,
+    /// Disconnects when the loop has ended and its sockets are closed.
+    loop_alive: Receiver<()>,
+    /// Disconnects when all threads have exited.
+    any_alive: Receiver<()>,
 }
 
+/// The facts that the loop shares with [`Threads`].
 #[derive(Debug, Default)]
 struct LoopStatus {
     /// The thread that currently runs the loop.
@@ -91,6 +100,7 @@ enum ThreadRole {
 }
 
 impl RunLoop {
+    /// Creates a loop without a host, and starts the thread for background tasks.
     pub(super) fn new(
         name: &str,
         signal: &Arc<HostSignal>,
@@ -98,14 +108,16 @@ impl RunLoop {
     ) -> io::Result<(Self, Threads)> {
         let sockets = EventLoop::new()?;
         signal.set_event_loop(sockets.handle());
-        let (running, any_runs) = crossbeam_channel::bounded(0);
-        let (runs, loop_runs) = crossbeam_channel::bounded(0);
+
+        let (running, any_alive) = crossbeam_channel::bounded(0);
+        let (alive, loop_alive) = crossbeam_channel::bounded(0);
         let name = name.to_owned();
         let signal = Arc::clone(signal);
         let spawner = Spawner { name, signal, sockets: sockets.handle(), running };
         let (tasks, run_tasks) = TaskQueue::new();
         spawner.spawn("-tasks", run_tasks)?;
-        let threads = Threads { loop_status: Arc::default(), loop_runs, any_runs };
+
+        let threads = Threads { loop_status: Arc::default(), loop_alive, any_alive };
         let run_loop = Self {
             running_host: None,
             #[cfg(feature = "tcp")]
@@ -115,7 +127,7 @@ impl RunLoop {
             spawner,
             tasks,
             loop_status: Arc::clone(&threads.loop_status),
-            _runs: runs,
+            _alive: alive,
         };
         Ok((run_loop, threads))
     }
@@ -149,18 +161,24 @@ impl RunLoop {
             };
             #[cfg(feature = "tcp")]
             self.notify_observer();
+
             let running_host = self.running_host.as_ref()?;
             let queue = running_host.queue.clone();
-            let is_writer = running_host.writer == thread;
-            let has_write = queue.as_ref().is_some_and(|jobs| jobs.has_lone_write());
+            let is_disk_thread = running_host.disk_thread == thread;
+            let has_lone_write = queue.as_ref().is_some_and(|queue| queue.has_lone_write());
+
+            // No other thread performs a lone write, so this one must not sleep before it does.
+            let pause = if has_lone_write { Duration::ZERO } else { pause };
             let signal = &self.spawner.signal;
-            let takes_nothing = running_host.host.is_paused();
-            let pause = if has_write { Duration::ZERO } else { pause };
-            self.sockets.serve_until(pause, || signal.has_work(takes_nothing));
+            let is_paused = running_host.host.is_paused();
+            self.sockets.serve_until(pause, || signal.has_work(is_paused));
+
             let kept = match &queue {
-                // Allocators keep per-thread arenas, so one thread should modify the tree.
-                Some(queue) if is_writer => queue.hand_back(self),
-                Some(queue) if has_write => queue.write_lone(self),
+                // The disk thread has taken over during a stalled write, and returns the loop as
+                // soon as it can. Allocators keep per-thread arenas, so one thread should modify
+                // the tree.
+                Some(queue) if is_disk_thread => queue.hand_back(self),
+                Some(queue) if has_lone_write => queue.write_lone(self),
                 _ => Some(self),
             };
             let Some(kept) = kept else { return queue };
@@ -171,33 +189,33 @@ impl RunLoop {
     /// Turns the host once. Returns the time until the next turn, or `None` if the host has
     /// stopped.
     fn turn(&mut self) -> Option<Duration> {
-        let RunningHost { host, stopped_at, .. } = self.running_host.as_mut()?;
-        if self.spawner.signal.poll_stopped() {
-            let now = self.clock.now().mono;
-            let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
-            let releases = host.client().shared().write_latency.allowance(1);
-            let timeout = SHUTDOWN_TIMEOUT + releases + host.node().transfer_time();
-            if waited >= timeout || !host.prepare_to_stop() {
-                self.loop_status.lock().ended = None;
-                return None;
-            }
+        let running_host = self.running_host.as_mut()?;
+        if self.spawner.signal.poll_stopped()
+            && !running_host.prepare_to_stop(self.clock.now().mono)
+        {
+            self.loop_status.lock().ended = None;
+            return None;
         }
+
+        let host = &mut running_host.host;
         for finished in self.tasks.take_done() {
             host.background_task_done(finished);
         }
         let turn = host.turn(self.clock.now());
-        for finished in turn.housework.into_iter().filter_map(|task| self.tasks.submit(task)) {
-            host.background_task_done(finished);
+        for task in turn.housework {
+            if let Some(finished) = self.tasks.submit(task) {
+                host.background_task_done(finished);
+            }
         }
+
         if turn.ended.is_some() {
             self.loop_status.lock().ended = turn.ended;
             return None;
         }
-        Some(if turn.more {
-            Duration::ZERO
-        } else {
-            host.sleep_for(turn.next_tick, self.clock.now().mono)
-        })
+        if turn.more {
+            return Some(Duration::ZERO);
+        }
+        Some(host.sleep_for(turn.next_tick, self.clock.now().mono))
     }
 
     fn drop_host(&mut self) {
@@ -208,17 +226,33 @@ impl RunLoop {
     }
 }
 
+impl RunningHost {
+    /// Advances a graceful stop. Returns `true` while the host needs further turns for it.
+    fn prepare_to_stop(&mut self, now: Duration) -> bool {
+        let requested_at = *self.stop_requested_at.get_or_insert(now);
+        // Without a quorum, the releases and the transfer would never finish.
+        let release_time = self.host.client().shared().write_latency.allowance(1);
+        let timeout = SHUTDOWN_TIMEOUT + release_time + self.host.node().transfer_time();
+        now.saturating_sub(requested_at) < timeout && self.host.prepare_to_stop()
+    }
+}
+
 impl Spawner {
     /// Moves a host's sockets to this loop, and starts its disk thread.
     fn attach_host(&self, mut host: Host) -> io::Result<RunningHost> {
         host.move_sockets(&self.sockets)?;
         let queue = host.offload_disk();
-        let log_closed = queue.as_ref().map(|queue| queue.log_closed());
-        let spawn = |queue| self.spawn("-disk", |signal| ThreadRole::Disk(queue).run(signal));
-        let writer = queue.clone().map(spawn).transpose()?;
-        Ok(RunningHost { host, queue, log_closed, writer, stopped_at: None })
+        let mut log_closed = None;
+        let mut disk_thread = None;
+        if let Some(queue) = &queue {
+            log_closed = Some(queue.log_closed());
+            let role = ThreadRole::Disk(Arc::clone(queue));
+            disk_thread = Some(self.spawn("-disk", |signal| role.run(signal))?);
+        }
+        Ok(RunningHost { host, queue, log_closed, disk_thread, stop_requested_at: None })
     }
 
+    /// Starts a thread that [`Threads::join`] waits for. `suffix` ends the thread's name.
     fn spawn(
         &self,
         suffix: &str,
@@ -236,6 +270,7 @@ impl Spawner {
 }
 
 impl ThreadRole {
+    /// Runs this role, and then the other one whenever the two threads swap, until one has ended.
     fn run(self, signal: &HostSignal) {
         let mut next = Some(self);
         while let Some(role) = next {
@@ -248,11 +283,12 @@ impl ThreadRole {
 }
 
 impl Threads {
-    pub(super) fn loop_runs(&self) -> bool {
-        self.loop_runs.try_recv() == Err(TryRecvError::Empty)
+    pub(super) fn is_loop_running(&self) -> bool {
+        self.loop_alive.try_recv() == Err(TryRecvError::Empty)
     }
 
-    /// Returns `false` on the loop's own thread, where a waker may drop the last handle.
+    /// Returns whether the current thread may wait for the loop. On the loop's own thread, where a
+    /// waker may drop the last handle, waiting would deadlock.
     pub(super) fn may_wait(&self) -> bool {
         self.loop_status.lock().thread != Some(thread::current().id())
     }
@@ -260,9 +296,9 @@ impl Threads {
     /// Waits for a stopped member's threads. Returns the cause if its node had already ended.
     pub(super) fn join(self) -> Option<Ended> {
         if self.may_wait() {
-            let _ = self.loop_runs.recv();
+            let _ = self.loop_alive.recv();
             // The other threads may be in the middle of writing a file.
-            let _ = self.any_runs.recv_timeout(DISK_TIMEOUT);
+            let _ = self.any_alive.recv_timeout(DISK_TIMEOUT);
         }
         self.loop_status.lock().ended.take()
     }
