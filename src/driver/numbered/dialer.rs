@@ -25,13 +25,15 @@ pub struct Connection {
     pub answered_by: Option<NodeId>,
 }
 
+/// The record of the member ids that a server dials, and of their addresses.
 #[derive(Debug)]
 pub(super) struct Dialer {
+    /// The id of this server's member.
     id: NodeId,
     /// The configured addresses, including that of this server.
     given: Addresses,
-    /// By server number, an id that has answered in place of another id of that server and is not a
-    /// member yet, with its address.
+    /// The new id and the address of each server that has answered a dial of its old id, by server
+    /// number. An entry is removed when that new id becomes a member.
     successors: BTreeMap<u64, (NodeId, String)>,
     links: BTreeMap<NodeId, Link>,
 }
@@ -39,6 +41,7 @@ pub(super) struct Dialer {
 /// The addresses of one peer.
 #[derive(Debug)]
 struct Link {
+    /// The result of [`Dialer::fallback_address`], which is usually from the configuration.
     given: String,
     /// The address in the replicated state.
     recorded: Option<String>,
@@ -73,6 +76,7 @@ impl Dialer {
         self.try_other_addresses(connections, now, actions);
     }
 
+    /// Updates [`successors`](Self::successors) from the answers to the dials.
     fn find_successors(&mut self, status: &Status, connections: &[Connection]) {
         for connection in connections {
             if let Some(id) = connection.answered_by {
@@ -81,11 +85,14 @@ impl Dialer {
                 }
             }
         }
+
+        // An answer is not authenticated, so a completed handshake with another id of the same
+        // server overrules it.
         self.successors.retain(|_, (id, _)| {
-            let is_rival = |link: &Connection| {
-                link.is_established && link.peer != *id && is_same_server(link.peer, *id)
-            };
-            !status.members.contains_key(id) && !connections.iter().any(is_rival)
+            let has_rival = connections.iter().any(|other| {
+                other.is_established && other.peer != *id && is_same_server(other.peer, *id)
+            });
+            !status.members.contains_key(id) && !has_rival
         });
     }
 
@@ -101,6 +108,7 @@ impl Dialer {
             wanted.iter().chain([&self.id]).map(|member| server(*member)).collect();
         wanted.extend(self.given.keys().filter(|id| !servers.contains(&server(**id))));
         wanted.remove(&self.id);
+
         for &id in &wanted {
             let Some(given) = self.fallback_address(id, recorded).cloned() else { continue };
             let recorded = recorded.get(&id).filter(|address| !is_wildcard(address)).cloned();
@@ -113,11 +121,12 @@ impl Dialer {
             };
             self.links.insert(id, Link { given, recorded, dialed_at, wanted_at: now });
         }
+
         // Stay connected to a removed member for a while, so that it learns of its removal, unless
         // its server has a new id.
         self.links.retain(|id, link| {
             let is_recent = now.saturating_sub(link.wanted_at) < REMOVAL_GRACE;
-            let stays = wanted.contains(id) || is_recent && !servers.contains(&server(*id));
+            let stays = wanted.contains(id) || (is_recent && !servers.contains(&server(*id)));
             if !stays {
                 actions.push(Action::Disconnect(*id));
             }

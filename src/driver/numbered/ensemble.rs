@@ -12,12 +12,12 @@ use crate::{
 /// The `host:port` of each member or server.
 pub type Addresses = BTreeMap<NodeId, String>;
 
-/// The servers as one of them is configured to know them. Each is given by its first member id.
+/// One server's configuration of the cluster. Each server is named by its first member id.
 #[derive(Clone, Debug)]
 pub struct Ensemble {
     /// This server.
     pub server: NodeId,
-    /// Whether it listens for other servers.
+    /// Whether this server listens for other servers.
     pub has_peer_address: bool,
     /// The addresses of all configured servers, including this one.
     pub addresses: Addresses,
@@ -27,7 +27,7 @@ pub struct Ensemble {
     pub observers: BTreeSet<NodeId>,
     /// The servers of a running cluster, if this one is told to join it.
     pub join: Option<BTreeSet<NodeId>>,
-    /// Whether it gives up its store after its removal, and waits to be added again.
+    /// Whether this server gives up its store after its removal, and waits to be added again.
     pub rejoins_after_removal: bool,
 }
 
@@ -40,21 +40,25 @@ impl Ensemble {
         role: Role,
         has_state: bool,
     ) -> ConfigBuilder {
+        // The founders matter only until the bootstrap is complete. A store with data therefore
+        // also opens if its member is not listed, by naming that member as the only founder.
+        let is_sole_founder = self.voters.is_empty() || (has_state && !self.voters.contains(&id));
         let config = match role {
             Role::Joiner => Config::joining(cluster, id),
-            // The founders matter only until the bootstrap is complete.
-            Role::Founder if self.voters.is_empty() || has_state && !self.voters.contains(&id) => {
-                Config::founding(cluster, id, [id])
-            }
+            Role::Founder if is_sole_founder => Config::founding(cluster, id, [id]),
             Role::Founder => Config::founding(cluster, id, self.voters.iter().copied()),
         };
+
         let mut configured = self.voters.clone();
         let mut voters = configured.len();
         if role == Role::Founder && has_state {
             // A restored store votes whatever its options say, and needs a majority of all who do.
             configured.extend(self.join.iter().flatten().filter(|id| !self.is_observer(**id)));
             let is_listed = configured.iter().any(|other| is_same_server(*other, id));
-            voters = configured.len() + usize::from(!is_listed && !configured.is_empty());
+            voters = configured.len();
+            if !is_listed && !configured.is_empty() {
+                voters += 1;
+            }
             if self.join.is_some() && !is_listed {
                 configured.insert(id);
             }
@@ -71,8 +75,10 @@ impl Ensemble {
     }
 }
 
-/// Returns the addresses to publish for the members. One that has replaced another inherits its
-/// addresses.
+/// Returns the addresses to write to the replicated state, which currently has `recorded`.
+///
+/// A member gets the `configured` address of its server. Without one, a member that has no recorded
+/// address inherits that of the member that it has replaced.
 pub fn published_addresses<T: Clone>(
     status: &Status,
     configured: &BTreeMap<NodeId, T>,
@@ -84,12 +90,14 @@ pub fn published_addresses<T: Clone>(
         if address.is_none() && !recorded.contains_key(&id) {
             address = of_server(recorded, id);
         }
-        published.extend(address.map(|address| (id, address.clone())));
+        if let Some(address) = address {
+            published.insert(id, address.clone());
+        }
     }
     published
 }
 
-/// Returns the first entry with any id of the server of `id`.
+/// Returns the first entry whose key belongs to the same server as `id`.
 pub(super) fn of_server<T>(entries: &BTreeMap<NodeId, T>, id: NodeId) -> Option<&T> {
     entries.iter().find(|(other, _)| is_same_server(**other, id)).map(|(_, entry)| entry)
 }

@@ -81,5 +81,6 @@ fn is_replacement(id: NodeId) -> bool {
     crate::node::is_replacement(id, MODULUS)
 }
 
-/// Keeps ids below 2^53, so that JSON parsers do not round them.
+/// The number of multiples of [`MODULUS`] from which a new id is drawn. It keeps ids below 2^53, so
+/// that JSON parsers do not round them.
 const FACTORS: u64 = 9_000;

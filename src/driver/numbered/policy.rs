@@ -21,7 +21,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Controller {
     client: Client,
-    /// A failed change is retried after the next status.
+    /// The change in flight. If it fails, the next status leads to the same change again.
     change: Option<(Change, Completion<()>)>,
 }
 
@@ -64,19 +64,25 @@ impl Controller {
     /// Starts `next`, unless a change is in flight. Returns the previous one if it has just
     /// succeeded.
     pub fn carry_out(&mut self, next: Option<Change>) -> Option<Change> {
-        let completed = match &mut self.change {
-            Some((change, completion)) => completion.try_take()?.ok().map(|()| *change),
-            None => None,
-        };
-        self.change = next.map(|change| {
-            let completion = match change {
-                Change::Add(id) => self.client.add_learner(id),
-                Change::Promote(id) => self.client.promote(id),
-                Change::Remove(id) => self.client.remove(id),
-            };
-            (change, completion)
-        });
+        let mut completed = None;
+        if let Some((change, completion)) = &mut self.change {
+            // While the change has no result, it stays in flight and `next` is not started.
+            let result = completion.try_take()?;
+            if result.is_ok() {
+                completed = Some(*change);
+            }
+        }
+
+        self.change = next.map(|change| (change, self.start(change)));
         completed
+    }
+
+    fn start(&self, change: Change) -> Completion<()> {
+        match change {
+            Change::Add(id) => self.client.add_learner(id),
+            Change::Promote(id) => self.client.promote(id),
+            Change::Remove(id) => self.client.remove(id),
+        }
     }
 }
 
@@ -90,13 +96,20 @@ impl fmt::Display for Change {
     }
 }
 
+/// Returns the next change to request, if this member is the leader. Replacements come first.
 pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
     if status.leader != Some(status.id) {
         return None;
     }
-    let mut answers = peers.answered_by.iter().filter(|(old, new)| is_same_server(**old, **new));
-    let replacement = answers.find_map(|(old, new)| replace(status, peers, *old, *new));
-    replacement.or_else(|| complete(status, peers))
+    for (&old, &new) in &peers.answered_by {
+        if !is_same_server(old, new) {
+            continue;
+        }
+        if let Some(change) = next_replacement_step(status, peers, old, new) {
+            return Some(change);
+        }
+    }
+    next_configured_step(status, peers)
 }
 
 /// Returns the next step if the server of the member `old` now answers as `new`.
@@ -105,16 +118,24 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
 /// of that server would count twice. The order is reversed only if the configuration does not list
 /// the server, or it was once added as an observer. Nothing else would then show that the new
 /// member should vote.
-fn replace(status: &Status, peers: &Peers, old: NodeId, new: NodeId) -> Option<Change> {
-    let votes = status.members.get(&old)?.voter;
+fn next_replacement_step(
+    status: &Status,
+    peers: &Peers,
+    old: NodeId,
+    new: NodeId,
+) -> Option<Change> {
+    let old_votes = status.members.get(&old)?.voter;
     // Over TCP, only a completed handshake authenticates the new id.
     if new != status.id && !peers.connected.contains(&new) {
         return None;
     }
-    let Some(member) = status.members.get(&new) else {
-        return status.applicants.contains(&new).then_some(Change::Add(new));
+
+    let Some(new_member) = status.members.get(&new) else {
+        // An applicant has shown in a probe that it is empty and waits to join.
+        return if status.applicants.contains(&new) { Some(Change::Add(new)) } else { None };
     };
-    if votes && !member.voter {
+
+    if old_votes && !new_member.voter {
         if !status.synced.contains(&new) {
             return None;
         }
@@ -125,27 +146,40 @@ fn replace(status: &Status, peers: &Peers, old: NodeId, new: NodeId) -> Option<C
             return Some(Change::Promote(new));
         }
     }
-    let has_address = peers.recorded.contains(&new) || !peers.recorded.contains(&old);
-    has_address.then_some(Change::Remove(old))
+
+    // The new member inherits the recorded address of the old one, which must stay until it has.
+    if peers.recorded.contains(&old) && !peers.recorded.contains(&new) {
+        return None;
+    }
+    Some(Change::Remove(old))
 }
 
 /// Returns the next step towards the configured observers, and towards the configured voters that
 /// have replaced their stores or are missing from a restored cluster.
-fn complete(status: &Status, peers: &Peers) -> Option<Change> {
-    let is_restored = !status.predecessors.is_empty();
-    let is_missing = |id: &&NodeId| {
-        let is_same = |other: &NodeId| is_same_server(*other, **id);
-        let is_voter = is_restored && status.configured.iter().any(is_same);
-        (is_voter || peers.observers.iter().any(is_same))
-            // Only an operator undoes a removal.
-            && !status.removed_applicants.contains(id)
-            && !status.members.keys().any(is_same)
-            && peers.connected.contains(id)
-    };
-    if let Some(&id) = status.applicants.iter().find(is_missing) {
+fn next_configured_step(status: &Status, peers: &Peers) -> Option<Change> {
+    if let Some(&id) = status.applicants.iter().find(|id| should_add(status, peers, **id)) {
         return Some(Change::Add(id));
     }
-    // The configuration stands for a learner only once the voter that it replaces is gone.
+
+    // `configured` names a learner only once the voter that it replaces is gone, so this never lets
+    // a server vote twice.
     let mut caught_up = status.configured.intersection(&status.synced);
     caught_up.find(|id| status.promotable.contains(id)).map(|id| Change::Promote(*id))
+}
+
+/// Returns whether `applicant` belongs to a configured server that has no member yet.
+fn should_add(status: &Status, peers: &Peers, applicant: NodeId) -> bool {
+    let is_restored = !status.predecessors.is_empty();
+    let is_configured = (is_restored && has_server(&status.configured, applicant))
+        || has_server(&peers.observers, applicant);
+    is_configured
+        // Only an operator undoes a removal.
+        && !status.removed_applicants.contains(&applicant)
+        && !has_server(status.members.keys(), applicant)
+        && peers.connected.contains(&applicant)
+}
+
+/// Returns whether any of `ids` belongs to the same server as `id`.
+fn has_server<'a>(ids: impl IntoIterator<Item = &'a NodeId>, id: NodeId) -> bool {
+    ids.into_iter().any(|other| is_same_server(*other, id))
 }

@@ -8,15 +8,15 @@ use crate::{id::NodeId, node::Restored};
 /// The contents of a server's store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreState {
-    /// It is new, or its member is a founder that has not bootstrapped.
+    /// The store is new, or its member is a founder that has not bootstrapped.
     Empty,
-    /// Its member has waited to join, and has never met a cluster.
+    /// The store's member has waited to join, and has never met a cluster.
     Waiting,
-    /// It has no data, and its member has met the cluster that it waits to join.
+    /// The store has no data, and its member has met the cluster that it waits to join.
     Expected,
-    /// It has the data of a founder, which may be a restored backup or an import.
+    /// The store has the data of a founder, which may be a restored backup or an import.
     Founded,
-    /// It has the data of a member that has joined.
+    /// The store has the data of a member that has joined.
     Joined,
 }
 
@@ -38,27 +38,27 @@ pub enum StartCause {
 pub struct Deployment {
     /// Whether the server listens for other servers.
     pub has_peer_address: bool,
-    /// Whether it must not be a founder: it is told to join, is an observer, or has data of
-    /// ZooKeeper that an empty cluster would hide.
+    /// Whether the server must not be a founder: it is told to join, is an observer, has been
+    /// removed, or has data of ZooKeeper that an empty cluster would hide.
     pub joins: bool,
 }
 
 /// The step that a server takes with its store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// It opens the store as a founder.
+    /// Open the store as a founder.
     Found,
-    /// It opens the store as a member that joins or has joined.
+    /// Open the store as a member that joins or has joined.
     Join,
-    /// It discards the store, which holds nothing, and starts as a founder under its number.
+    /// Discard the store, which holds nothing, and start as a founder under the server's number.
     DiscardAndFound,
-    /// It discards the store, which holds nothing, and joins under a new id.
+    /// Discard the store, which holds nothing, and join under a new id.
     DiscardAndJoin,
-    /// It moves the store out of the way, and joins under a new id.
+    /// Move the store out of the way, and join under a new id.
     SetAsideAndJoin,
-    /// It stops, because only an operator may give up data that the cluster has rejected.
+    /// Stop, because only an operator may give up data that the cluster has rejected.
     KeepRejectedData,
-    /// It stops, because it has met a cluster that cannot reach it.
+    /// Stop, because the store waits for a cluster that cannot reach this server.
     KeepWaitingStore,
 }
 
@@ -69,8 +69,8 @@ impl StoreState {
         if restored.has_state() {
             return if is_joiner { Self::Joined } else { Self::Founded };
         }
-        // Only a cluster's rejection makes a server take another id.
-        if id != number || is_joiner && restored.has_met_cluster() {
+        // A server takes another id only when a cluster has rejected it, so it has met that one.
+        if id != number || (is_joiner && restored.has_met_cluster()) {
             return Self::Expected;
         }
         if is_joiner { Self::Waiting } else { Self::Empty }

@@ -53,10 +53,11 @@ impl StoreDir {
     /// Fails if the directory cannot be used, or has the store of another server or cluster.
     pub fn open(&mut self, id: NodeId) -> Result<OpenStore, WalError> {
         if self.fs.open_read(&self.path.join(INCOMPLETE)).is_ok() {
-            let removed =
-                self.lock().and_then(|_lock| self.change_files(|| self.remove_files(&self.path)));
+            // A change of the files was interrupted, so the remaining ones are no valid store.
+            let removed = self.remove_incomplete_store();
             removed.map_err(|error| WalError::io("empty", &self.path, error))?;
         }
+
         match self.open_as(id) {
             Err(WalError::OtherNode { found, .. }) if is_same_server(found, id) => {
                 self.open_as(found)
@@ -83,6 +84,8 @@ impl StoreDir {
             }
         };
         if opening.role == Role::Joiner {
+            // A founder's unfinished bootstrap has the same index and term as that of the cluster
+            // that it now joins, and must not be mistaken for it.
             store.restored.abandon_bootstrap();
         }
         Ok(store)
@@ -124,12 +127,17 @@ impl StoreDir {
     pub fn change_files(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let marker = self.path.join(INCOMPLETE);
         match self.fs.create(&marker) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            created => drop(created),
+            Ok(file) => drop(file),
+            // An earlier change was interrupted, and has left its marker.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
         }
+        // The marker must be durable before the first change, and until the last one is.
         self.fs.sync_dir(&self.path)?;
+
         change()?;
         self.fs.sync_dir(&self.path)?;
+
         self.fs.remove(&marker)?;
         self.fs.sync_dir(&self.path)
     }
@@ -156,19 +164,30 @@ impl StoreDir {
     }
 
     /// Moves the store of a removed member into a subdirectory, in place of the previous one.
+    ///
+    /// The store is held until its files have moved, because it has the directory's lock.
     fn set_aside(&self, _locked: OpenStore) -> Result<(), WalError> {
         let target = self.removed_path();
-        let move_files = || {
+        self.move_store(&target).map_err(|error| WalError::io("move the store to", &target, error))
+    }
+
+    fn move_store(&self, target: &Path) -> io::Result<()> {
+        self.fs.create_dir(target)?;
+        self.remove_files(target)?;
+        self.change_files(|| {
             for name in self.fs.list(&self.path)?.into_iter().filter(|name| is_store_file(name)) {
                 self.fs.rename(&self.path.join(&name), &target.join(&name))?;
             }
-            self.fs.sync_dir(&target)
-        };
-        let emptied = self.fs.create_dir(&target).and_then(|()| self.remove_files(&target));
-        let moved = emptied.and_then(|()| self.change_files(move_files));
-        moved.map_err(|error| WalError::io("move the store to", &target, error))
+            self.fs.sync_dir(target)
+        })
     }
 
+    fn remove_incomplete_store(&self) -> io::Result<()> {
+        let _lock = self.lock()?;
+        self.change_files(|| self.remove_files(&self.path))
+    }
+
+    /// Removes the files of the store in `dir`, and keeps any others.
     fn remove_files(&self, dir: &Path) -> io::Result<()> {
         for name in self.fs.list(dir)?.into_iter().filter(|name| is_store_file(name)) {
             self.fs.remove(&dir.join(name))?;
@@ -176,6 +195,7 @@ impl StoreDir {
         Ok(())
     }
 
+    /// Returns the names in `dir`, or none if it cannot be listed.
     fn names(&self, dir: &Path) -> Vec<String> {
         self.fs.list(dir).unwrap_or_default()
     }
@@ -189,4 +209,5 @@ impl fmt::Debug for StoreDir {
 
 /// The file that marks the files of the store as incomplete.
 const INCOMPLETE: &str = "INCOMPLETE";
+/// The subdirectory for the store of a removed member.
 const REMOVED: &str = "removed";

@@ -2,7 +2,8 @@
 //! their store").
 //!
 //! The owner opens the store and reports it with [`Supervisor::open`], runs the member, reports its
-//! status regularly, and reports its end. It decides nothing by itself.
+//! status regularly, and reports its end. The supervisor answers each report with the next step, so
+//! the owner decides nothing by itself.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -33,6 +34,7 @@ pub struct Supervisor {
 enum Addressing {
     /// By server number. The application gives the transport their addresses.
     ByNumber,
+    /// By member id. The supervisor tells the transport which ids to dial.
     ByMemberId {
         /// `None` until a member with a transport has started.
         dialer: Option<Dialer>,
@@ -69,20 +71,20 @@ pub struct Opening {
 /// A step with the existing store of a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreAction {
-    /// Use it.
+    /// Use the store.
     Keep,
-    /// Start without its contents, which include no data of a cluster.
+    /// Start without the store's contents, which include no data of a cluster.
     Discard,
-    /// Move it out of the way, and start with a new one.
+    /// Move the store out of the way, and start with a new one.
     SetAside,
 }
 
 /// The kind of a member's configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It may bootstrap a cluster, or has done so.
+    /// The member may bootstrap a cluster, or has done so.
     Founder,
-    /// It joins a cluster, or has done so.
+    /// The member joins a cluster, or has done so.
     Joiner,
 }
 
@@ -102,7 +104,7 @@ pub enum Action {
 /// The reason why an empty founder becomes a member that joins. It displays as a log message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JoinReason {
-    /// This member's cluster has started from a backup or an import.
+    /// The cluster of the given member has started from a backup or an import.
     Restored(NodeId),
     /// The other servers have a cluster that this one has not founded.
     ExistingCluster,
@@ -163,6 +165,7 @@ impl Supervisor {
                 || store.hides_data
                 || self.was_removed,
         };
+
         let new_id = replacement(server, random);
         let (action, id, role) = match choose_start(store.state, self.cause, deployment) {
             Start::Found => (StoreAction::Keep, store.id, Role::Founder),
@@ -183,6 +186,7 @@ impl Supervisor {
     pub fn member_started(&mut self, id: NodeId) -> Vec<Action> {
         let mut actions = Vec::new();
         if let Addressing::ByMemberId { dialer, recorded } = &mut self.addressing {
+            // The configuration takes precedence over the addresses that were recorded earlier.
             let mut given = self.ensemble.addresses.clone();
             for (&other, address) in recorded.iter() {
                 if of_server(&given, other).is_none() {
@@ -207,17 +211,22 @@ impl Supervisor {
         let Addressing::ByMemberId { dialer: Some(dialer), recorded } = &mut self.addressing else {
             return actions;
         };
+
+        // A member that has no state yet must not erase the addresses that its predecessor knew.
         if !addresses.is_empty() {
             recorded.clone_from(addresses);
         }
         dialer.update(status, connections, addresses, now, &mut actions);
+
         let mut peers = Peers { recorded: addresses.keys().copied().collect(), ..Peers::default() };
         peers.observers.clone_from(&self.ensemble.observers);
         for connection in connections {
             if connection.is_established {
                 peers.connected.insert(connection.peer);
             }
-            peers.answered_by.extend(connection.answered_by.map(|id| (connection.peer, id)));
+            if let Some(id) = connection.answered_by {
+                peers.answered_by.insert(connection.peer, id);
+            }
         }
         actions.extend(self.decide(status, &peers));
         actions
@@ -225,10 +234,12 @@ impl Supervisor {
 
     /// Returns the step that follows from the member's status and the answers of its peers.
     pub(crate) fn decide(&mut self, status: &Status, peers: &Peers) -> Option<Action> {
-        let reason = match status.waiting {
-            Some(Waiting::RestoredPeer(id)) => JoinReason::Restored(id),
-            _ if status.is_late_founder => JoinReason::ExistingCluster,
-            _ => return next_change(status, peers).map(Action::Change),
+        let reason = if let Some(Waiting::RestoredPeer(id)) = status.waiting {
+            JoinReason::Restored(id)
+        } else if status.is_late_founder {
+            JoinReason::ExistingCluster
+        } else {
+            return next_change(status, peers).map(Action::Change);
         };
         self.cause = StartCause::ExistingCluster;
         Some(Action::Reopen(reason))
@@ -246,9 +257,15 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Returns whether another member follows one that ends so, and has data or none.
+    /// Returns whether the server starts another member after one that has `ended`. `has_state` is
+    /// whether the store of that member has data.
     pub(crate) fn continues_after(&self, ended: &Ended, has_state: bool) -> bool {
-        self.cause_after(ended).is_some_and(|cause| cause != StartCause::Rejected || !has_state)
+        match self.cause_after(ended) {
+            None => false,
+            // Only an operator may give up data that the cluster has rejected.
+            Some(StartCause::Rejected) => !has_state,
+            Some(_) => true,
+        }
     }
 
     /// Returns the configuration of the server.
@@ -256,6 +273,7 @@ impl Supervisor {
         &self.ensemble
     }
 
+    /// Returns the reason to start again after `ended`, or `None` if the server must stop.
     fn cause_after(&self, ended: &Ended) -> Option<StartCause> {
         // ZooKeeper's servers keep running after their removal, and operators add them again.
         if matches!(ended, Ended::Removed { .. }) && self.ensemble.rejoins_after_removal {

@@ -24,6 +24,7 @@ pub struct Health {
     /// the same name, voters that differ from the founders, or a certificate that expires soon.
     /// Each is also logged, if it lasts.
     pub warnings: Vec<String>,
+    /// The reason why the instance is not ready, which may also mean that it is not alive.
     cause: Option<Unhealthy>,
 }
 
@@ -94,7 +95,10 @@ impl Health {
     ///
     /// Fails if the instance should not receive requests.
     pub fn check_ready(&self) -> Result<(), Unhealthy> {
-        self.cause.clone().map_or(Ok(()), Err)
+        match &self.cause {
+            Some(cause) => Err(cause.clone()),
+            None => Ok(()),
+        }
     }
 }
 
@@ -106,18 +110,18 @@ impl Unhealthy {
         is_connected: impl Fn(NodeId) -> bool,
         describe: impl FnOnce(&Waiting) -> String,
     ) -> Result<(), Self> {
-        let unreachable =
+        let unreachable_leader =
             status.leader.filter(|leader| *leader != status.id && !is_connected(*leader));
-        Err(match (status.check_ready(), unreachable) {
-            (Ok(()), None) => return Ok(()),
+        match (status.check_ready(), unreachable_leader) {
+            (Ok(()), None) => Ok(()),
             (Err(NotReady::Waiting(cause)), _) => {
-                Self::Waiting { message: describe(&cause), cause }
+                Err(Self::Waiting { message: describe(&cause), cause })
             }
-            (Err(NotReady::NoLeader), _) => Self::NoLeader,
-            (_, Some(leader)) => Self::LeaderUnreachable { leader },
-            (Err(NotReady::Lagging { entries, .. }), None) => Self::Lagging { entries },
-            (Err(cause), None) => Self::NotReady(cause),
-        })
+            (Err(NotReady::NoLeader), _) => Err(Self::NoLeader),
+            (_, Some(leader)) => Err(Self::LeaderUnreachable { leader }),
+            (Err(NotReady::Lagging { entries, .. }), None) => Err(Self::Lagging { entries }),
+            (Err(cause), None) => Err(Self::NotReady(cause)),
+        }
     }
 }
 

@@ -1,4 +1,8 @@
-//! Liveness, readiness and pre-stop probes, and the rules that a `Member` shares with them.
+//! The liveness, readiness and pre-stop probes of a host.
+//!
+//! The host copies its status into [`Probes`] as it turns, so a probe never waits for the host to
+//! answer. A `Member` has probes of its own, and shares the rules in `health`, `stopping` and
+//! `permission` with these.
 
 mod health;
 mod permission;
@@ -44,16 +48,19 @@ pub struct Probes {
     shared: Arc<Shared>,
 }
 
+/// The state that the host shares with all clones of its probes.
 #[derive(Debug)]
 struct Shared {
     /// The name that the transport has for this member, which survives the loss of its store.
     address: NodeId,
+    /// Whether the host is self-healing, so that users know its peers by their server numbers.
     is_numbered: bool,
     /// A clock that advances even before the host's first turn.
     clock: Clock,
     /// The longest time between two turns of a host that is alive.
     silence_max: Duration,
     permission: Arc<Permission>,
+    /// The request for the permission to stop, which concurrent callers share.
     request_to_stop: SharedCheck<Result<(), String>>,
     state: Mutex<State>,
 }
@@ -61,9 +68,11 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     status: Status,
-    /// The time of that status on the handles' clock, and on that of [`Shared`].
+    /// The time at which `status` was copied, on the handles' clock.
     observed_at: Duration,
+    /// The same moment on [`Shared::clock`], by which liveness is judged.
     turned_at: Duration,
+    /// The reason for which the host has ended.
     stopped: Option<String>,
     /// Whether the next turn asks the other voters for their reports.
     wants_reports: bool,
@@ -71,12 +80,14 @@ struct State {
     reports: BTreeMap<NodeId, Report>,
 }
 
+/// A voter's answer to the question whether it is up.
 #[derive(Debug)]
 struct Report {
+    /// The time of the question, on the handles' clock.
     asked_at: Duration,
     /// The voters that have caught up, if the sender leads.
     synced: Option<BTreeSet<NodeId>>,
-    /// The one of them that has permission to stop.
+    /// The voter in `synced` that has permission to stop.
     stopping: Option<NodeId>,
 }
 
@@ -92,13 +103,8 @@ impl Probes {
     /// ```
     pub fn health(&self) -> Health {
         let state = self.shared.state.lock();
-        let status = &state.status;
-        let is_connected = |id| status.peers.get(&id).is_none_or(|peer| peer.connected);
-        let ready = self
-            .shared
-            .check_alive(&state)
-            .and_then(|()| Unhealthy::check(status, is_connected, |why| self.shared.describe(why)));
-        let warnings = self.shared.warnings(status);
+        let ready = self.shared.check_ready(&state);
+        let warnings = self.shared.warnings(&state.status);
         Health::new(ready.err(), warnings)
     }
 
@@ -150,17 +156,21 @@ impl Probes {
         decision.await.unwrap_or_else(|| Err("the member has stopped".to_owned()))
     }
 
+    /// Returns whether the member votes, or is about to. Fails if it is not alive.
     fn needs_permission(&self) -> Result<bool, String> {
         let state = self.shared.state.lock();
         self.shared.check_alive(&state).map_err(|why| why.to_string())?;
-        // A self-healing server may be promoted at any moment.
-        let is_own = |id: &NodeId| numbered::server(*id) == self.shared.address.as_u64();
-        let will_vote = self.shared.is_numbered && state.status.configured.iter().any(is_own);
-        Ok(will_vote || stopping::voters(&state.status).any(|id| id == state.status.id))
+
+        // A self-healing server that is configured as a voter may be promoted at any moment.
+        let status = &state.status;
+        let own_number = self.shared.address.as_u64();
+        let will_vote = self.shared.is_numbered
+            && status.configured.iter().any(|id| numbered::server(*id) == own_number);
+        Ok(will_vote || stopping::voters(status).any(|id| id == status.id))
     }
 }
 
-/// The host's side.
+/// The methods that the host calls.
 impl Probes {
     pub(super) fn new(
         client: Client,
@@ -201,13 +211,17 @@ impl Probes {
         if !wants_reports && now.saturating_sub(state.turned_at) < STATUS_INTERVAL {
             return;
         }
+
         state.status = node.status();
         state.observed_at = self.client.now();
         state.turned_at = now;
+
         if wants_reports {
             let requests = reports::requests(node, &state.status, state.observed_at);
             drop(state);
-            requests.into_iter().for_each(|request| transport.send(request));
+            for request in requests {
+                transport.send(request);
+            }
             transport.flush();
         }
     }
@@ -220,6 +234,7 @@ impl Probes {
         };
         let mut state = self.shared.state.lock();
         let State { status, reports, .. } = &mut *state;
+        // Responses may be reordered, and the times of an earlier boot are on another clock.
         let is_newer = reports.get(&id).is_none_or(|known| known.asked_at <= asked_at);
         if nonce == status.incarnation.boot.nonce && is_newer {
             reports.insert(id, Report { asked_at, synced, stopping });
@@ -227,6 +242,7 @@ impl Probes {
         }
     }
 
+    /// Records that the host has ended. Only the first reason is kept.
     pub(super) fn stop(&self, why: &str) {
         self.shared.state.lock().stopped.get_or_insert_with(|| why.to_owned());
     }
@@ -239,27 +255,21 @@ impl Voters for Probes {
         let since = reported_since.max(probed_since);
         let state = self.shared.state.lock();
         let status = &state.status;
-        let report = |id| state.reports.get(&id).filter(|report| report.asked_at >= since);
-        let staying;
+
+        let remaining;
         let synced = if status.waits_for_disk() {
-            // It does not learn of elections. It cannot ask for the permission either, so it must
-            // not count on the holder.
-            staying = stopping::voters(status).filter_map(report).find_map(|report| {
-                let synced = report.synced.as_ref()?.iter().copied();
-                Some(synced.filter(|id| report.stopping != Some(*id)).collect())
-            });
-            staying.as_ref()
-        } else if status.role == Role::Leader {
-            (state.observed_at >= since).then_some(&status.synced)
+            remaining = state.synced_without_holder(since);
+            remaining.as_ref()
         } else {
-            status.leader.and_then(report).and_then(|report| report.synced.as_ref())
+            state.synced_since(since)
         };
+
         let is_overdue = self.client.now().saturating_sub(since) >= REPORT_TIMEOUT;
         Remainder::new(
             status,
             synced,
-            |id| report(id).is_some(),
-            |id| is_overdue && report(id).is_none(),
+            |id| state.report_since(id, since).is_some(),
+            |id| is_overdue && state.report_since(id, since).is_none(),
             |ids| self.shared.name(ids),
         )
     }
@@ -274,6 +284,37 @@ impl Voters for Probes {
     }
 }
 
+impl State {
+    /// Returns the report of the voter `id`, if it was requested at or after `since`.
+    fn report_since(&self, id: NodeId, since: Duration) -> Option<&Report> {
+        self.reports.get(&id).filter(|report| report.asked_at >= since)
+    }
+
+    /// Returns the voters that have caught up, if the leader has named them at or after `since`.
+    fn synced_since(&self, since: Duration) -> Option<&BTreeSet<NodeId>> {
+        if self.status.role != Role::Leader {
+            return self.report_since(self.status.leader?, since)?.synced.as_ref();
+        }
+        if self.observed_at >= since { Some(&self.status.synced) } else { None }
+    }
+
+    /// Like [`synced_since`](Self::synced_since), for a member that waits for its disk.
+    ///
+    /// Such a member does not learn of elections, so it accepts any voter that reports as the
+    /// leader. It cannot take the permission to stop either, so it must not count on the voter
+    /// that holds the permission.
+    fn synced_without_holder(&self, since: Duration) -> Option<BTreeSet<NodeId>> {
+        for id in stopping::voters(&self.status) {
+            if let Some(Report { synced: Some(synced), stopping, .. }) =
+                self.report_since(id, since)
+            {
+                return Some(synced.iter().copied().filter(|id| *stopping != Some(*id)).collect());
+            }
+        }
+        None
+    }
+}
+
 impl Shared {
     fn check_alive(&self, state: &State) -> Result<(), Unhealthy> {
         if let Some(why) = &state.stopped {
@@ -285,6 +326,18 @@ impl Shared {
         Ok(())
     }
 
+    fn check_ready(&self, state: &State) -> Result<(), Unhealthy> {
+        self.check_alive(state)?;
+        let status = &state.status;
+        Unhealthy::check(
+            status,
+            // Not every transport reports the state of its connections.
+            |id| status.peers.get(&id).is_none_or(|peer| peer.connected),
+            |waiting| self.describe(waiting),
+        )
+    }
+
+    /// Returns the condition for which the member waits and its remedy, as text.
     fn describe(&self, waiting: &Waiting) -> String {
         if self.is_numbered && *waiting == Waiting::Admission {
             return "waiting for the leader to admit this server, whose storage is empty: start a \
@@ -295,6 +348,7 @@ impl Shared {
         waiting.describe(|ids| self.name(ids))
     }
 
+    /// Returns the texts for [`Health::warnings`].
     fn warnings(&self, status: &Status) -> Vec<String> {
         let mut warnings = status.certificate_warnings.clone();
         if !status.strangers.is_empty() {
@@ -316,9 +370,17 @@ impl Shared {
         warnings
     }
 
+    /// Lists members in a text, by their server numbers if the host is self-healing.
     fn name(&self, ids: &[NodeId]) -> String {
-        let number = |id: &NodeId| NodeId::new(numbered::server(*id)).filter(|_| self.is_numbered);
-        listed(&ids.iter().map(|id| number(id).unwrap_or(*id)).collect::<BTreeSet<_>>())
+        let mut names = BTreeSet::new();
+        for &id in ids {
+            if self.is_numbered {
+                names.insert(NodeId::new(numbered::server(id)).unwrap_or(id));
+            } else {
+                names.insert(id);
+            }
+        }
+        listed(&names)
     }
 }
 

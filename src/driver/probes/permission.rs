@@ -1,8 +1,8 @@
-//! What a process knows of its own permission to stop (docs/design/instances.md, "Permission to
-//! stop").
+//! A process's record of its own permission to stop, and the release and renewal of that permission
+//! (docs/design/instances.md, "Permission to stop"). `stopping` has the request for it.
 //!
-//! Invariant: no release is in flight while a request is. It could end the permission that the
-//! request is granted, and two voters would then stop at once.
+//! Invariant: no release is in flight while a request is. The release could delete the permission
+//! that the request has just obtained, and two voters would then stop at once.
 
 use std::{
     sync::{
@@ -39,6 +39,7 @@ pub(crate) struct Permission {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The number of requests in progress.
     requests: usize,
     /// Whether the last request that has tried to acquire the permission was granted.
     is_granted: bool,
@@ -46,14 +47,15 @@ struct State {
 }
 
 /// A request that is in progress until this is dropped.
-pub(super) struct Asking<'a>(&'a Permission);
+pub(super) struct RequestGuard<'a>(&'a Permission);
 
 /// A release that is in flight until this is dropped.
-struct Releasing(Arc<Permission>);
+struct ReleaseGuard(Arc<Permission>);
 
 impl Permission {
     /// Returns whether `view` names the member `id` as the holder, although this process was not
-    /// told so. The permission is then one from before its start, or that of a failed request.
+    /// granted the permission. The znode is then from before the start of the process, or from a
+    /// request that has failed.
     pub(crate) fn is_stale(&self, view: &View, id: NodeId) -> bool {
         let is_own = view.read(&STOPPING).is_ok_and(|(holder, _)| is_holder(&holder, id));
         is_own && !self.state.lock().is_wanted()
@@ -67,7 +69,8 @@ impl Permission {
         }
         state.is_releasing = true;
         drop(state);
-        let releasing = Releasing(Arc::clone(self));
+
+        let releasing = ReleaseGuard(Arc::clone(self));
         let znodes = ReservedZnodes::new(client);
         let read = znodes.client().get(&STOPPING, Consistency::Linearizable);
         client.spawn(async move {
@@ -97,20 +100,23 @@ impl Permission {
 
     /// Waits until no release is in flight.
     pub(crate) async fn released(&self) {
-        self.release_ended.wait_for(|| (!self.state.lock().is_releasing).then_some(())).await;
+        self.release_ended
+            .wait_for(|| if self.state.lock().is_releasing { None } else { Some(()) })
+            .await;
     }
 
-    /// Prevents further releases while the result exists.
-    pub(super) fn ask(&self) -> Asking<'_> {
+    /// Records the start of a request. No release starts until the returned guard is dropped.
+    pub(super) fn begin_request(&self) -> RequestGuard<'_> {
         self.state.lock().requests += 1;
-        Asking(self)
+        RequestGuard(self)
     }
 
     pub(crate) fn set_disk_hung(&self, is_hung: bool) {
         self.is_disk_hung.store(is_hung, Ordering::SeqCst);
     }
 
-    /// Keeps the member from taking part until `until`, if its disk hangs. Returns whether it does.
+    /// Keeps the member from taking part in the cluster until `until`, if its disk hangs. Returns
+    /// whether the disk hangs.
     pub(super) fn withdraw_if_hung(&self, until: Duration) -> bool {
         let is_hung = self.is_disk_hung();
         if is_hung {
@@ -126,29 +132,30 @@ impl Permission {
     /// Returns the time for which the member still takes no part.
     pub(crate) fn withdrawal_left(&self, now: Duration) -> Option<Duration> {
         let until = Duration::from_micros(self.withdrawn_until_us.load(Ordering::SeqCst));
-        Some(until.saturating_sub(now)).filter(|left| !left.is_zero())
+        if until > now { Some(until - now) } else { None }
     }
 }
 
 impl State {
+    /// Returns whether this process has the permission, or is asking for it.
     fn is_wanted(&self) -> bool {
         self.requests > 0 || self.is_granted
     }
 }
 
-impl Asking<'_> {
+impl RequestGuard<'_> {
     pub(super) fn set_granted(&self, is_granted: bool) {
         self.0.state.lock().is_granted = is_granted;
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         self.0.state.lock().requests -= 1;
     }
 }
 
-impl Drop for Releasing {
+impl Drop for ReleaseGuard {
     fn drop(&mut self) {
         self.0.state.lock().is_releasing = false;
         self.0.release_ended.notify_all();
@@ -173,10 +180,10 @@ mod tests {
         let is_wanted = || permission.state.lock().is_wanted();
         for is_granted in [false, true] {
             assert!(!is_wanted());
-            let asking = permission.ask();
+            let request = permission.begin_request();
             assert!(is_wanted());
-            asking.set_granted(is_granted);
-            drop(asking);
+            request.set_granted(is_granted);
+            drop(request);
             assert_eq!(is_wanted(), is_granted);
         }
     }

@@ -21,6 +21,7 @@ impl ReservedZnodes {
         &self.0
     }
 
+    /// Submits a transaction that may change reserved znodes.
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
         self.0.txn(txn.internal())
     }

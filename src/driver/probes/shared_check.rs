@@ -1,4 +1,7 @@
 //! A check whose result all concurrent callers share.
+//!
+//! The pre-stop probes use it, so that overlapping calls make only one request for the permission
+//! to stop.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,16 +13,18 @@ use crate::task::Notify;
 #[derive(Debug)]
 pub(crate) struct SharedCheck<T>(Mutex<Option<Arc<Run<T>>>>);
 
-/// The means to end a run. If all clones are dropped first, the run ends without a result.
+/// A handle that ends a run. If all clones are dropped first, the run ends without a result.
 #[derive(Clone)]
 pub(crate) struct Reporter<T>(Arc<Unfinished<T>>);
 
 #[derive(Debug)]
 struct Run<T> {
+    /// Unset while the run is in progress, and `None` if it has ended without a result.
     result: OnceLock<Option<T>>,
     finished: Notify,
 }
 
+/// A guard that ends its run when it is dropped, so that no caller waits forever.
 struct Unfinished<T>(Arc<Run<T>>);
 
 impl<T: Clone> SharedCheck<T> {
@@ -33,13 +38,17 @@ impl<T: Clone> SharedCheck<T> {
     ) -> impl Future<Output = Option<T>> + use<T, F> {
         let mut latest = self.0.lock();
         let in_progress = latest.clone().filter(|run| run.result.get().is_none());
-        let run = in_progress.unwrap_or_else(move || {
-            let run = Arc::new(Run { result: OnceLock::new(), finished: Notify::default() });
-            *latest = Some(Arc::clone(&run));
-            drop(latest);
-            start(Reporter(Arc::new(Unfinished(Arc::clone(&run)))));
-            run
-        });
+        let run = match in_progress {
+            Some(run) => run,
+            None => {
+                let run = Arc::new(Run { result: OnceLock::new(), finished: Notify::default() });
+                *latest = Some(Arc::clone(&run));
+                // `start` may block, which must not keep other callers from joining the run.
+                drop(latest);
+                start(Reporter(Arc::new(Unfinished(Arc::clone(&run)))));
+                run
+            }
+        };
         async move { run.finished.wait_for(|| run.result.get().cloned()).await }
     }
 }

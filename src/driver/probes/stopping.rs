@@ -1,4 +1,8 @@
-//! The permission to stop, which one voter at a time holds in `/quorate/stopping`.
+//! The request for the permission to stop, which one voter at a time holds in `/quorate/stopping`
+//! (docs/design/instances.md, "Permission to stop").
+//!
+//! A request waits until the other voters are a quorum, creates the znode, and checks the quorum
+//! again. A host and a `Member` differ only in how they learn the state of the other [`Voters`].
 //!
 //! No step has a time limit of its own, because its duration depends on the network and the disks.
 //! All steps share one deadline.
@@ -29,24 +33,25 @@ pub(crate) struct StopRequest<V> {
 
 /// A member's knowledge of the other voters.
 pub(crate) trait Voters {
-    /// Judges them by the leader's reports since `reported_since`, and by the probes since
-    /// `probed_since`.
+    /// Judges the other voters by the leader's reports since `reported_since`, and by the probes
+    /// since `probed_since`.
     fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder;
 
-    /// Asks them for their state.
+    /// Asks the other voters for their state.
     fn probe(&self);
 
+    /// Returns the name of a member in messages for the operator.
     fn name(&self, id: NodeId) -> String;
 }
 
 /// The state of the voters that remain if this member stops.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Remainder {
-    /// Those that are up and have caught up are a quorum.
+    /// The voters that are up and have caught up are a quorum.
     Quorum,
-    /// They may be a quorum in a moment. The text gives the reason why they do not count yet.
+    /// The voters may be a quorum in a moment. The text says why they do not count yet.
     Undecided(String),
-    /// Too many are down. The text names them.
+    /// Too many voters are down. The text names them.
     NoQuorum(String),
 }
 
@@ -71,13 +76,14 @@ impl<V: Voters> StopRequest<V> {
     /// Obtains the permission for the voter `id`, or returns the reason why it must not stop.
     pub(crate) async fn run(self, id: NodeId, permission: &Arc<Permission>) -> Result<(), String> {
         if permission.is_disk_hung() {
-            // It cannot write, and the others do not count on it. That must not change until it
-            // has stopped.
+            // This member cannot write the znode, but the other voters do not count on it either.
+            // It withdraws, so that they do not start to if its disk recovers before it stops.
             self.await_quorum(self.client.now()).await?;
-            if permission.withdraw_if_hung(self.client.now().saturating_add(PERMISSION)) {
+            if permission.withdraw_if_hung(self.client.now().saturating_add(PERMISSION_TTL)) {
                 return Ok(());
             }
         }
+
         if let Some(left) = permission.withdrawal_left(self.client.now()) {
             return Err(format!(
                 "this member was allowed to stop while its disk hung, and takes no part for {} s \
@@ -85,26 +91,33 @@ impl<V: Voters> StopRequest<V> {
                 left.as_secs() + 1
             ));
         }
+
         let result = self.obtain(id, permission).await;
+        // A stalled disk shows as a timeout, so name the actual cause.
         if result.is_err() && self.is_disk_stalled().await {
             return Err(format!("{}; retry", Waiting::Disk));
         }
         result
     }
 
+    /// Takes the steps of a member that can write, and releases the znode if they fail.
     async fn obtain(&self, id: NodeId, permission: &Arc<Permission>) -> Result<(), String> {
-        let asking = permission.ask();
-        self.in_time(permission.released()).await?;
+        let request = permission.begin_request();
+        // A release that is still in flight could delete the znode of this request.
+        self.before_deadline(permission.released()).await?;
         // Waiting for a voter with the permission in hand would keep that voter from stopping.
         self.await_quorum(Duration::ZERO).await?;
-        asking.set_granted(false);
+
+        request.set_granted(false);
         let result = self.acquire_and_confirm(id).await;
-        asking.set_granted(result.is_ok());
-        drop(asking);
+        request.set_granted(result.is_ok());
+        // No release starts while a request is in progress.
+        drop(request);
+
         if result.is_err() {
             // If a write that has timed out is applied only later, the host releases it.
             permission.release(&self.client, id);
-            let _ = self.in_time(permission.released()).await;
+            let _ = self.before_deadline(permission.released()).await;
         }
         result
     }
@@ -119,40 +132,49 @@ impl<V: Voters> StopRequest<V> {
         self.await_quorum(self.client.now()).await
     }
 
+    /// Creates the znode for the member `id`, or renews it if that member already holds it.
     async fn acquire(&self, id: NodeId) -> Result<(), String> {
         let own = id.to_string();
-        // The writes travel together, and the second fails if the first has not had its effect.
+        // The parent's creation is not awaited. Both writes travel together, and the second one
+        // fails if the parent is still missing.
         let _root = self.znodes.create(reserved::ROOT, "", CreateMode::Persistent);
         let (holder, stat) = loop {
-            let create = self.znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION));
-            match self.in_time(create).await? {
+            let create =
+                self.znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION_TTL));
+            match self.before_deadline(create).await? {
                 Ok(_) => return Ok(()),
                 Err(error) if ReservedZnodes::already_exists(&error) => {}
                 Err(error) => return Err(format!("cannot record the permission to stop: {error}")),
             }
             let read = self.znodes.client().get(&STOPPING, Consistency::Linearizable);
-            match self.in_time(read).await? {
+            match self.before_deadline(read).await? {
                 // The previous holder has just released it.
                 Err(error) if error.is_no_node() => {}
                 found => break found.map_err(|error| format!("retry: {error}"))?,
             }
         };
+
         // A client of a 0.2 member could create a znode there that never expires.
-        if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
+        if stat.lifetime != Lifetime::Ttl(PERMISSION_TTL) || stat.children > 0 {
             let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
             let delete = Txn::new(Op::DeleteTree { path: STOPPING.clone() }).guard(unchanged);
-            let _ = self.in_time(self.znodes.txn(delete)).await;
+            let _ = self.before_deadline(self.znodes.txn(delete)).await;
             return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
         }
+
         if holder == own.as_bytes() {
             // The permission may be about to expire.
             let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
             let renew = Op::Set { path: STOPPING.clone(), data: holder, version: None };
-            let renewal = self.in_time(self.znodes.txn(Txn::new(renew).guard(unchanged))).await?;
+            let renewal =
+                self.before_deadline(self.znodes.txn(Txn::new(renew).guard(unchanged))).await?;
             return renewal.map(drop).map_err(|error| format!("retry: {error}"));
         }
-        let holder = String::from_utf8_lossy(&holder).parse().ok().and_then(NodeId::new);
-        let holder = holder.map_or("another member".to_owned(), |id| self.voters.name(id));
+
+        let holder = match String::from_utf8_lossy(&holder).parse().ok().and_then(NodeId::new) {
+            Some(id) => self.voters.name(id),
+            None => "another member".to_owned(),
+        };
         Err(format!("{holder} has permission to stop, and only one member may at a time: retry"))
     }
 
@@ -177,7 +199,8 @@ impl<V: Voters> StopRequest<V> {
         }
     }
 
-    async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, String> {
+    /// Awaits `call`, and fails if the deadline of the request passes first.
+    async fn before_deadline<T>(&self, call: impl Future<Output = T>) -> Result<T, String> {
         let expiry = self.client.sleep(self.deadline.saturating_sub(self.client.now()));
         call.until(expiry).await.map_err(|()| timed_out(self.timeout))
     }
@@ -195,37 +218,52 @@ impl Remainder {
         is_down: impl Fn(NodeId) -> bool,
         name: impl Fn(&[NodeId]) -> String,
     ) -> Self {
-        let is_up = |id: &NodeId| is_connected(*id) && synced.is_some_and(|ids| ids.contains(id));
+        let voter_count = voters(status).count();
         let others: Vec<NodeId> = voters(status).filter(|id| *id != status.id).collect();
-        let voters = voters(status).count();
-        let missing: Vec<NodeId> = others.iter().copied().filter(|id| !is_up(id)).collect();
+        let missing: Vec<NodeId> = others
+            .iter()
+            .copied()
+            .filter(|id| !(is_connected(*id) && synced.is_some_and(|ids| ids.contains(id))))
+            .collect();
         let down: Vec<NodeId> = missing.iter().copied().filter(|id| is_down(*id)).collect();
-        let quorum = if Mutant::HalfMayStop.active() { voters.div_ceil(2) } else { voters / 2 + 1 };
-        let is_quorum_without = |absent: &[NodeId]| others.len() - absent.len() >= quorum;
-        let shortage = |absent: &[NodeId]| {
-            let remaining = others.len() - absent.len();
-            format!("only {remaining} of {voters} voters would remain, which is not a majority")
-        };
 
-        if is_quorum_without(&missing) {
+        let quorum = if Mutant::HalfMayStop.active() {
+            voter_count.div_ceil(2)
+        } else {
+            voter_count / 2 + 1
+        };
+        let up_count = others.len() - missing.len();
+        let not_down_count = others.len() - down.len();
+
+        if up_count >= quorum {
             Self::Quorum
-        } else if voters == 0 {
+        } else if voter_count == 0 {
             Self::Undecided("this member has not joined its cluster yet: retry".to_owned())
-        } else if !is_quorum_without(&[]) && voters < status.configured.len() {
-            Self::Undecided(format!("{}: wait until all configured members vote", shortage(&[])))
-        } else if !is_quorum_without(&[]) {
-            Self::NoQuorum(format!("{}: run at least three founders", shortage(&[])))
-        } else if !is_quorum_without(&down) {
-            Self::NoQuorum(format!("{}: start {} first", shortage(&down), name(&down)))
+        } else if others.len() < quorum {
+            // The cluster is too small to lose any voter, but it may still be growing.
+            let shortage = describe_shortage(others.len(), voter_count);
+            if voter_count < status.configured.len() {
+                Self::Undecided(format!("{shortage}: wait until all configured members vote"))
+            } else {
+                Self::NoQuorum(format!("{shortage}: run at least three founders"))
+            }
+        } else if not_down_count < quorum {
+            let shortage = describe_shortage(not_down_count, voter_count);
+            Self::NoQuorum(format!("{shortage}: start {} first", name(&down)))
         } else if synced.is_none() {
             Self::Undecided("the leader has not reported which voters are up: retry".to_owned())
         } else {
-            let names = name(&missing);
-            Self::Undecided(format!("{}: wait for {names} to catch up", shortage(&missing)))
+            let shortage = describe_shortage(up_count, voter_count);
+            Self::Undecided(format!("{shortage}: wait for {} to catch up", name(&missing)))
         }
     }
 }
 
+fn describe_shortage(remaining: usize, voters: usize) -> String {
+    format!("only {remaining} of {voters} voters would remain, which is not a majority")
+}
+
+/// Returns the ids of all voters, which may include the member of `status`.
 pub(crate) fn voters(status: &Status) -> impl Iterator<Item = NodeId> {
     status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id)
 }
@@ -234,7 +272,9 @@ pub(crate) fn timed_out(timeout: Duration) -> String {
     format!("the cluster did not respond within {timeout:?}: retry")
 }
 
-const PERMISSION: Duration = Duration::from_secs(60);
+/// The lifetime of a permission, so that a voter that asks and then does not stop blocks no other.
+const PERMISSION_TTL: Duration = Duration::from_secs(60);
+/// The interval at which a request looks for new answers of the voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The shortest interval between probes of a voter. A probe in flight is never repeated.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
