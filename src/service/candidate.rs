@@ -1,5 +1,8 @@
 //! The handle of an election, and the task that campaigns for it (docs/design/service.md, "Guards
 //! and candidates").
+//!
+//! A [`Candidate`] only reads state that its [`Campaign`] publishes. The campaign runs on the host
+//! and makes the same [`Call`] as `Service::lead`, so both wait, retry and release in the same way.
 
 use std::{fmt, mem, sync::Arc};
 
@@ -61,14 +64,17 @@ struct Owner {
 /// The state that the handles share with their [`Campaign`].
 struct Shared {
     path: Path,
-    standing: Mutex<Standing>,
+    state: Mutex<CampaignState>,
+    /// Notified when `state` is replaced.
     changed: Notify,
-    /// Set once the campaign has ended and its znode is gone, or the cluster has refused that.
-    left: Latch<Result<(), Error>>,
+    /// Set once the campaign has ended and its znode is gone, or the cluster has refused the
+    /// deletion.
+    released: Latch<Result<(), Error>>,
 }
 
+/// The progress of a campaign, as its handles see it.
 #[derive(Clone)]
-enum Standing {
+enum CampaignState {
     NeverElected,
     /// The latest term, which may be over.
     Elected(Term),
@@ -89,19 +95,23 @@ impl Candidate {
         let is_unfit = request.service.inner.fitness.lost(&path);
         let is_queued = Latch::new();
         request.on_blocked = Some(is_queued.clone());
+
         let shared = Arc::new(Shared {
             path,
-            standing: Mutex::new(Standing::NeverElected),
+            state: Mutex::new(CampaignState::NeverElected),
             changed: Notify::default(),
-            left: Latch::new(),
+            released: Latch::new(),
         });
         let call = Call::new(request, Kind::Leadership);
         client.spawn(Campaign { shared: Arc::clone(&shared), call }.run());
+
         let candidate = Self(Arc::new(Owner { shared, client: client.clone() }));
         client.run_cancellable(async move {
-            let follows = or(is_queued.wait(), is_unfit).map(Ok);
+            // The outcome is known once this instance leads, waits behind another candidate, or
+            // stays out because it is drained or cannot write.
+            let does_not_lead = or(is_queued.wait(), is_unfit).map(Ok);
             let leads = candidate.elected().map(|elected| elected.map(drop));
-            or(leads, follows).await?;
+            or(leads, does_not_lead).await?;
             Ok(candidate)
         })
     }
@@ -164,12 +174,12 @@ impl Candidate {
     #[doc(alias = "step_down")]
     pub fn resign(&self) -> Completion<()> {
         self.0.shared.end(Error::PlaceLost);
-        let left = self.0.shared.left.clone();
+        let released = self.0.shared.released.clone();
         // The host may have stopped since, and would then run no task.
-        if let Some(result) = left.get() {
+        if let Some(result) = released.get() {
             return Completion::ready(result);
         }
-        self.0.client.run_cancellable(async move { left.wait().await })
+        self.0.client.run_cancellable(async move { released.wait().await })
     }
 }
 
@@ -192,60 +202,64 @@ impl Shared {
     /// Returns the term if this instance leads, or the error that has ended the campaign.
     fn leadership(&self) -> Option<Result<Term, Error>> {
         // Looking at a term can call wakers, which must not happen under the lock.
-        let standing = self.standing.lock().clone();
-        match standing {
-            // A term that is once seen to stop stays so, and the campaign then gives it up.
-            Standing::Elected(term) if !term.is_stopping() => Some(Ok(term)),
-            Standing::NeverElected | Standing::Elected(_) => None,
-            Standing::Ended(error) => Some(Err(error)),
+        let state = self.state.lock().clone();
+        match state {
+            // Once a term is stopping, it never leads again, and the campaign gives it up.
+            CampaignState::Elected(term) if !term.is_stopping() => Some(Ok(term)),
+            CampaignState::NeverElected | CampaignState::Elected(_) => None,
+            CampaignState::Ended(error) => Some(Err(error)),
         }
     }
 
-    /// Replaces the standing, unless the campaign has ended. Returns the previous one if it has
-    /// been replaced.
-    fn advance(&self, next: Standing) -> Option<Standing> {
-        let mut standing = self.standing.lock();
-        if matches!(*standing, Standing::Ended(_)) {
+    /// Replaces the state, unless the campaign has ended. Returns the previous state if it was
+    /// replaced.
+    fn advance(&self, next: CampaignState) -> Option<CampaignState> {
+        let mut state = self.state.lock();
+        if matches!(*state, CampaignState::Ended(_)) {
             return None;
         }
-        let previous = mem::replace(&mut *standing, next);
-        drop(standing);
+        let previous = mem::replace(&mut *state, next);
+        drop(state);
         self.changed.notify_all();
         Some(previous)
     }
 
     /// Ends the campaign and its current term. Only the first `reason` is kept.
     fn end(&self, reason: Error) {
-        if let Some(Standing::Elected(term)) = self.advance(Standing::Ended(reason)) {
+        if let Some(CampaignState::Elected(term)) = self.advance(CampaignState::Ended(reason)) {
             term.end();
         }
     }
 
     fn has_ended(&self) -> bool {
-        matches!(*self.standing.lock(), Standing::Ended(_))
+        matches!(*self.state.lock(), CampaignState::Ended(_))
     }
 
+    /// Waits until the campaign has ended.
     async fn ended(&self) {
         self.changed.wait_for(|| if self.has_ended() { Some(()) } else { None }).await;
     }
 }
 
 impl Campaign {
+    /// Serves one term after another until the campaign ends, and then reports its last release.
     async fn run(mut self) {
         let service = Arc::clone(&self.call.request.service.inner);
-        // The join would otherwise report a place behind a candidate that this service has just
-        // dropped. The task of that one was woken first, and so has recorded its release. If the
-        // release fails, the place really is taken.
+        // Without this wait, `join` could report a place behind a candidate that this service has
+        // just dropped. The task of that candidate was woken first, and so has already recorded its
+        // release. If that release fails, the place really is taken.
         let _ = service.releases.wait(&self.shared.path).until(self.shared.ended()).await;
+
         while !self.shared.has_ended() {
             if let Err(error) = self.serve_term().await {
                 self.log_end(&error);
                 self.shared.end(error);
             }
         }
+
         // The last place in the queue has been given up by now, whether it had won or still waited.
         let released = service.releases.wait(&self.shared.path).await;
-        self.shared.left.set(check_released(released));
+        self.shared.released.set(check_released(released));
     }
 
     /// Waits for the leadership, and keeps it until it gets notice, is lost or is resigned.
@@ -253,13 +267,16 @@ impl Campaign {
         let Ok(acquired) = self.call.acquire().until(self.shared.ended()).await else {
             return Ok(());
         };
+
         let mut job = acquired?;
         let term = job.term().clone();
         // No work runs under this job, so a shutdown has nothing to wait for.
-        term.decline_notice();
-        if self.shared.advance(Standing::Elected(term.clone())).is_some() {
+        term.always_skip_notice();
+        // `advance` fails if the candidate has resigned meanwhile. The term then ends at once.
+        if self.shared.advance(CampaignState::Elected(term.clone())).is_some() {
             term.stopping().await;
         }
+
         job.track_release();
         // The job has no output, so only its failure can end the call.
         self.call.end::<()>(job, None)?;
@@ -284,6 +301,6 @@ impl Drop for Campaign {
     fn drop(&mut self) {
         self.shared.end(Error::stopped(false));
         // The znode of a stopped host is deleted when its session ends.
-        self.shared.left.set(Ok(()));
+        self.shared.released.set(Ok(()));
     }
 }

@@ -1,5 +1,9 @@
-//! Follows the znodes with which an operator drains this instance of a job
-//! (docs/design/operating.md, "The authority for a drain").
+//! Follows the markers, the znodes with which `quorate drain` asks this instance to give up its
+//! jobs (docs/design/operating.md, "The authority for a drain").
+//!
+//! A job has several possible markers, one for each [`DrainScope`]. It is drained while at least
+//! one exists that only clients with access to the job can have created. `fitness.rs` acts on the
+//! result.
 
 use std::{
     convert::Infallible,
@@ -32,6 +36,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Markers {
     followed: Registry<Followed<Option<Bytes>>>,
+    /// Whether the log already says that an ACL hides a marker.
     has_warned_of_access: AtomicBool,
 }
 
@@ -39,9 +44,11 @@ pub(super) struct Markers {
 struct Marker {
     scope: DrainScope,
     path: Path,
+    /// This job's own clone of the follower, so that each job sees every change.
     value: Followed<Option<Bytes>>,
     /// Whether the log already says that the current marker does not count.
     has_warned: bool,
+    /// Keeps the follower in the registry, where other jobs find it.
     _shared: Registered<Followed<Option<Bytes>>>,
 }
 
@@ -50,14 +57,25 @@ struct JobDrain<'a, R> {
     client: &'a Client,
     job: &'a Path,
     is_drained: bool,
+    /// Called with `is_drained` after each check of the markers.
     report: R,
 }
 
+/// Whether a marker that a follower has reported drains a job.
+enum Authority {
+    /// The marker drains the job.
+    Sufficient,
+    /// A client that may not change the job can have created the marker.
+    Insufficient,
+    /// The marker no longer exists.
+    Deleted,
+}
+
 impl Markers {
-    /// Calls `report` with whether this instance is drained of `job`, and again after each change.
+    /// Calls `report` with whether this instance must give up `job`, and again after each change.
     ///
-    /// A marker that cannot be followed does not drain, so that it never keeps all work from
-    /// running.
+    /// If the markers cannot be followed, the job counts as not drained. Such a failure could
+    /// otherwise keep every job from running.
     pub(super) async fn follow(
         &self,
         client: &Client,
@@ -73,9 +91,13 @@ impl Markers {
                 (drain.report)(false);
                 pending::<()>().await;
             };
-            let is_renamed = || (name::of(client) != name).then_some(());
+            // The paths of the markers contain the name, so a new name needs new followers.
+            let renamed = client
+                .shared()
+                .name_changed
+                .wait_for(|| if name::of(client) == name { None } else { Some(()) });
             // `follow` never completes, so the result only says that the instance has a new name.
-            let _ = follow.until(client.shared().name_changed.wait_for(is_renamed)).await;
+            let _ = follow.until(renamed).await;
         }
     }
 
@@ -84,11 +106,13 @@ impl Markers {
         if self.has_warned_of_access.load(Ordering::Relaxed) {
             return;
         }
-        // A marker that a plain write creates there inherits the ACL of the parent.
+
+        // The parent is checked too, because a marker that a plain write creates inherits its ACL.
         let mut paths = vec![drain_markers()];
         paths.extend(locations(job, &name::of(client)).map(|(_, path)| path));
         let reads: Vec<_> =
             paths.iter().map(|path| client.exists(path, Consistency::Local)).collect();
+
         let markers = Arc::clone(self);
         let logger = client.shared().logger();
         client.spawn(async move {
@@ -103,76 +127,81 @@ impl Markers {
         });
     }
 
+    /// Starts to follow all possible markers of `job` for the instance called `name`.
     fn open(&self, client: &Client, job: &Path, name: &str) -> Vec<Marker> {
-        let open = |(scope, path): (DrainScope, Path)| {
+        let mut markers = Vec::new();
+        for (scope, path) in locations(job, name) {
             let shared =
                 self.followed.get_or_create(&path, || Followed::value(client, path.clone()));
             let value = Followed::clone(&shared);
-            Marker { scope, path, value, has_warned: false, _shared: shared }
-        };
-        locations(job, name).map(open).collect()
+            markers.push(Marker { scope, path, value, has_warned: false, _shared: shared });
+        }
+        markers
     }
 }
 
 impl<R: Fn(bool)> JobDrain<'_, R> {
-    /// Reports the verdict once all `markers` are loaded, and again whenever it may have changed.
+    /// Reports whether the job is drained once all `markers` are loaded, and again whenever that
+    /// may have changed. Returns only if the member stops.
     async fn track(&mut self, mut markers: Vec<Marker>) -> Result<Infallible, Error> {
+        // The first change of a follower is its initial load.
         for marker in &markers {
             marker.value.changed().await?;
         }
+
         loop {
-            let mut recheck = None;
-            let mut is_known = true;
-            let mut valid = None;
-            for marker in &mut markers {
-                if marker.value.get().is_none() {
-                    marker.has_warned = false;
-                    continue;
-                }
-                // No event reports a change of the ACLs on which the authority depends.
-                recheck = recheck.or(Some(RECHECK_INTERVAL));
-                match self.counts(marker).await {
-                    Ok(true) => valid = Some(marker.path.clone()),
-                    Ok(false) => {}
-                    Err(error) if self.client.is_stopped() => return Err(error),
-                    Err(_) => {
-                        is_known = false;
-                        recheck = Some(RETRY_INTERVAL);
-                    }
-                }
-            }
-            // A read that has failed must not let a drained instance take on work.
-            if is_known || valid.is_some() {
-                self.set(valid.as_ref());
-            }
+            let recheck_delay = self.check_markers(&mut markers).await?;
+
             let changed = select_all(markers.iter().map(|marker| Box::pin(marker.value.changed())));
             let changed = async { changed.await.0 };
-            match recheck {
-                Some(delay) => changed.until(self.client.sleep(delay)).await.unwrap_or(Ok(None)),
-                None => changed.await,
-            }?;
+            let Some(delay) = recheck_delay else {
+                changed.await?;
+                continue;
+            };
+            if let Ok(Err(stopped)) = changed.until(self.client.sleep(delay)).await {
+                return Err(stopped);
+            }
         }
     }
 
-    /// Returns whether a marker that was seen still exists, and has authority over the job.
-    async fn counts(&self, marker: &mut Marker) -> Result<bool, Error> {
-        let authority = async {
-            let job = acl_in_force(self.client, self.job);
-            let scope = marker.scope.znode().map(|path| acl_in_force(self.client, path));
-            // A follower keeps its last value if the marker is hidden and then deleted.
-            if self.client.exists(&marker.path, Consistency::Local).await?.is_none() {
-                return Ok(None);
+    /// Checks the markers that exist, and reports the result. Returns the delay after which the
+    /// check must be repeated even if no marker changes.
+    async fn check_markers(&mut self, markers: &mut [Marker]) -> Result<Option<Duration>, Error> {
+        let mut recheck_delay = None;
+        let mut all_checked = true;
+        let mut draining_marker = None;
+        for marker in markers {
+            if marker.value.get().is_none() {
+                marker.has_warned = false;
+                continue;
             }
-            let scope = match scope {
-                Some(read) => Some(read.await?),
-                None => None,
-            };
-            Ok(Some(DrainScope::has_authority(scope.as_ref(), &job.await?)))
-        };
-        let why = match authority.await {
-            Ok(Some(true)) => return Ok(true),
-            Ok(None) => return Ok(false),
-            Ok(Some(false)) => {
+            // No event reports a change of the ACLs on which the authority depends.
+            recheck_delay = recheck_delay.or(Some(RECHECK_INTERVAL));
+            match self.drains_job(marker).await {
+                Ok(true) => draining_marker = Some(marker.path.clone()),
+                Ok(false) => {}
+                Err(error) if self.client.is_stopped() => return Err(error),
+                Err(_) => {
+                    all_checked = false;
+                    recheck_delay = Some(RETRY_INTERVAL);
+                }
+            }
+        }
+
+        // A read that has failed must not let a drained instance take on work.
+        if all_checked || draining_marker.is_some() {
+            self.set(draining_marker.as_ref());
+        }
+        Ok(recheck_delay)
+    }
+
+    /// Returns whether `marker` still exists and has authority over the job. Warns once of a marker
+    /// that exists and is ignored.
+    async fn drains_job(&self, marker: &mut Marker) -> Result<bool, Error> {
+        let why = match self.read_authority(marker).await {
+            Ok(Authority::Sufficient) => return Ok(true),
+            Ok(Authority::Deleted) => return Ok(false),
+            Ok(Authority::Insufficient) => {
                 "a client that may not change the job can have created it".to_owned()
             }
             Err(error) if is_denied(&error) => error.to_string(),
@@ -185,6 +214,27 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
                 "path" => %self.job, "marker" => %marker.path, "why" => why);
         }
         Ok(false)
+    }
+
+    /// Compares the ACL that protects `marker` with the ACL of the job.
+    async fn read_authority(&self, marker: &Marker) -> Result<Authority, Error> {
+        let job_read = acl_in_force(self.client, self.job);
+        let scope_read = marker.scope.znode().map(|path| acl_in_force(self.client, path));
+        // A follower keeps its last value if the marker is hidden and then deleted.
+        if self.client.exists(&marker.path, Consistency::Local).await?.is_none() {
+            return Ok(Authority::Deleted);
+        }
+
+        let scope_acl = match scope_read {
+            Some(read) => Some(read.await?),
+            None => None,
+        };
+        let job_acl = job_read.await?;
+        if DrainScope::has_authority(scope_acl.as_ref(), &job_acl) {
+            Ok(Authority::Sufficient)
+        } else {
+            Ok(Authority::Insufficient)
+        }
     }
 
     /// Reports that `marker` drains the job, or that none does.
@@ -205,7 +255,8 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
     }
 }
 
-/// Returns the possible markers for `job`. No marker fits below a path of almost the full length.
+/// Returns the possible markers for `job`. A scope is left out if the path of its marker would be
+/// too long.
 fn locations(job: &Path, name: &str) -> impl Iterator<Item = (DrainScope, Path)> {
     DrainScope::all_for(job).into_iter().filter_map(move |scope| {
         let path = scope.marker(name).ok()?;
@@ -219,4 +270,5 @@ fn is_denied(error: &Error) -> bool {
 
 /// The interval at which the authority of a marker is checked again, for as long as it exists.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay before a failed check of a marker's authority is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,4 +1,8 @@
 //! The failures of jobs, and the policy that restarts them (docs/jobs.md, "Failures").
+//!
+//! A term records the [`Failure`] of its job. Without a [`FailurePolicy`], the call then ends with
+//! it. With one, the call passes it to a [`Supervisor`], which reports it as a [`JobFailure`] and
+//! chooses the delay of the restart.
 
 use std::{
     any::Any,
@@ -21,8 +25,8 @@ use crate::{client::Error, path::Path, task::guarded};
 /// The handling of a job that fails: it is reported, and restarted after a delay. See
 /// [`Service::with_failure_policy`].
 ///
-/// A job fails if it panics or calls [`Term::fail`](super::Term::fail). That of a partition also
-/// fails if it returns without notice. The delay doubles with each
+/// A job fails if it panics or calls [`Term::fail`](super::Term::fail). The job of a partition
+/// also fails if it returns without notice. The delay doubles with each
 /// [consecutive failure](JobFailure::failures), by default [from 100 ms to 30 s](Self::delays).
 ///
 /// ```
@@ -100,7 +104,7 @@ pub(super) enum Failure {
 /// The value with which a job has panicked.
 pub(super) type Payload = Box<dyn Any + Send>;
 
-/// The policy of one call, with what its reports need.
+/// Reports the failed jobs of one call, and applies the call's [`FailurePolicy`] to them.
 #[derive(Clone)]
 pub(super) struct Supervisor {
     pub(super) policy: FailurePolicy,
@@ -110,20 +114,21 @@ pub(super) struct Supervisor {
     service: Weak<Inner>,
 }
 
-/// The job of a call that a report is about.
+/// Identifies the failed job among the jobs of a call.
 #[derive(Clone, Copy)]
 pub(super) enum Subject {
     Leader,
     Partition(u32),
+    /// A scheduled run, with its due time.
     Run(SystemTime),
 }
 
-/// The consecutive failures of one job.
+/// The number of consecutive failures of one job.
 #[derive(Default)]
 pub(super) struct Streak(u32);
 
 impl FailurePolicy {
-    /// Creates a policy that calls `report` for each failure. That must not block.
+    /// Creates a policy that calls `report` for each failure. `report` must not block.
     ///
     /// Failures are also logged, and counted in `quorate_job_failures_total`.
     pub fn restart(report: impl Fn(&JobFailure) + Send + Sync + 'static) -> Self {
@@ -208,7 +213,8 @@ impl fmt::Display for JobFailure {
         }
         write!(f, " {cause} (failure {failures}")?;
         if !delay.is_zero() {
-            // After a timeout, it is the rest of a lease.
+            // After a timeout, the delay is the rest of a lease. Digits below a millisecond are
+            // dropped.
             let delay = Duration::new(delay.as_secs(), delay.subsec_millis() * 1_000_000);
             write!(f, "; it restarts in {delay:?}")?;
         }
@@ -230,7 +236,8 @@ impl fmt::Display for FailureCause {
 }
 
 impl FailureCause {
-    /// Shows this to operators as the last of `count` failures of `job`.
+    /// Stores this cause where `quorate jobs` shows it, as the latest of `count` consecutive
+    /// failures of `job`.
     fn publish(&self, service: &Inner, path: &Path, job: FailedJob, count: u32, delay: Duration) {
         let message = match self {
             Self::Failed { message } => message.clone(),
@@ -250,17 +257,20 @@ impl Failure {
         }
     }
 
-    /// Shows operators a failure that ends its call, and often its process.
+    /// Stores this failure where `quorate jobs` shows it. No restart follows, because the failure
+    /// ends its call, and often its process.
     pub(super) fn publish(&self, service: &Service, path: &Path, job: FailedJob) {
         self.cause().publish(&service.inner, path, job, 1, Duration::ZERO);
     }
 
-    /// Logs the end of a call that would restart its job if it had a policy, and then ends it.
+    /// Ends a call that has no failure policy. Logs that the job is not restarted, and then resumes
+    /// its panic or returns its error.
     pub(super) fn raise(self, service: &Service, path: &Path) -> Error {
         Self::log_end(service, path, &self.cause());
         self.into_error(path)
     }
 
+    /// Logs that a job has failed, and is not restarted because its call has no failure policy.
     pub(super) fn log_end(service: &Service, path: &Path, cause: &FailureCause) {
         slog::warn!(service.client().shared().logger(), "a job has failed, and no longer runs on \
             this instance: a `FailurePolicy` would restart it"; "path" => %path, "why" => %cause);
@@ -286,6 +296,7 @@ impl Supervisor {
         let logger = service.client().shared().logger();
         let service = Arc::downgrade(&service.inner);
         let meter = Meter::new(recipe, path);
+        // Create the series now, because an alert misses an increase that is also the first sample.
         meter.add(&FAILURES, None, 0);
         Self { policy, path: path.clone(), meter, logger, service }
     }
@@ -304,6 +315,8 @@ impl Supervisor {
         delay
     }
 
+    /// Reports a failure in the metrics, to `quorate jobs`, in the log and to the policy's
+    /// callback.
     pub(super) fn report(
         &self,
         subject: Subject,
@@ -316,12 +329,20 @@ impl Supervisor {
             Subject::Partition(partition) => (Some(partition), None),
             Subject::Run(due) => (None, Some(due)),
         };
-        self.meter.increment(if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES });
-        // A schedule lists its runs itself.
-        if let Some(service) = self.service.upgrade().filter(|_| due.is_none()) {
-            let job = partition.map_or(FailedJob::Leader, FailedJob::Partition);
-            cause.publish(&service, &self.path, job, failures, delay);
+        let metric = if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES };
+        self.meter.increment(metric);
+
+        // A schedule records its failures in its own list of runs.
+        if due.is_none() {
+            if let Some(service) = self.service.upgrade() {
+                let job = match partition {
+                    Some(partition) => FailedJob::Partition(partition),
+                    None => FailedJob::Leader,
+                };
+                cause.publish(&service, &self.path, job, failures, delay);
+            }
         }
+
         let path = self.path.clone();
         let failure = JobFailure { path, partition, due, cause, failures, delay };
         slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
@@ -339,6 +360,7 @@ fn doubled(first: Duration, failures: u32) -> Duration {
     first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)))
 }
 
+/// Describes a panic by its message.
 pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
@@ -350,6 +372,7 @@ const FAILURES: Metric =
 const GIVEN_UP: Metric =
     Metric::new("quorate_schedule_given_up_total", "due times that get no further attempt");
 
+/// The default range of the delay before a restart.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(30);
 /// A job that has run for this long counts as recovered.

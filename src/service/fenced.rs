@@ -1,4 +1,5 @@
-//! The writes of a term.
+//! The writes of a [`Term`]. Each passes through `writer.rs`, like the same write of a service, and
+//! the write queue adds the term's fence to its transaction.
 
 use std::time::Duration;
 

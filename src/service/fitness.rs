@@ -1,8 +1,14 @@
-//! The detection of an instance that is drained, or cannot write while its cluster can
-//! (docs/design/service.md, "Instances that cannot write").
+//! Decides whether this instance should run a job (docs/design/service.md, "Instances that cannot
+//! write").
 //!
-//! The keep-alives of either still commit, so its session does not expire. No safety rule
-//! depends on this check: a wrong verdict only moves work.
+//! An instance is *unfit* for a leadership, a schedule or a partition if an operator has drained
+//! it, or if its disk is full while the cluster can still write. Its keep-alives commit in both
+//! cases, so its session does not expire, and the work would never move by itself. The recipes
+//! therefore wait on [`Fitness::lost`] and [`Fitness::regained`]. No safety rule depends on this: a
+//! wrong result only moves work.
+//!
+//! This file also has the [`monitor`], the task that makes all periodic checks of a service while
+//! the service has jobs or waiting calls.
 
 use std::{
     collections::BTreeMap,
@@ -27,6 +33,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Fitness(Arc<SharedFitness>);
 
+/// The state that the service shares with the futures and tasks of its jobs.
 #[derive(Default)]
 struct SharedFitness {
     state: Mutex<FitnessState>,
@@ -35,25 +42,29 @@ struct SharedFitness {
 
 #[derive(Default)]
 struct FitnessState {
-    is_unfit: bool,
+    /// Whether this member's disk has been full for long enough that all jobs should move.
+    is_disk_full: bool,
     /// The jobs that can move, by the path that the application has passed to the call. An entry
     /// outlives its last [`JobFitness`] until the next check, so that the next term can use it.
     jobs: BTreeMap<Path, JobState>,
     /// Whether a write was refused for lack of space since the last check.
-    has_met_full_disk: bool,
+    saw_full_disk: bool,
     /// The number of [`Monitored`] handles.
     users: usize,
+    /// Whether the monitor has been started. This is set before `monitor` is.
     is_monitored: bool,
-    /// The task that checks, which ends when it finds no users.
+    /// The task that runs [`monitor`]. It ends when it finds no users.
     monitor: Option<Task>,
 }
 
+/// The drain status of one job.
 #[derive(Default)]
 struct JobState {
-    marker: Marker,
+    marker: MarkerState,
     /// The task that follows the markers.
     follower: Option<Task>,
-    /// Each [`JobFitness`] has a reference.
+    /// Notified when the fitness for this job may have changed. Each [`JobFitness`] holds a
+    /// reference, so the reference count tells whether the entry is in use.
     changed: Arc<Notify>,
 }
 
@@ -64,41 +75,47 @@ pub(super) struct JobFitness {
     changed: Arc<Notify>,
 }
 
-/// What is known of the znodes that drain this instance of a job.
+/// What is known of the markers, the znodes with which an operator drains this instance of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Marker {
+enum MarkerState {
+    /// No task follows the markers.
     #[default]
     Unfollowed,
+    /// The first check has not finished. The job must not start yet, because it may be drained.
     Loading,
     Absent,
     Present,
 }
 
-/// Lets the calls that wait for the marker find that the member has stopped.
-struct Follower {
+/// The state of the task that follows the markers of one job, and records the result.
+struct MarkerFollower {
     fitness: Arc<SharedFitness>,
     job: Path,
     client: Client,
 }
 
-/// A service whose fitness is checked for as long as this exists.
+/// A handle to a service that keeps its [`monitor`] running.
 pub(super) struct Monitored(Arc<Inner>);
 
-/// The times at which the current conditions began.
+/// The times at which the conditions that the monitor looks for began, or `None` for those that do
+/// not hold.
 #[derive(Default)]
-struct Evidence {
+struct Symptoms {
     /// The member's disk is full, and the leader's is not.
     full_since: Option<Duration>,
-    room_since: Option<Duration>,
+    /// The member's disk is not full.
+    has_space_since: Option<Duration>,
     /// The session is suspended, and the member lacks entries that the cluster has committed.
     stalled_since: Option<Duration>,
 }
 
 impl Inner {
+    /// Returns a handle that keeps the monitor running, and starts the monitor if necessary.
     pub(super) fn monitored(self: &Arc<Self>) -> Monitored {
         let mut state = self.fitness.0.state.lock();
         state.users += 1;
-        if !mem::replace(&mut state.is_monitored, true) {
+        if !state.is_monitored {
+            state.is_monitored = true;
             // Starting a task calls wakers, and so must not hold the lock.
             drop(state);
             let task =
@@ -113,34 +130,38 @@ impl Monitored {
     /// Makes the fitness for `job` depend on whether an operator has drained this instance.
     pub(super) fn follow_drain_markers(&self, job: &Path) -> JobFitness {
         let shared = &self.fitness.0;
-        let fitness = self.fitness.of(job);
+        let fitness = self.fitness.for_job(job);
+
         let mut state = shared.state.lock();
         let entry = state.job_mut(job);
-        if entry.marker != Marker::Unfollowed {
+        if entry.marker != MarkerState::Unfollowed {
             return fitness;
         }
-        entry.marker = Marker::Loading;
+        entry.marker = MarkerState::Loading;
         drop(state);
-        let follower =
-            Follower { fitness: Arc::clone(shared), job: job.clone(), client: self.client.clone() };
+
+        let follower = MarkerFollower {
+            fitness: Arc::clone(shared),
+            job: job.clone(),
+            client: self.client.clone(),
+        };
         let task = self.client.spawn_cancellable(async move {
-            let Follower { fitness, job, client } = &follower;
-            match fitness
-                .markers
-                .follow(client, job, |is_drained| follower.report(is_drained))
-                .await {}
+            let MarkerFollower { fitness, job, client } = &follower;
+            let following = fitness.markers.follow(client, job, |drained| follower.report(drained));
+            match following.await {}
         });
         shared.state.lock().job_mut(job).follower = Some(task);
         fitness
     }
 }
 
-impl Follower {
+impl MarkerFollower {
+    /// Records the result of a check of the markers, and wakes the calls that wait for it.
     fn report(&self, is_drained: bool) {
         let mut state = self.fitness.state.lock();
         let Some(entry) = state.jobs.get_mut(&self.job) else { return };
-        if entry.marker != Marker::Unfollowed {
-            entry.marker = if is_drained { Marker::Present } else { Marker::Absent };
+        if entry.marker != MarkerState::Unfollowed {
+            entry.marker = if is_drained { MarkerState::Present } else { MarkerState::Absent };
         }
         let changed = Notify::clone(&entry.changed);
         drop(state);
@@ -148,8 +169,10 @@ impl Follower {
     }
 }
 
-impl Drop for Follower {
+impl Drop for MarkerFollower {
     fn drop(&mut self) {
+        // A host that stops drops its tasks. The calls that wait for the markers must go on, so
+        // that they find out that the member has stopped.
         if self.client.is_stopped() {
             self.report(false);
         }
@@ -161,14 +184,15 @@ impl FitnessState {
         self.jobs.get_mut(job).expect("an entry stays while a `JobFitness` refers to it")
     }
 
-    fn marker(&self, job: &Path) -> Marker {
-        self.jobs.get(job).map_or(Marker::Unfollowed, |entry| entry.marker)
+    fn marker(&self, job: &Path) -> MarkerState {
+        self.jobs.get(job).map_or(MarkerState::Unfollowed, |entry| entry.marker)
     }
 
+    /// Returns the reason why the instance must not run `job`, if there is one.
     fn obstacle(&self, job: &Path) -> Option<&'static str> {
-        if self.marker(job) == Marker::Present {
+        if self.marker(job) == MarkerState::Present {
             Some("this instance is drained")
-        } else if self.is_unfit {
+        } else if self.is_disk_full {
             Some("the disk of this member is full")
         } else {
             None
@@ -182,7 +206,7 @@ impl FitnessState {
         self.jobs.retain(|_, entry| {
             let is_used = Arc::strong_count(&entry.changed) > 1;
             if all_jobs || !is_used {
-                entry.marker = Marker::Unfollowed;
+                entry.marker = MarkerState::Unfollowed;
                 followers.extend(entry.follower.take());
             }
             is_used
@@ -192,29 +216,36 @@ impl FitnessState {
 }
 
 impl JobFitness {
-    async fn until(self, holds: fn(&FitnessState, &Path) -> bool) {
-        let is_reached = || holds(&self.fitness.state.lock(), &self.job).then_some(());
-        self.changed.wait_for(is_reached).await;
+    /// Waits until `condition` holds for this job.
+    async fn until(self, condition: fn(&FitnessState, &Path) -> bool) {
+        let reached = self.changed.wait_for(|| {
+            let holds = condition(&self.fitness.state.lock(), &self.job);
+            if holds { Some(()) } else { None }
+        });
+        reached.await;
     }
 }
 
 impl Fitness {
+    /// Records that a write was refused for lack of space, which makes a remote client ask for its
+    /// member's status.
     pub(super) fn report_full_disk(&self) {
-        self.0.state.lock().has_met_full_disk = true;
+        self.0.state.lock().saw_full_disk = true;
     }
 
     /// Waits until the instance must give up `job`.
     pub(super) fn lost(&self, job: &Path) -> impl Future<Output = ()> + Send + use<> {
-        self.of(job).until(|state, job| state.obstacle(job).is_some())
+        self.for_job(job).until(|state, job| state.obstacle(job).is_some())
     }
 
     /// Waits until the instance may take on `job`.
     pub(super) fn regained(&self, job: &Path) -> impl Future<Output = ()> + Send + use<> {
-        self.of(job).until(|state, job| {
-            state.obstacle(job).is_none() && state.marker(job) != Marker::Loading
+        self.for_job(job).until(|state, job| {
+            state.obstacle(job).is_none() && state.marker(job) != MarkerState::Loading
         })
     }
 
+    /// Returns whether the instance must give up `job`, because it is drained or its disk is full.
     pub(super) fn is_lost(&self, job: &Path) -> bool {
         self.obstacle(job).is_some()
     }
@@ -224,26 +255,40 @@ impl Fitness {
         self.0.state.lock().obstacle(job)
     }
 
+    /// Returns whether an operator has drained this instance of `job`.
     pub(super) fn is_drained(&self, job: &Path) -> bool {
-        self.0.state.lock().marker(job) == Marker::Present
+        self.0.state.lock().marker(job) == MarkerState::Present
     }
 
-    fn of(&self, job: &Path) -> JobFitness {
+    /// Returns a handle to the entry of `job`, which is created if necessary.
+    fn for_job(&self, job: &Path) -> JobFitness {
         let changed = Arc::clone(&self.0.state.lock().jobs.entry(job.clone()).or_default().changed);
         JobFitness { fitness: Arc::clone(&self.0), job: job.clone(), changed }
     }
 
-    fn set(&self, is_unfit: bool) {
+    /// Records whether a full disk makes the instance unfit, and wakes all jobs if that has
+    /// changed.
+    fn set_disk_full(&self, is_disk_full: bool) {
         let mut state = self.0.state.lock();
-        if mem::replace(&mut state.is_unfit, is_unfit) == is_unfit {
+        if state.is_disk_full == is_disk_full {
             return;
         }
+        state.is_disk_full = is_disk_full;
+
+        // Wakers must not be called under the lock.
         let waiters: Vec<Notify> =
             state.jobs.values().map(|entry| Notify::clone(&entry.changed)).collect();
         drop(state);
         for changed in waiters {
             changed.notify_all();
         }
+    }
+
+    /// Returns whether there is a sign of a full disk, and clears the record of refused writes.
+    fn take_disk_suspicion(&self) -> bool {
+        let mut state = self.0.state.lock();
+        let was_refused = mem::take(&mut state.saw_full_disk);
+        was_refused || state.is_disk_full
     }
 
     /// Returns whether a call runs a job or waits for one.
@@ -261,6 +306,8 @@ impl Fitness {
             tasks.extend(state.monitor.take());
             *state = FitnessState { jobs: mem::take(&mut state.jobs), ..FitnessState::default() };
         }
+
+        // Dropping a task calls wakers, which must not happen under the lock.
         drop(state);
         drop(tasks);
         is_unused
@@ -272,7 +319,9 @@ impl Fitness {
         let state = self.0.state.lock();
         let start = previous.map_or(Bound::Unbounded, Bound::Excluded);
         let mut later = state.jobs.range::<Path, _>((start, Bound::Unbounded));
-        let job = later.next().or(state.jobs.first_key_value())?.0.clone();
+        // After the last job, start again with the first.
+        let (job, _) = later.next().or(state.jobs.first_key_value())?;
+        let job = job.clone();
         drop(state);
         self.0.markers.check_access(client, &job);
         Some(job)
@@ -281,7 +330,8 @@ impl Fitness {
 
 impl Drop for Fitness {
     fn drop(&mut self) {
-        // The futures of jobs can outlive the service.
+        // The futures of jobs share the state and can outlive the service, so the tasks have to be
+        // cancelled explicitly.
         let mut state = self.0.state.lock();
         let mut tasks = Vec::from_iter(state.monitor.take());
         tasks.extend(state.jobs.values_mut().filter_map(|entry| entry.follower.take()));
@@ -304,28 +354,36 @@ impl Drop for Monitored {
     }
 }
 
-/// Checks the jobs and the member's status at intervals. It keeps the service alive only between
-/// its waits.
+/// Makes the periodic checks of a service, until it has no jobs and no waiting calls.
+///
+/// The task holds a strong reference only between its waits, so that it does not keep the service
+/// alive.
 async fn monitor(weak: Weak<Inner>, client: Client) {
-    let mut evidence = Evidence::default();
+    let mut symptoms = Symptoms::default();
     let mut checked_job = None;
     let mut next_access_check = Duration::ZERO;
+
     // The record of the session follows its first job promptly, so that the tree is soon at rest.
     client.sleep(FIRST_REPORT_DELAY).await;
     if let Some(service) = weak.upgrade() {
         service.reporter.check(&service);
     }
+
     let mut delay = CHECK_INTERVAL - FIRST_REPORT_DELAY;
     loop {
         client.sleep(mem::replace(&mut delay, CHECK_INTERVAL)).await;
         let Some(service) = weak.upgrade() else { return };
         if client.is_stopped() {
             // The calls that wait then find that the member has stopped.
-            return service.fitness.set(false);
+            service.fitness.set_disk_full(false);
+            return;
         }
+        // The record of the session must still show a job that has just ended, even if it was the
+        // last one.
         if !service.reporter.has_recent_end(client.now()) && service.fitness.retire_unused() {
             return;
         }
+
         if client.now() >= next_access_check {
             checked_job = service.fitness.check_marker_access(&client, checked_job.as_ref());
             if checked_job.is_some() {
@@ -337,38 +395,39 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
         if !Mutant::KeepsWorkUnfit.active() {
             service.check_renewals();
         }
+
         // A remote client changes members by itself, and a status costs it a request. It asks only
         // after it has found no member with space.
-        let was_refused = mem::take(&mut service.fitness.0.state.lock().has_met_full_disk);
-        let is_unfit = service.fitness.0.state.lock().is_unfit;
-        let is_suspect = was_refused || evidence.full_since.is_some() || is_unfit;
+        let is_suspect = service.fitness.take_disk_suspicion() || symptoms.full_since.is_some();
         drop(service);
         if client.is_remote() && !is_suspect {
             continue;
         }
-        // Without a status the verdict stays as it is, and the next check asks again.
-        let status = client.status().await;
-        if let Some((status, service)) = status.ok().zip(weak.upgrade()) {
-            if !Mutant::KeepsWorkUnfit.active() {
-                evidence.check_disk(&status, &service);
-                evidence.check_lag(&status, &service);
-            }
+
+        // Without a status the fitness stays as it is, and the next check asks again.
+        let Ok(status) = client.status().await else { continue };
+        let Some(service) = weak.upgrade() else { continue };
+        if !Mutant::KeepsWorkUnfit.active() {
+            symptoms.check_disk(&status, &service);
+            symptoms.check_lag(&status, &service);
         }
     }
 }
 
-impl Evidence {
+impl Symptoms {
+    /// Makes the instance unfit if its disk stays full while the leader can write, and fit again
+    /// once the disk has had space for a while.
     fn check_disk(&mut self, status: &Status, service: &Inner) {
         let now = service.client.now();
         // A leader with a full disk hands over, unless no voter has space.
         let has_writable_leader =
             status.leader.is_some_and(|leader| !status.full_disks.contains(&leader));
         let is_left_out = status.disk.is_full && has_writable_leader;
-        if lasted(&mut self.full_since, is_left_out, now) >= FULL_MIN {
-            service.fitness.set(true);
+        if track_duration(&mut self.full_since, is_left_out, now) >= FULL_DISK_MIN {
+            service.fitness.set_disk_full(true);
         }
-        if lasted(&mut self.room_since, !status.disk.is_full, now) >= ROOM_MIN {
-            service.fitness.set(false);
+        if track_duration(&mut self.has_space_since, !status.disk.is_full, now) >= FREE_SPACE_MIN {
+            service.fitness.set_disk_full(false);
         }
     }
 
@@ -383,25 +442,35 @@ impl Evidence {
             _ => false,
         };
         let now = service.client.now();
-        if lasted(&mut self.stalled_since, is_suspended && is_lagging, now) >= STALL_MIN {
+        if track_duration(&mut self.stalled_since, is_suspended && is_lagging, now) >= STALL_MIN {
             service.session.abandon();
         }
     }
 }
 
-/// Returns the time for which a condition has held without a break.
-fn lasted(since: &mut Option<Duration>, holds: bool, now: Duration) -> Duration {
-    *since = holds.then(|| since.unwrap_or(now));
-    since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+/// Updates `since`, the time from which a condition has held without a break, and returns how long
+/// that is.
+fn track_duration(since: &mut Option<Duration>, holds: bool, now: Duration) -> Duration {
+    if !holds {
+        *since = None;
+        return Duration::ZERO;
+    }
+    now.saturating_sub(*since.get_or_insert(now))
 }
 
+/// The interval of the monitor's checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A job that is over by then costs no write of the record.
+/// The delay before the record of the session is first written. A job that ends sooner costs no
+/// write.
 const FIRST_REPORT_DELAY: Duration = Duration::from_millis(250);
+/// The interval at which the monitor checks that the markers of one job are readable.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Long enough to hear of other disks that have filled at the same time.
-const FULL_MIN: Duration = Duration::from_millis(1_500);
-/// Keeps a disk that hovers at its limit from moving work back and forth.
-const ROOM_MIN: Duration = Duration::from_secs(5);
-/// Long enough for a member to catch up after an outage of the whole cluster.
+/// The time for which the disk must be full before jobs move. It is long enough to learn of other
+/// disks that have filled at the same time.
+const FULL_DISK_MIN: Duration = Duration::from_millis(1_500);
+/// The time for which the disk must have space before jobs return. It keeps a disk that hovers at
+/// its limit from moving work back and forth.
+const FREE_SPACE_MIN: Duration = Duration::from_secs(5);
+/// The time for which a member must lag with a suspended lease before its session is given up. It
+/// is long enough for a member to catch up after an outage of the whole cluster.
 const STALL_MIN: Duration = Duration::from_secs(5);

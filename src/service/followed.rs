@@ -1,4 +1,9 @@
-//! Local copies of a value, a subtree or a list of registrations that stay up to date.
+//! Local copies of a value, a subtree or a list of registrations that stay up to date
+//! (docs/design/service.md, "Followers").
+//!
+//! This file has the reader's side. The host keeps the watch (`dispatch/follows.rs`), and leaves
+//! snapshots and changes in a [`FollowedCell`]. A handle applies them to its own copy when it is
+//! read.
 
 use std::{
     collections::BTreeMap,
@@ -60,6 +65,7 @@ use crate::{
 /// the copy is reloaded, and is updated when the permission returns.
 pub struct Followed<T> {
     source: Arc<Source>,
+    /// Computes the value from the followed znodes.
     select: fn(&Znodes) -> T,
     /// The newest version that this handle has marked as seen.
     seen: AtomicU64,
@@ -71,8 +77,10 @@ pub struct Followed<T> {
 
 /// The state that the clones of a handle share.
 struct Source {
+    /// The changes that the host has recorded, and that are not applied to `znodes` yet.
     cell: Arc<FollowedCell>,
     client: Client,
+    /// The copy of the znodes as of the last read.
     znodes: Mutex<Snapshots>,
 }
 
@@ -171,16 +179,18 @@ impl Service {
     #[doc(alias = "discovery", alias = "PathChildrenCache", alias = "ServiceCache")]
     pub fn living(&self, parent: impl AsRef<str>) -> Completion<Followed<Vec<Bytes>>> {
         let scope = Scope::EphemeralChildren;
-        let select = |znodes: &Znodes| znodes.values().cloned().collect();
-        with_path(parent, |parent| Followed::load(self.client(), parent, scope, select))
+        with_path(parent, |parent| {
+            Followed::load(self.client(), parent, scope, |znodes| {
+                znodes.values().cloned().collect()
+            })
+        })
     }
 }
 
 impl Followed<Option<Bytes>> {
     /// Starts to follow a value. Its first change is the initial load.
     pub(super) fn value(client: &Client, path: Path) -> Self {
-        let select = |znodes: &Znodes| znodes.values().next().cloned();
-        Self::start(client, path, Scope::Value, select)
+        Self::start(client, path, Scope::Value, |znodes| znodes.values().next().cloned())
     }
 }
 
@@ -222,10 +232,13 @@ impl<T> Followed<T> {
         freshness: Freshness,
         select: fn(&Znodes) -> T,
     ) -> Self {
-        let who = client.identities().clone();
-        let cell = Arc::new(FollowedCell::new(client.next_id(), path, scope, freshness, who));
+        let identities = client.identities().clone();
+        let cell =
+            Arc::new(FollowedCell::new(client.next_id(), path, scope, freshness, identities));
+        // The host adopts the cell in its next turn, and arms its watch.
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
         client.signal().request_turn();
+
         let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
         let subscription = Subscription::default();
         Self {
@@ -291,6 +304,7 @@ impl<T> Followed<T> {
         if cell.version() > seen { Some(Ok(self.get())) } else { ended.map(Err) }
     }
 
+    /// Polls for the next item of the stream, which ends after its first error.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
         if self.ended {
             return Poll::Ready(None);
@@ -304,6 +318,8 @@ impl<T> Followed<T> {
         Poll::Ready(Some(next))
     }
 
+    /// Blocks until the next item of the iterator. Returns `None` on timeout, and after an error
+    /// has been returned.
     fn next_within(&mut self, timeout: Option<Duration>) -> Option<Result<T, Error>> {
         if self.ended {
             return None;
@@ -370,6 +386,7 @@ impl<T> fmt::Debug for Followed<T> {
 impl Drop for Source {
     fn drop(&mut self) {
         self.cell.set_dropped();
+        // A cell that the host has not adopted yet has no watch to cancel.
         let was_adopted = self.client.shared().followed.lock().remove(&self.cell.id).is_none();
         if was_adopted {
             self.client.call(Call::Unfollow(self.cell.id));

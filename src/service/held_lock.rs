@@ -47,7 +47,7 @@ use crate::{
 /// expire. A guard that lives as long as its process therefore delays every shutdown, so use a
 /// [`Candidate`](super::Candidate) for that.
 ///
-/// A drain does not affect a guard, unless that was acquired
+/// A drain does not affect a guard, unless the guard was acquired
 /// [within a job](crate::manual::jobs#locks-within-jobs) that moves. An async job is dropped when
 /// its term ends, and a guard that it owns is dropped and released with it. If you hand work to
 /// another task or thread, move the guard there too. The manual lists
@@ -64,10 +64,13 @@ pub struct HeldLock {
 }
 
 impl HeldLock {
+    /// Waits for the lock that `request` describes.
     pub(super) async fn acquire(request: Request) -> Result<Self, Error> {
         let mut call = Call::new(request, Kind::Lock);
         let mut job = call.acquire().await?;
         job.enter_enclosing_jobs();
+        // A shutdown must not release the lock: the holder may still rely on the lease that its
+        // term has reported.
         if Mutant::ReleasesGuard.active() {
             let closing = call.request.service.inner.closing.clone();
             let term = job.term().clone();
@@ -105,6 +108,8 @@ impl HeldLock {
         let term = job.term().clone();
         // A lease can be renewed after it has run out, so the present state is not enough.
         let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };
+        // `Call::end` would also fail if the holder has seen its notice. A guard has no output that
+        // this could make doubtful.
         match call.conclude(job, output) {
             Ok(Some(((), releasing))) => {
                 let (released, promise) = term.client().decoding(check_released);

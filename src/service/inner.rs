@@ -1,5 +1,7 @@
-//! The state that the clones of a service share, and its shutdown (docs/design/service.md,
-//! "Shutdown").
+//! The state that the clones of a service share, and the sequence of its shutdown
+//! (docs/design/service.md, "Shutdown").
+//!
+//! Other files of this module add methods to [`Inner`], such as those of the write queue.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +17,7 @@ use super::{
     releases::Releases,
     reporter::{Reporter, Role},
     session::{SessionSlot, Ttl},
-    turns::LocalQueue,
+    update_queue::LocalQueue,
     writes::Writes,
 };
 use crate::{
@@ -27,7 +29,10 @@ use crate::{
     task::{Notify, Until},
 };
 
+/// The state of one service. Its clones, jobs and registrations keep it alive, and its session
+/// closes when it is dropped.
 pub(super) struct Inner {
+    /// The key of this service in the host's lists of services and of write queues.
     pub(super) id: u64,
     pub(super) client: Client,
     pub(super) session: SessionSlot,
@@ -35,20 +40,23 @@ pub(super) struct Inner {
     /// The semaphores at which calls wait, by the path of their mutex.
     pub(super) semaphores: Registry<Monitor>,
     pub(super) recent_semaphores: RecentSemaphores,
+    /// The calls of `update` in progress, by the path of their znode.
     pub(super) updates: Registry<Mutex<LocalQueue>>,
     pub(super) releases: Releases,
     pub(super) fitness: Fitness,
     pub(super) groups: Groups,
     pub(super) reporter: Reporter,
     pub(super) waits: Waits,
+    /// The first stages of the shutdown, in which jobs have notice and can still finish.
     pub(super) drain: Drain,
-    /// The error for new calls, set when the shutdown ends all jobs.
+    /// Set when the shutdown ends all terms. The value is the error for new calls.
     pub(super) closing: Latch<Error>,
     /// The number of jobs that run under a lock or leadership.
     jobs: Mutex<usize>,
     job_ended: Notify,
     /// Set when the shutdown has stopped waiting for jobs.
-    jobs_awaited: Latch<()>,
+    job_wait_over: Latch<()>,
+    /// Set to the result of the shutdown when it is complete.
     closed: Latch<Result<(), Error>>,
 }
 
@@ -71,7 +79,7 @@ impl Inner {
             closing: Latch::new(),
             jobs: Mutex::new(0),
             job_ended: Notify::default(),
-            jobs_awaited: Latch::new(),
+            job_wait_over: Latch::new(),
             closed: Latch::new(),
         });
         let weak = Arc::downgrade(&inner);
@@ -80,9 +88,12 @@ impl Inner {
         inner
     }
 
-    /// Fails if the shutdown has begun.
+    /// Fails if a shutdown has ended all terms. It still succeeds while jobs have their notice.
     pub(super) fn check_open(&self) -> Result<(), Error> {
-        self.closing.get().map_or(Ok(()), Err)
+        match self.closing.get() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Returns the current session, after opening one if necessary.
@@ -97,10 +108,11 @@ impl Inner {
             return Err(error);
         }
         self.client.sleep(error.retry_after().unwrap_or(RETRY_DELAY)).await;
+        // The sleep of a stopped host ends at once, so the caller's loop would spin.
         if self.client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }
 
-    /// Counts a job as running, unless the shutdown has begun.
+    /// Counts a job as running. Fails if a shutdown has ended all terms.
     pub(super) fn begin_job(&self) -> Result<(), Error> {
         // Checked under the lock, so that no job begins after the shutdown has counted none.
         let mut jobs = self.jobs.lock();
@@ -109,17 +121,19 @@ impl Inner {
         Ok(())
     }
 
+    /// Counts a job as ended, and wakes a shutdown that waits for it.
     pub(super) fn end_job(&self) {
         *self.jobs.lock() -= 1;
         self.job_ended.notify_all();
     }
 
-    /// Ends the jobs that have had their time in a shutdown, which still waits for a scheduled run.
+    /// Ends all jobs except the scheduled runs and the locks within them. A shutdown calls this
+    /// before it waits for runs with a long notice, so that other jobs get no more time than usual.
     fn end_ordinary_jobs(&self) {
         for (role, term) in self.reporter.terms() {
             let must_end = match role {
-                // A lock within such a run ends with the run, and does not delay a shutdown itself.
-                // A guard that has outlived its run must not borrow the time of another.
+                // A lock within a run with a long notice has no shutdown guard, and ends with the
+                // run. A `HeldLock` that has outlived its run must not get the time of another run.
                 Role::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
                 Role::Leadership | Role::Membership | Role::Partition => true,
                 // A run ends after its own notice, and its leader then resigns.
@@ -131,19 +145,47 @@ impl Inner {
         }
     }
 
-    fn is_idle(&self) -> bool {
+    fn has_no_jobs(&self) -> bool {
         *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
     }
 
+    /// Starts the task that runs the shutdown. Call this once, after setting `drain.begun`.
+    fn spawn_shutdown(self: &Arc<Self>, reason: Error) {
+        // Without a job to wait for, new calls fail at once, and not only when the task has run.
+        if self.drain.is_empty() {
+            self.drain.locks_refused.set(reason.clone());
+            self.closing.set(reason.clone());
+        }
+
+        let inner = Arc::clone(self);
+        let began_at = self.client.now();
+        self.client.shared().services.begin_shutdown();
+        self.client.spawn(async move {
+            inner.drain.wait(&inner.client, reason.clone()).await;
+            if inner.drain.longest_limit().is_some() {
+                inner.end_ordinary_jobs();
+                inner.drain.wait_for_long_runs(&inner.client, began_at).await;
+            }
+
+            inner.closing.set(reason);
+            inner.closed.set(inner.close().await);
+            inner.client.shared().services.end_shutdown();
+        });
+    }
+
+    /// Runs the stages that follow the end of all terms: waits for the jobs to return and for the
+    /// queued writes, and then closes the session or lets it expire.
     async fn close(self: &Arc<Self>) -> Result<(), Error> {
-        let idle = self.job_ended.wait_for(|| self.is_idle().then_some(()));
+        let all_ended = self.job_ended.wait_for(|| self.has_no_jobs().then_some(()));
         // If a job outlasts this wait, the session is not closed below.
-        let _ = idle.until(self.client.sleep(JOB_GRACE)).await;
-        self.jobs_awaited.set(());
+        let _ = all_ended.until(self.client.sleep(JOB_GRACE)).await;
+        self.job_wait_over.set(());
+
         // Each write reports its own result.
         let _ = self.flush().until(self.client.sleep(self.client.call_timeout())).await;
+
         let Some(session) = self.session.take() else { return Ok(()) };
-        if self.is_idle() {
+        if self.has_no_jobs() {
             return session.close().await;
         }
         // A job still relies on the deadline that it was given, so the lease must run out.
@@ -154,32 +196,22 @@ impl Inner {
 
 impl Shutdown for Inner {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
+        // Only the first call starts the shutdown. Later calls wait for the same one.
         if self.drain.begun.set(reason.clone()) {
-            if self.drain.is_empty() {
-                self.drain.refusing.set(reason.clone());
-                self.closing.set(reason.clone());
-            }
-            let inner = Arc::clone(&self);
-            let began_at = self.client.now();
-            self.client.shared().services.begin_shutdown();
-            self.client.spawn(async move {
-                inner.drain.wait(&inner.client, reason.clone()).await;
-                if inner.drain.longest_limit().is_some() {
-                    inner.end_ordinary_jobs();
-                    inner.drain.wait_for_long_runs(&inner.client, began_at).await;
-                }
-                inner.closing.set(reason);
-                inner.closed.set(inner.close().await);
-                inner.client.shared().services.end_shutdown();
-            });
+            self.spawn_shutdown(reason);
         }
+
+        // Jobs get `JOB_GRACE` after their terms have ended. Until then, the shutdown waits for up
+        // to two such periods, or for the run with the longest notice.
         let mut jobs_timeout = JOB_GRACE;
         if self.closing.get().is_none() {
             jobs_timeout += self.drain.longest_limit().unwrap_or(2 * JOB_GRACE);
         }
+
+        // The two results that a caller can wait for.
         let inner = Arc::clone(&self);
         let jobs = self.client.run_cancellable(async move {
-            inner.jobs_awaited.wait().await;
+            inner.job_wait_over.wait().await;
             Ok(())
         });
         let inner = Arc::clone(&self);

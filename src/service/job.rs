@@ -1,4 +1,9 @@
 //! The rules for every job, whatever recipe it runs under (docs/design/service.md, "Jobs").
+//!
+//! A [`JobGuard`] exists while a job runs. It owns the claim, gives the job notice, and releases
+//! the claim after the job's writes. A [`Call`] is one call of `lead` or of a lock: it acquires a
+//! guard for each term, and decides after each job whether the call returns, fails or waits for
+//! another term.
 
 use std::{
     future::poll_fn,
@@ -14,7 +19,7 @@ use futures_util::FutureExt;
 
 use super::{
     Service, Term,
-    failure::{Streak, Subject},
+    failure::{Failure, Streak, Subject},
     fitness::{JobFitness, Monitored},
     inner::Inner,
     operating::FailedJob,
@@ -31,12 +36,13 @@ use crate::{
     task::{Task, Until},
 };
 
-/// The handling of a job that is interrupted.
+/// The kind of a [`Call`], which decides what follows an interruption of its job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// It runs again in the next term, and only on an instance that can write.
+    /// The job runs again in the next term. The instance contends only while it is not drained and
+    /// can write.
     Leadership,
-    /// The call fails.
+    /// The job runs at most once, so the call fails.
     Lock,
 }
 
@@ -47,21 +53,24 @@ pub(super) struct JobGuard {
     term: Term,
     /// `None` for a [nested](Self::nested) job.
     claim: Option<Claim>,
+    /// Receives the result of releasing `claim`. Nothing waits for it unless
+    /// [`released`](Self::released) was called.
     released: Promise<()>,
     /// The task that gives notice.
-    notice: Option<Task>,
+    notice_task: Option<Task>,
     began: Duration,
     /// The key of the job in the reporter.
-    key: u64,
+    reporter_key: u64,
     /// Whether this is the job of a lock, which later calls may ask for with a timeout.
     is_lock: bool,
-    /// Its records in the jobs within which it runs, innermost first, if this is the job of a lock.
+    /// For the job of a lock, its entries in the jobs within which it runs, innermost first.
     inner_locks: Vec<InnerLock>,
     /// Keeps the drain markers followed, if this job can move.
     fitness: Option<JobFitness>,
 }
 
-/// The future of a job, whose destructor may panic too.
+/// The future of a job. Dropping this catches a panic in the future's destructor, as a failure of
+/// the term.
 struct Job<'a, J> {
     term: &'a Term,
     future: Option<Pin<Box<J>>>,
@@ -74,6 +83,7 @@ pub(super) type Releasing = Tracked<Completion<()>>;
 pub(super) struct Call {
     pub(super) request: Request,
     pub(super) kind: Kind,
+    /// The consecutive failures of the job, on which `delay` depends.
     streak: Streak,
     /// The time to wait before the next term.
     delay: Duration,
@@ -101,6 +111,8 @@ impl JobGuard {
         Self::begin(&self.service, term, None, Role::Run, Duration::ZERO)
     }
 
+    /// Registers a job with the service and its reporter. Returns `None` if the lease has run out,
+    /// and fails if a shutdown has ended all terms.
     fn begin(
         service: &Arc<Inner>,
         term: Term,
@@ -114,11 +126,11 @@ impl JobGuard {
         service.begin_job()?;
         Ok(Some(Self {
             service: service.monitored(),
-            key: service.reporter.begin(&term, role, waited),
+            reporter_key: service.reporter.begin(&term, role, waited),
             term,
             claim,
             released: Promise::default(),
-            notice: None,
+            notice_task: None,
             is_lock: matches!(role, Role::Lock(_)),
             inner_locks: Vec::new(),
             fitness: None,
@@ -126,8 +138,8 @@ impl JobGuard {
         }))
     }
 
-    /// Asks the job to stop when `cause` completes, and ends its term `notice` later, or after the
-    /// locks that it then holds.
+    /// Asks the job to stop when `cause` completes, and ends its term `notice` later. If the job
+    /// holds locks at that time, the term ends after those.
     ///
     /// This runs on the host, so that it also reaches a job that blocks its caller's thread.
     pub(super) fn stop_on(
@@ -136,32 +148,41 @@ impl JobGuard {
         notice: Duration,
     ) {
         let term = self.term.clone();
-        self.notice = Some(self.service.client.spawn_cancellable(async move {
+        self.notice_task = Some(self.service.client.spawn_cancellable(async move {
             cause.await;
             term.stop_after(notice).await;
         }));
     }
 
-    /// Starts a job, runs it while its term is held, and then drops it. Returns its output if that
-    /// counts. A panic becomes the [failure](Term::take_failure) of the term.
+    /// Starts a job, polls it while its term is held, and then drops it.
+    ///
+    /// Returns `None` if the term ended, or if the job saw a request to stop and so may have left
+    /// work undone. A panic becomes the [failure](Term::take_failure) of the term.
     pub(super) async fn run<J: Future>(&self, start: impl FnOnce() -> J) -> Option<J::Output> {
         let mut job = Job { term: &self.term, future: Some(Box::pin(self.term.catch(start)?)) };
         let future = job.future.as_mut().expect("it is taken only when it is dropped");
         let mut states = self.term.states();
-        let output = poll_fn(|cx| {
+        let polling = poll_fn(|cx| {
             let poll = self.term.catch_poll(|| states.poll_while_held(future.as_mut(), cx));
+            // A poll that has panicked ends the job without an output.
             poll.unwrap_or(Poll::Ready(None))
         });
-        output.await.filter(|_| self.term.is_uninterrupted())
+
+        let output = polling.await?;
+        if self.term.is_uninterrupted() { Some(output) } else { None }
     }
 
-    /// Records this lock in every job around the one that has acquired it. Those otherwise know of
-    /// it only while the jobs in between last, which a guard can outlive.
+    /// Records this lock in every job that encloses the job which acquired it.
+    ///
+    /// An enclosing job otherwise knows of the lock only through the jobs in between, and a
+    /// `HeldLock` can outlive those.
     pub(super) fn enter_enclosing_jobs(&mut self) {
         let mut enclosing = self.term.outer().and_then(|acquirer| acquirer.outer());
         while let Some(job) = enclosing {
             // If the job's notice has ended meanwhile, the lock gets no time beyond its acquirer's.
-            self.inner_locks.extend(InnerLock::enter(&job, &self.term));
+            if let Some(entry) = InnerLock::enter(&job, &self.term) {
+                self.inner_locks.push(entry);
+            }
             enclosing = job.outer();
         }
     }
@@ -200,9 +221,14 @@ impl<J> Drop for Job<'_, J> {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
+        // The entries go first. They check whether this job was interrupted, and any look at a term
+        // that has ended counts as an interruption.
         self.inner_locks.clear();
         self.term.end();
-        self.service.reporter.end(self.key, &self.service);
+        self.service.reporter.end(self.reporter_key, &self.service);
+
+        // No call waits for this release. Record it, or a `try_lock` that follows at once would
+        // find the lock taken by its own service.
         if self.is_lock && !self.released.has_completion() {
             self.track_release();
         }
@@ -246,28 +272,39 @@ impl Call {
         self.conclude(guard, output)
     }
 
-    /// Like [`end`](Self::end), for a caller that has decided itself whether `output` counts.
+    /// Like [`end`](Self::end), but accepts `output` even if the job saw a request to stop. The
+    /// caller passes `None` if the job was interrupted.
     pub(super) fn conclude<T>(
         &mut self,
         mut guard: JobGuard,
         output: Option<T>,
     ) -> Result<Option<(T, Releasing)>, Error> {
-        let Some(failure) = guard.term.take_failure() else {
-            return match (output, self.kind) {
-                (Some(output), kind) => {
-                    if kind == Kind::Leadership {
-                        self.request.service.inner.reporter.finished(&guard.term);
-                    }
-                    let released = guard.released();
-                    Ok(Some((output, Tracked::new(&guard.service, guard.term.path(), released))))
-                }
-                (None, Kind::Leadership) => Ok(None),
-                (None, Kind::Lock) => Err(Error::LockLost),
+        if let Some(failure) = guard.term.take_failure() {
+            self.handle_failure(guard, failure)?;
+            return Ok(None);
+        }
+
+        let Some(output) = output else {
+            return match self.kind {
+                Kind::Leadership => Ok(None),
+                Kind::Lock => Err(Error::LockLost),
             };
         };
+
+        if self.kind == Kind::Leadership {
+            self.request.service.inner.reporter.finished(&guard.term);
+        }
+        let released = guard.released();
+        Ok(Some((output, Tracked::new(&guard.service, guard.term.path(), released))))
+    }
+
+    /// Releases the claim of a job that has failed, and sets the delay of its restart. If the job
+    /// is not restarted, this resumes its panic or returns the error that ends the call.
+    fn handle_failure(&mut self, guard: JobGuard, failure: Failure) -> Result<(), Error> {
         let path = guard.term.path().clone();
         let ran_for = guard.age();
         drop(guard);
+
         let service = &self.request.service;
         if self.kind == Kind::Lock {
             return Err(failure.into_error(&path));
@@ -278,7 +315,7 @@ impl Call {
         };
         self.delay =
             supervisor.restart(Subject::Leader, failure.cause(), &mut self.streak, ran_for);
-        Ok(None)
+        Ok(())
     }
 
     /// Runs `job` on this thread for one term. Returns `None` if it must run again.
@@ -295,20 +332,16 @@ impl Call {
     }
 }
 
+/// Waits for a lock. If a job asks for it, the lock is recorded in that job's term
+/// (docs/design/service.md, "Locks within jobs").
 async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
     request.prepare_metrics();
     let Some(outer) = Term::running() else { return acquire_until_shutdown(request).await };
-    let refused = outer.refuses_locks().map(|()| None);
-    let acquire = async {
-        if !outer.has_long_notice_in(&request.service.inner) {
-            return acquire_until_shutdown(request).await;
-        }
-        // A shutdown waits for the outer job, which needs its locks for as long.
-        let guard = request.acquire().await?;
-        outer.share_notice_with(&guard.term);
-        Ok(guard)
-    };
-    if let Some(acquired) = or(refused, acquire.map(Some)).await {
+
+    // The refusal is polled first, so a job whose notice is over never joins the queue.
+    let refused = outer.locks_refused().map(|()| None);
+    let acquire = acquire_within(&outer, request).map(Some);
+    if let Some(acquired) = or(refused, acquire).await {
         if let Err(error) = &acquired {
             outer.delay_refusal(error).await;
         }
@@ -318,16 +351,33 @@ async fn acquire_lock(request: Request) -> Result<JobGuard, Error> {
             return Ok(guard);
         }
     }
-    Err(outer.refuse_lock().await)
+
+    // The notice of the outer job is over. A lock that was granted just now has been dropped.
+    Err(outer.lock_error_after_end().await)
 }
 
+/// Waits for a lock that the job of `outer` has asked for.
+async fn acquire_within(outer: &Term, request: Request) -> Result<JobGuard, Error> {
+    if !outer.has_long_notice_in(&request.service.inner) {
+        return acquire_until_shutdown(request).await;
+    }
+    // A shutdown waits longer than usual for the outer job, which needs its locks for as long.
+    let guard = request.acquire().await?;
+    outer.share_notice_with(&guard.term);
+    Ok(guard)
+}
+
+/// Waits for a lock until a shutdown refuses further locks. A shutdown then waits for the lock's
+/// job.
 async fn acquire_until_shutdown(request: Request) -> Result<JobGuard, Error> {
     let service = request.service.inner.monitored();
-    let guard = request.acquire().until(service.drain.refusing.wait()).await??;
+    let guard = request.acquire().until(service.drain.locks_refused.wait()).await??;
     guard.term.delay_shutdown(service.drain.delay_for_lock()?);
     Ok(guard)
 }
 
+/// Waits for `delay` and then for a leadership. The job gets notice at a shutdown, and when this
+/// instance is drained or cannot write.
 async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuard, Error> {
     let service = request.service.inner.monitored();
     let campaign = async {
@@ -338,10 +388,15 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
         acquire_while_fit(&request).await
     };
     let mut guard = campaign.until(service.drain.begun.wait()).await??;
-    service.drain.begun.get().map_or(Ok(()), Err)?;
+    // `until` prefers the claim if it is granted just as the shutdown begins.
+    if let Some(error) = service.drain.begun.get() {
+        return Err(error);
+    }
+
     // Most leaders never return, and would delay every handover by the whole notice.
-    guard.term.forgo_notice();
-    // The locks within the job may belong to another service, which is not shutting down.
+    guard.term.skip_notice_unless_checked();
+    // A shutdown gives notice through this task too, because the locks within the job may belong to
+    // another service, which is not shutting down.
     let shutdown = service.drain.begun.clone();
     let shutdown = async move { drop(shutdown.wait().await) };
     guard.stop_on(or(shutdown, service.fitness.lost(&request.job_path()?)), JOB_GRACE);
@@ -356,6 +411,7 @@ pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Err
     request.prepare_metrics();
     loop {
         request.wait_until_fit().await?;
+        // If the instance becomes unfit, dropping the attempt gives up its place in the queue.
         if let Ok(guard) = request.clone().acquire().until(service.fitness.lost(&job)).await {
             let mut guard = guard?;
             guard.fitness = Some(fitness);

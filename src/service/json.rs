@@ -1,4 +1,4 @@
-//! Typed values, stored as JSON.
+//! Typed values, stored as JSON. Each call wraps the call of the same name that takes bytes.
 
 use std::{collections::VecDeque, fmt, mem, sync::Arc, time::Duration};
 
@@ -7,8 +7,7 @@ use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Followed, Operation, Registration, Service, Term, parse_path, snapshots::Znodes, with_path,
-    writer::Writer,
+    Followed, Operation, Registration, Service, Term, parse_path, with_path, writer::Writer,
 };
 use crate::{
     client::{Client, Completion, Error, state::followed::Scope},
@@ -163,10 +162,10 @@ impl Service {
         &self,
         parent: impl AsRef<str>,
     ) -> Completion<Followed<Vec<Result<T, Error>>>> {
-        let select =
-            |znodes: &Znodes| znodes.iter().map(|(path, data)| decode(path, data)).collect();
         with_path(parent, |parent| {
-            Followed::load(self.client(), parent, Scope::EphemeralChildren, select)
+            Followed::load(self.client(), parent, Scope::EphemeralChildren, |znodes| {
+                znodes.iter().map(|(path, data)| decode(path, data)).collect()
+            })
         })
     }
 }
@@ -210,11 +209,11 @@ impl Writer {
         let path = parse_path(path);
         Operation::new(&client, async move {
             let path = path?;
-            let change = |old| {
+            let modified = self.modify(&path, |old| {
                 let new = change(decode_optional(&path, old)?);
                 Ok((encode(&path, &new)?, new))
-            };
-            self.modify(&path, change).await?
+            });
+            modified.await?
         })
     }
 }
@@ -235,9 +234,8 @@ impl Registration {
 ///
 /// If a new value does not decode, [`latest`](Self::latest) keeps the last one that did, and
 /// [`changed`](Self::changed) and [`error`](Self::error) report the error, which is also logged.
-/// A value that is replaced
-/// before it has reached this follower is skipped, and so is one that eight newer values follow
-/// before the next read. Values are decoded by the reader.
+/// A value that is replaced before it has reached this follower is skipped, and so is one that
+/// eight newer values follow before the next read. Values are decoded by the reader.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -269,24 +267,28 @@ struct Unread {
 }
 
 struct UnreadState {
+    /// The version of the newest value that has been recorded.
     version: u64,
-    /// Oldest first.
+    /// The values that are not decoded yet, oldest first.
     values: VecDeque<Option<Bytes>>,
 }
 
+/// The result of decoding the values that have been read so far.
 struct Decoded<T> {
-    good: Option<T>,
+    /// The newest value that decoded. It is `None` if none has, or if the znode was then absent.
+    last_valid: Option<T>,
     fallback: Option<T>,
+    /// The error of the newest value, if that does not decode.
     error: Option<Error>,
 }
 
 impl<T: Clone> Decoded<T> {
     fn uses_fallback(&self) -> bool {
-        self.good.is_none() && self.fallback.is_some()
+        self.last_valid.is_none() && self.fallback.is_some()
     }
 
     fn value(&self) -> Option<T> {
-        self.good.as_ref().or(self.fallback.as_ref()).cloned()
+        self.last_valid.as_ref().or(self.fallback.as_ref()).cloned()
     }
 }
 
@@ -299,16 +301,18 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     ) -> Result<Self, Error> {
         let (data, version) = followed.read();
         let decoded = match decode_optional(&path, data) {
-            Ok(good) => Decoded { good, fallback, error: None },
+            Ok(last_valid) => Decoded { last_valid, fallback, error: None },
             Err(error) if fallback.is_none() => return Err(error),
             Err(error) => {
-                warn_of(&client, &error);
-                Decoded { good: None, fallback, error: Some(error) }
+                warn_of_decode_error(&client, &error);
+                Decoded { last_valid: None, fallback, error: Some(error) }
             }
         };
         let decoded = Arc::new(Mutex::new(decoded));
+
         let state = Mutex::new(UnreadState { version, values: VecDeque::new() });
         let unread = Arc::new(Unread { followed: followed.clone(), state });
+
         let shared = Arc::clone(&unread);
         let task = client.run_cancellable(async move {
             loop {
@@ -359,14 +363,17 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
         let mut decoded = self.decoded.lock();
         self.unread.record();
         let values = mem::take(&mut self.unread.state.lock().values);
+
         for (age, data) in values.into_iter().rev().enumerate() {
             let result = decode_optional(&self.path, data);
             if age == 0 {
                 decoded.error = result.as_ref().err().cloned();
-                decoded.error.iter().for_each(|error| warn_of(&self.client, error));
+                if let Some(error) = &decoded.error {
+                    warn_of_decode_error(&self.client, error);
+                }
             }
             if let Ok(value) = result {
-                decoded.good = value;
+                decoded.last_valid = value;
                 break;
             }
         }
@@ -375,22 +382,25 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
 }
 
 /// Logs a value that does not decode, which a caller of `latest` would not notice.
-fn warn_of(client: &Client, error: &Error) {
+fn warn_of_decode_error(client: &Client, error: &Error) {
     slog::warn!(client.shared().logger(), "a followed value does not decode, and is ignored: \
         correct it"; "why" => %error.to_string().escape_debug());
 }
 
 impl Unread {
+    /// Appends the current value, unless it has already been recorded.
     fn record(&self) {
         let mut state = self.state.lock();
-        if self.followed.version() > state.version {
-            let (data, version) = self.followed.read();
-            state.version = version;
-            if state.values.len() == UNREAD_MAX {
-                state.values.pop_front();
-            }
-            state.values.push_back(data);
+        if self.followed.version() <= state.version {
+            return;
         }
+
+        let (data, version) = self.followed.read();
+        state.version = version;
+        if state.values.len() == UNREAD_MAX {
+            state.values.pop_front();
+        }
+        state.values.push_back(data);
     }
 }
 
@@ -406,13 +416,16 @@ fn with_json<T: Serialize + ?Sized, R>(
     value: &T,
     call: impl FnOnce(Bytes) -> Completion<R>,
 ) -> Completion<R> {
-    encode(path, value).map_or_else(|error| Completion::ready(Err(error)), call)
+    match encode(path, value) {
+        Ok(data) => call(data),
+        Err(error) => Completion::ready(Err(error)),
+    }
 }
 
 fn encode<T: Serialize + ?Sized>(path: &Path, value: &T) -> Result<Bytes, Error> {
-    let failed =
-        |error: serde_json::Error| Error::Encode { path: path.clone(), why: error.to_string() };
-    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
+    serde_json::to_vec(value)
+        .map(Bytes::from)
+        .map_err(|error| Error::Encode { path: path.clone(), why: error.to_string() })
 }
 
 fn decode<T: DeserializeOwned>(path: &Path, data: &[u8]) -> Result<T, Error> {
@@ -424,7 +437,12 @@ fn decode_optional<T: DeserializeOwned>(
     path: &Path,
     data: Option<Bytes>,
 ) -> Result<Option<T>, Error> {
-    data.filter(|data| !data.is_empty()).map(|data| decode(path, &data)).transpose()
+    match data {
+        Some(data) if !data.is_empty() => decode(path, &data).map(Some),
+        // A znode without data, such as the parent of another one, counts as absent.
+        Some(_) | None => Ok(None),
+    }
 }
 
+/// The most values that are kept between two reads. Older ones are skipped.
 const UNREAD_MAX: usize = 8;

@@ -42,7 +42,10 @@ impl Service {
     }
 }
 
-/// Repeats the grant after any transient error, because a lease without a handle expires.
+/// Grants a lease whose writes pass through the service's queue.
+///
+/// The request is repeated after any transient error, even if it may have been applied. A duplicate
+/// lease has no handle that renews it, and so expires.
 async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
     loop {
         let attempt = async { service.session().await?.grant_lease(ttl).await };
@@ -53,7 +56,9 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
                 continue;
             }
         };
-        // The lease lasts for its TTL after its last handle has been dropped.
+
+        // The lease lasts for its TTL after its last handle has been dropped. Closing the session
+        // as unused would end it early.
         service.session.keep_open();
         let origin = Origin::Session(Arc::clone(lease.session().cell()));
         return Ok(lease.writing_through(ServiceQueue { service, origin }));

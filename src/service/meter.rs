@@ -28,7 +28,7 @@ pub(super) struct Metric {
     help: &'static str,
 }
 
-/// One unit of a gauge, which is subtracted when this is dropped.
+/// A guard that has added 1 to a gauge, and subtracts it when it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it decrements the gauge"]
 pub(super) struct Counted {
@@ -62,8 +62,10 @@ impl Meter {
         self.add(metric, None, 1);
     }
 
-    /// Adds `count` to a counter, which may have a further label. Adding 0 creates its series: an
-    /// alert misses an increase that is also the first sample.
+    /// Adds `count` to a counter, which may have one additional label.
+    ///
+    /// Add 0 to create a series before its first event. An alert would miss an increase that is
+    /// also the first sample.
     pub(super) fn add(
         &self,
         metric: &Metric,

@@ -69,7 +69,7 @@ mod term;
 #[cfg(test)]
 mod tests;
 mod time;
-mod turns;
+mod update_queue;
 mod while_held;
 mod writer;
 mod writes;
@@ -187,7 +187,11 @@ impl Service {
     /// ```
     pub fn new(client: Client) -> Self {
         let short_ttl = *client.shared().fast_takeover.lock();
-        Self::open(client, short_ttl.map_or(Ttl::Regular(Self::TTL), Ttl::Short))
+        let ttl = match short_ttl {
+            Some(ttl) => Ttl::Short(ttl),
+            None => Ttl::Regular(Self::TTL),
+        };
+        Self::open(client, ttl)
     }
 
     /// Creates a service whose session has the given TTL, clamped to the cluster's limits.
@@ -344,7 +348,8 @@ impl Service {
         &self.inner.client
     }
 
-    /// Returns the supervisor for the jobs of a call, if they are restarted.
+    /// Returns the supervisor that restarts the failed jobs of a call, or `None` if this handle has
+    /// no failure policy.
     fn supervisor(&self, recipe: &'static str, path: &Path) -> Option<Supervisor> {
         let policy = FailurePolicy::clone(self.failure_policy.as_ref()?);
         Some(Supervisor::new(policy, self, recipe, path))
@@ -367,7 +372,10 @@ fn parse_path(path: impl AsRef<str>) -> Result<Path, Error> {
 
 /// Makes a call with the parsed path, or returns the parse error as its result.
 fn with_path<T>(path: impl AsRef<str>, call: impl FnOnce(Path) -> Completion<T>) -> Completion<T> {
-    parse_path(path).map_or_else(|error| Completion::ready(Err(error)), call)
+    match parse_path(path) {
+        Ok(path) => call(path),
+        Err(error) => Completion::ready(Err(error)),
+    }
 }
 
 /// The delay before a failed request is retried.

@@ -44,12 +44,20 @@ pub(super) fn of(client: &Client) -> String {
     client.shared().name.lock().get_or_insert_with(|| host(client)).clone()
 }
 
-/// Returns the name of this machine, if that is a valid name for an instance.
+/// Returns the name of this machine, or `unnamed` if that is not a valid name for an instance.
 pub(super) fn host(client: &Client) -> String {
-    let name = (!client.signal().is_simulated()).then(host_name);
-    name.filter(|name| is_valid(name)).unwrap_or_else(|| "unnamed".to_owned())
+    // A simulation must not depend on the machine that runs it.
+    if !client.signal().is_simulated() {
+        let name = host_name();
+        if is_valid(&name) {
+            return name;
+        }
+    }
+    "unnamed".to_owned()
 }
 
+/// Returns whether `name` can name an instance. It becomes the last component of a drain marker's
+/// path, and a line in the record of a session.
 fn is_valid(name: &str) -> bool {
     name.len() <= BYTES_MAX
         && !name.contains(char::is_control)

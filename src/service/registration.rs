@@ -1,7 +1,8 @@
 //! An ephemeral znode that is created again whenever it is lost.
 //!
-//! Its name contains the session and a number, so a retry after an unknown outcome cannot create a
-//! second znode.
+//! A [`Registration`] only records the data that the application wants. A [`Reconciler`], which is
+//! a task on the host, makes the znode match that. The znode's name contains the session and a
+//! number, so a retry after an unknown outcome cannot create a second znode.
 
 use std::{
     fmt,
@@ -54,6 +55,7 @@ pub struct Registration {
 /// The state that the handle shares with its [`Reconciler`].
 struct Entry {
     parent: Path,
+    /// Distinguishes the znode's name from those of the session's other registrations.
     number: u64,
     state: Mutex<EntryState>,
     changed: Notify,
@@ -68,6 +70,7 @@ struct EntryState {
     refused: Option<Refusal>,
     /// The znode's session, while the znode is known to exist.
     session: Option<Arc<SessionCell>>,
+    /// Whether the handle has been dropped, which asks the reconciler to delete the znode.
     is_dropped: bool,
     /// The reason why the znode cannot be created.
     failure: Option<Error>,
@@ -77,12 +80,14 @@ struct EntryState {
     deletion: Option<Result<(), Error>>,
 }
 
+/// One version of the data. Each update increments the number.
 #[derive(Clone)]
 struct Revision {
     number: u64,
     data: Bytes,
 }
 
+/// The error with which the cluster has refused the revision `number`.
 struct Refusal {
     number: u64,
     error: Error,
@@ -188,16 +193,7 @@ impl fmt::Debug for Registration {
 impl Entry {
     /// Waits until the revision `number`, or a later one, has been written or refused.
     async fn settled(&self, number: u64) -> Result<(), Error> {
-        let result = || {
-            let state = self.state.lock();
-            let is_written = state.written.as_ref().is_some_and(|written| written.number >= number);
-            if is_written || state.is_dropped {
-                return Some(Ok(()));
-            }
-            let refusal = state.refused.as_ref().filter(|refusal| refusal.number >= number);
-            refusal.map(|refusal| &refusal.error).or(state.failure.as_ref()).cloned().map(Err)
-        };
-        self.changed.wait_for(result).await
+        self.changed.wait_for(|| self.state.lock().result_of(number)).await
     }
 
     /// Waits until no znode is left, after the handle has been dropped.
@@ -217,10 +213,12 @@ impl Entry {
         Ok(())
     }
 
+    /// Waits until `condition` holds.
     async fn wait_until(&self, condition: fn(&EntryState) -> bool) {
         self.changed.wait_for(|| condition(&self.state.lock()).then_some(())).await;
     }
 
+    /// Changes the state, and then wakes the reconciler and the waiting calls.
     fn change<T>(&self, change: impl FnOnce(&mut EntryState) -> T) -> T {
         let result = change(&mut self.state.lock());
         self.changed.notify_all();
@@ -234,6 +232,18 @@ impl EntryState {
         match (&self.refused, &self.written) {
             (Some(refusal), Some(written)) if refusal.number == self.wanted.number => written,
             _ => &self.wanted,
+        }
+    }
+
+    /// Returns the result of the call that has asked for the revision `number`, once there is one.
+    fn result_of(&self, number: u64) -> Option<Result<(), Error>> {
+        let is_written = self.written.as_ref().is_some_and(|written| written.number >= number);
+        if is_written || self.is_dropped {
+            return Some(Ok(()));
+        }
+        match &self.refused {
+            Some(refusal) if refusal.number >= number => Some(Err(refusal.error.clone())),
+            Some(_) | None => self.failure.clone().map(Err),
         }
     }
 
@@ -282,6 +292,7 @@ struct Reconciler {
     znode: Option<Znode>,
 }
 
+/// The znode of a registration in one session.
 struct Znode {
     path: Path,
     session: Arc<SessionCell>,
@@ -290,6 +301,7 @@ struct Znode {
 }
 
 impl Reconciler {
+    /// Maintains the znode until the handle is dropped or that fails for good, and then deletes it.
     async fn run(mut self) {
         let entry = Arc::clone(&self.entry);
         let dropped = entry.wait_until(|state| state.is_dropped);
@@ -304,7 +316,10 @@ impl Reconciler {
     async fn delete(&mut self) -> Result<(), Error> {
         let Some(Znode { path, session, .. }) = self.znode.take() else { return Ok(()) };
         // The queue orders this after any create that is still in flight.
-        while let Some(service) = self.service.upgrade().filter(|_| session.over().is_none()) {
+        while let Some(service) = self.service.upgrade() {
+            if session.over().is_some() {
+                break;
+            }
             let delete = Op::Delete { path: path.clone(), version: None };
             let deleted = service.txn(Origin::Session(Arc::clone(&session)), delete.into()).await;
             match deleted {
@@ -319,6 +334,8 @@ impl Reconciler {
         Ok(())
     }
 
+    /// Writes the znode whenever it is missing or has old data. Fails if the znode cannot be
+    /// created, and returns `Ok` once the service has been dropped.
     async fn maintain(&mut self) -> Result<(), Error> {
         while let Some(service) = self.service.upgrade() {
             let revision = self.entry.state.lock().target().clone();
@@ -326,14 +343,19 @@ impl Reconciler {
             if let Err(error) = self.write(&service, revision).await {
                 let may_be_applied = error.outcome_unknown();
                 let Err(mut error) = service.back_off(error).await else { continue };
+                // The member may have stopped during the delay. That error must not claim that the
+                // failed write had no effect.
                 if let Error::Closed { submitted, .. } = &mut error {
                     *submitted |= may_be_applied;
                 }
+                // A refused update fails only its own call, and the znode keeps its old data.
                 if !self.entry.state.lock().is_update(number) {
                     return Err(error);
                 }
                 self.entry.change(|state| state.refused = Some(Refusal { number, error }));
             }
+
+            // The task must not keep the service alive while it waits.
             let client = service.client.clone();
             drop(service);
             self.wait_for_work(&client).await;
@@ -349,33 +371,18 @@ impl Reconciler {
         let parent = self.entry.parent.as_str().trim_end_matches('/');
         let path = parse_path(format!("{parent}/{name}"))?;
         self.entry.state.lock().add_path(&path);
-        // After a rollback of the cluster, a new session may have the id of the old one.
-        self.znode.take_if(|znode| !Arc::ptr_eq(&znode.session, &session));
-        let znode = self.znode.get_or_insert(Znode { path, session, followed: None });
-        let mut exists = znode.followed.is_some();
-        let mut needs_parents = false;
-        loop {
-            let path = znode.path.clone();
-            let data = revision.data.clone();
-            let mode = CreateMode::Ephemeral;
-            let plan = if exists {
-                Plan::Txn(Op::Set { path, data, version: None }.into())
-            } else if needs_parents {
-                // Not the first choice, because later writes have to wait for it.
-                Plan::create(path, data, mode)
-            } else {
-                Plan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
-            };
-            let origin = Origin::Session(Arc::clone(&znode.session));
-            let Err(error) = service.write(origin, plan).await else { break };
-            match error.op() {
-                Some(OpError::NodeExists { .. }) => exists = true,
-                Some(OpError::NoNode { .. }) if exists => exists = false,
-                Some(OpError::NoNode { .. }) => needs_parents = true,
-                _ => return Err(error),
-            }
+
+        // Compare the cells, because after a rollback of the cluster, a new session may have the id
+        // of the old one.
+        if self.znode.as_ref().is_some_and(|znode| !Arc::ptr_eq(&znode.session, &session)) {
+            self.znode = None;
         }
-        znode.followed.get_or_insert_with(|| Followed::value(&service.client, znode.path.clone()));
+        let znode = self.znode.get_or_insert(Znode { path, session, followed: None });
+        znode.create_or_set(service, &revision.data).await?;
+
+        if znode.followed.is_none() {
+            znode.followed = Some(Followed::value(&service.client, znode.path.clone()));
+        }
         self.entry.change(|state| {
             state.written = Some(revision);
             state.session = Some(Arc::clone(&znode.session));
@@ -388,16 +395,50 @@ impl Reconciler {
         let Some(znode) = &mut self.znode else { return };
         let Some(followed) = &znode.followed else { return };
         let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
-        let gone = or(deleted(client, &znode.path, followed), session_lost);
+        let lost = or(deleted(client, &znode.path, followed), session_lost);
         let updated = self.entry.wait_until(|state| state.is_update(state.target().number));
-        if gone.until(updated).await.is_ok() {
+        if lost.until(updated).await.is_ok() {
             znode.followed = None;
             self.entry.change(|state| state.session = None);
         }
     }
 }
 
-/// Waits until the znode has been deleted.
+impl Znode {
+    /// Gives the znode `data`, and creates it and its parents if they are missing.
+    async fn create_or_set(&self, service: &Arc<Inner>, data: &Bytes) -> Result<(), Error> {
+        let mut exists = self.followed.is_some();
+        let mut needs_parents = false;
+        loop {
+            let path = self.path.clone();
+            let data = data.clone();
+            let mode = CreateMode::Ephemeral;
+            let plan = if exists {
+                Plan::Txn(Op::Set { path, data, version: None }.into())
+            } else if needs_parents {
+                // This takes several steps, for which later writes have to wait. A plain create is
+                // therefore tried first.
+                Plan::create(path, data, mode)
+            } else {
+                Plan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
+            };
+
+            let origin = Origin::Session(Arc::clone(&self.session));
+            let Err(error) = service.write(origin, plan).await else { return Ok(()) };
+            match error.op() {
+                // An earlier attempt with an unknown outcome has created the znode.
+                Some(OpError::NodeExists { .. }) => exists = true,
+                // Another client has deleted the znode.
+                Some(OpError::NoNode { .. }) if exists => exists = false,
+                Some(OpError::NoNode { .. }) => needs_parents = true,
+                _ => return Err(error),
+            }
+        }
+    }
+}
+
+/// Waits until the znode at `path`, whose value is `followed`, has been deleted. Never completes if
+/// the member stops first.
 pub(super) async fn deleted(client: &Client, path: &Path, followed: &Followed<Option<Bytes>>) {
     while let Ok(mut value) = followed.changed().await {
         // A znode that this service may not read appears as absent, too.

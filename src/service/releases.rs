@@ -28,13 +28,15 @@ pub(super) struct Releases(Registry<Mutex<Option<Released>>>);
 /// The result of a release. It is set once all earlier releases at its path have ended too.
 type Released = Latch<Result<(), Error>>;
 
-/// The owner of znodes that can make other calls wait.
+/// An owner of znodes that keep other calls from getting a lock, such as a claim or a place in a
+/// queue.
 pub(super) trait Release {
     /// Starts to delete the znodes. The result completes once they are gone, or that has failed.
     fn start_release(self, client: &Client) -> Completion<()>;
 }
 
-/// A value whose release is recorded if it is dropped, as it is when its call is cancelled.
+/// A value that is released if it is dropped, as happens when its call is cancelled. The service
+/// records that release, so that later calls can wait for it.
 pub(super) struct Tracked<T: Release> {
     /// `None` only once this has been consumed.
     value: Option<T>,
@@ -70,6 +72,7 @@ impl Releases {
                 let _ = previous.wait().await;
             }
             done.set(result);
+            // The task holds the entry, so that later calls find the latch until it is set.
             drop(entry);
         });
     }
@@ -90,7 +93,7 @@ impl<T: Release> Tracked<T> {
         Self { value: Some(value), service: Arc::clone(service), path: path.clone() }
     }
 
-    /// Returns the value, for a new owner.
+    /// Returns the value without releasing it. The caller becomes responsible for the release.
     pub(super) fn into_inner(mut self) -> T {
         self.value.take().expect("it is consumed only once")
     }

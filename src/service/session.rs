@@ -33,16 +33,20 @@ pub(super) enum Ttl {
     Short(Duration),
 }
 
+/// The place of a service's session. The calls that need a session drive its opening, so there is
+/// no task for that.
 pub(super) struct SessionSlot {
+    /// The TTL that the application has configured.
     ttl: Ttl,
     fallback: Mutex<Fallback>,
-    has_warned: AtomicBool,
+    has_warned_of_ttl: AtomicBool,
     /// Whether a call has asked for the session since the last check for its use.
     was_used: AtomicBool,
     /// Whether the current session must not be closed for being unused.
     stays_open: AtomicBool,
     /// Whether the last session was closed for being unused, and no other has been opened since.
     was_closed_unused: AtomicBool,
+    /// The task that closes unused sessions.
     idle_check: OnceLock<Task>,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
@@ -61,15 +65,17 @@ impl super::Service {
 }
 
 enum SlotState {
+    /// There is no session, and the next call opens one.
     Empty,
     Opening(Completion<Session>),
-    /// With the TTL that it was granted, which may have been shortened since.
+    /// The session, with the TTL that it was first granted. It may have been shortened since.
     Open(Session, Duration),
     /// The last attempt failed. All callers get its error until the next one is due.
     Failed {
         error: Error,
         retry_at: Duration,
     },
+    /// The service has shut down, and opens no further session.
     Closed,
 }
 
@@ -78,7 +84,7 @@ impl SessionSlot {
         Self {
             ttl,
             fallback: Mutex::default(),
-            has_warned: AtomicBool::new(false),
+            has_warned_of_ttl: AtomicBool::new(false),
             was_used: AtomicBool::new(false),
             stays_open: AtomicBool::new(false),
             was_closed_unused: AtomicBool::new(false),
@@ -94,6 +100,7 @@ impl SessionSlot {
         // Dropping a session calls wakers, which must not happen under the lock.
         let mut outdated = Vec::new();
         let result = self.advance(client, &mut outdated);
+
         for state in &outdated {
             match (state, &result) {
                 (SlotState::Open(session, _), _) if session.over() == Some(Detach::Expired) => {
@@ -111,18 +118,23 @@ impl SessionSlot {
     /// Warns once if the cluster has not granted the TTL that the application has chosen.
     fn check_ttl(&self, session: &Session) {
         let Ttl::Regular(ttl) = self.ttl else { return };
+        // During a fallback the service has asked for another TTL, and has already warned of that.
         if self.fallback.lock().ttl.is_some() {
             return;
         }
-        let differs = session.ttl().abs_diff(ttl) >= Duration::from_millis(1);
-        if differs && ttl != super::Service::TTL && !self.has_warned.swap(true, Ordering::Relaxed) {
+        // The default TTL is not a choice of the application.
+        if ttl == super::Service::TTL || session.ttl().abs_diff(ttl) < Duration::from_millis(1) {
+            return;
+        }
+        if !self.has_warned_of_ttl.swap(true, Ordering::Relaxed) {
             warn!(session.client().shared().logger(), "the TTL is outside the cluster's limits, \
                 and was changed: choose another, or use `fast_takeover` for a shorter one";
                 "requested" => ?ttl, "granted" => ?session.ttl());
         }
     }
 
-    /// Adds the states that it has replaced to `outdated`.
+    /// Moves the slot towards an open session, as far as that is possible without waiting. Adds the
+    /// states that it replaces to `outdated`, which the caller drops outside the lock.
     fn advance(
         &self,
         client: &Client,
@@ -143,17 +155,7 @@ impl SessionSlot {
                     let waker = self.changed.waker();
                     match Pin::new(opening).poll(&mut Context::from_waker(&waker)) {
                         Poll::Pending => return None,
-                        Poll::Ready(Ok(session)) => {
-                            if let Some(observer) = self.observer.get() {
-                                observer(session.key());
-                            }
-                            self.was_closed_unused.store(false, Ordering::Relaxed);
-                            let granted = session.ttl();
-                            if let Ttl::Short(ttl) = self.next_ttl() {
-                                session.shorten(ttl);
-                            }
-                            SlotState::Open(session, granted)
-                        }
+                        Poll::Ready(Ok(session)) => self.finish_open(session),
                         Poll::Ready(Err(error)) => {
                             let retry_at = client.now().saturating_add(super::RETRY_DELAY);
                             *state = SlotState::Failed { error: error.clone(), retry_at };
@@ -161,23 +163,48 @@ impl SessionSlot {
                         }
                     }
                 }
-                _ => {
-                    let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.next_ttl();
-                    self.stays_open.store(false, Ordering::Relaxed);
-                    let is_reopening = self.was_closed_unused.load(Ordering::Relaxed);
-                    SlotState::Opening(client.open_or_reopen_session(ttl, is_reopening))
+                // There is no session, it has ended, or the delay after a failure has passed.
+                SlotState::Empty | SlotState::Open(..) | SlotState::Failed { .. } => {
+                    self.start_open(client)
                 }
             };
             outdated.push(std::mem::replace(&mut *state, next));
         }
     }
 
-    /// Returns the TTL that a new session asks for.
-    fn next_ttl(&self) -> Ttl {
-        self.fallback.lock().ttl.map_or(self.ttl, Ttl::Regular)
+    /// Asks for a new session, and returns the state that waits for it.
+    fn start_open(&self, client: &Client) -> SlotState {
+        let (Ttl::Regular(ttl) | Ttl::Short(ttl)) = self.next_ttl();
+        self.stays_open.store(false, Ordering::Relaxed);
+        let is_reopening = self.was_closed_unused.load(Ordering::Relaxed);
+        SlotState::Opening(client.open_or_reopen_session(ttl, is_reopening))
     }
 
-    /// Returns the session if it is live, and the longest TTL that it has had. Opens none.
+    /// Prepares a session that has just been opened, and returns the state that holds it.
+    fn finish_open(&self, session: Session) -> SlotState {
+        if let Some(observer) = self.observer.get() {
+            observer(session.key());
+        }
+        self.was_closed_unused.store(false, Ordering::Relaxed);
+
+        // A session opens with at least the cluster's minimum TTL, and then asks for a shorter one.
+        let granted = session.ttl();
+        if let Ttl::Short(ttl) = self.next_ttl() {
+            session.shorten(ttl);
+        }
+        SlotState::Open(session, granted)
+    }
+
+    /// Returns the TTL that a new session asks for.
+    fn next_ttl(&self) -> Ttl {
+        match self.fallback.lock().ttl {
+            Some(longer) => Ttl::Regular(longer),
+            None => self.ttl,
+        }
+    }
+
+    /// Returns the session if it is live, and the longest TTL that it has had. This never opens a
+    /// session, and does not count as a use.
     pub(super) fn current(&self) -> Option<(Session, Duration)> {
         match &*self.state.lock() {
             SlotState::Open(session, ttl) if session.over().is_none() => {
@@ -203,7 +230,7 @@ impl SessionSlot {
         session.leave();
     }
 
-    /// Takes the session if it is live, and opens no other.
+    /// Closes the slot for good, and returns its session if that is live.
     pub(super) fn take(&self) -> Option<Session> {
         let state = std::mem::replace(&mut *self.state.lock(), SlotState::Closed);
         self.changed.notify_all();

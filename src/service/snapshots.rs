@@ -16,6 +16,7 @@ use crate::path::Path;
 
 pub(super) type Znodes = Arc<BTreeMap<Path, Bytes>>;
 
+/// The current map of a follower, and the earlier maps that may be reused.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     current: Znodes,
@@ -23,6 +24,7 @@ pub(super) struct Snapshots {
     retired: VecDeque<Retired>,
 }
 
+/// An earlier map, which readers may still hold.
 #[derive(Debug)]
 struct Retired {
     znodes: Znodes,
@@ -41,15 +43,18 @@ impl Snapshots {
 
     /// Sets the data at `path`, or removes the entry.
     pub(super) fn set(&mut self, path: Path, data: Option<Bytes>) {
+        // A map that a reader holds must not change.
         if Arc::get_mut(&mut self.current).is_none() {
             self.retire_current();
         }
+
         // Beyond this many changes, cloning is cheaper than updating.
         let outdated_max = self.current.len() / 4;
-        self.retired.retain_mut(|retired| {
+        for retired in &mut self.retired {
             retired.outdated.insert(path.clone());
-            retired.outdated.len() <= outdated_max
-        });
+        }
+        self.retired.retain(|retired| retired.outdated.len() <= outdated_max);
+
         set(&mut self.current, path, data);
     }
 
@@ -69,6 +74,7 @@ impl Snapshots {
             }
             None => Arc::new(BTreeMap::clone(&self.current)),
         };
+
         if self.retired.len() == RETIRED_MAX {
             self.retired.pop_front();
         }

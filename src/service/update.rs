@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     Operation, Service, parse_path,
-    turns::Turn,
+    update_queue::QueuedUpdate,
     with_path,
     writer::Writer,
     writes::{Creation, Plan, unchanged},
@@ -105,8 +105,14 @@ impl Writer {
     ) -> Operation<'a, Result<Bytes, E>> {
         let client = self.client().clone();
         let path = parse_path(path);
-        let change = move |old| change(old).map(Into::into).map(|new: Bytes| (new.clone(), new));
-        Operation::new(&client, async move { self.modify(&path?, change).await })
+        Operation::new(&client, async move {
+            let path = path?;
+            let modified = self.modify(&path, move |old| {
+                let new: Bytes = change(old)?.into();
+                Ok((new.clone(), new))
+            });
+            modified.await
+        })
     }
 
     pub(super) fn create(&self, path: impl AsRef<str>, data: Bytes) -> Completion<bool> {
@@ -126,7 +132,11 @@ impl Writer {
         })
     }
 
-    /// Replaces a value with the data that `change` returns, and returns the rest of its result.
+    /// Reads the value at `path`, and replaces it if no other write has come in between. Repeats
+    /// that after a conflict.
+    ///
+    /// `change` returns the new data, and an output that this call returns once that data is
+    /// written. If `change` fails, nothing is written, and its error is the inner result.
     pub(super) async fn modify<T, E>(
         &self,
         path: &Path,
@@ -134,25 +144,29 @@ impl Writer {
     ) -> Result<Result<T, E>, Error> {
         let service = self.service()?;
         let client = self.client();
-        let mut turn = Turn::new(&service, path);
+        let mut queued = QueuedUpdate::new(&service, path);
         let mut must_queue = false;
         let mut conflicts = 0;
         let mut last_attempt = Duration::ZERO;
         let mut time_lost = Duration::ZERO;
         loop {
-            turn.wait().await;
+            queued.wait().await;
             if must_queue {
-                turn.wait_in_cluster(last_attempt).await?;
+                queued.wait_in_cluster(last_attempt).await?;
             }
+
             let start = client.now();
-            let others_wait = (!must_queue).then(|| turn.others_wait());
+            // This read is made beside that of the value, so that it adds no round trip.
+            let has_waiters = if must_queue { None } else { Some(queued.cluster_has_waiters()) };
             let (old, stat) = service.read(path.clone()).await?.unzip();
-            if let Some(others_wait) = others_wait {
-                must_queue = others_wait.await;
+            if let Some(has_waiters) = has_waiters {
+                // Writing now would pass the services that wait in the cluster.
+                must_queue = has_waiters.await;
                 if must_queue {
                     continue;
                 }
             }
+
             let (new, output) = match change(old) {
                 Ok(changed) => changed,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -160,15 +174,17 @@ impl Writer {
             if self.compare_and_put(path.clone(), stat, new).await? {
                 return Ok(Ok(output));
             }
+
             conflicts += 1;
             last_attempt = client.now().saturating_sub(start);
             time_lost += last_attempt;
             if conflicts < ATTEMPTS_MIN {
-                turn.extend(last_attempt);
+                queued.extend(last_attempt);
             } else if time_lost >= client.call_timeout() {
                 return Err(Error::Contended { path: path.clone(), attempts: conflicts });
             }
             must_queue |= conflicts >= CONFLICTS_BEFORE_QUEUEING;
+
             let backoff = backoff(client, conflicts);
             time_lost += backoff;
             client.sleep(backoff).await;
@@ -236,9 +252,11 @@ fn backoff(client: &Client, conflicts: u32) -> Duration {
     longest * u32::from(jitter) / 1024
 }
 
+/// Converts the result of a conditional write to whether its condition held.
 fn was_applied<T>(result: Result<T, Error>) -> Result<bool, Error> {
     match result {
         Ok(_) => Ok(true),
+        // A fence is a guard too, but its failure is no conflict that a retry could resolve.
         Err(error @ Error::TermLost { .. }) => Err(error),
         Err(error) if error.failed_guard().is_some() => Ok(false),
         Err(error) => Err(error),

@@ -32,13 +32,16 @@ use crate::{
 #[must_use = "it does nothing until it is awaited, spawned or waited for"]
 pub struct WhileHeld<F, J: Future> {
     call: Call,
+    /// The closure that creates the job. A lock takes it, because its job runs only once.
     work: Option<F>,
     /// Creates the job's future, unless the job can run only once and already has.
     begin: fn(&mut Option<F>, Term) -> Option<J>,
     step: Step<J>,
 }
 
+/// The progress of the call within one term.
 enum Step<J: Future> {
+    /// The next poll starts to acquire a claim.
     New,
     Waiting(Pin<Box<dyn Future<Output = Result<JobGuard, Error>> + Send>>),
     /// Fields are dropped in order, so the job is dropped before its guard.
@@ -47,6 +50,7 @@ enum Step<J: Future> {
         states: States,
         guard: Box<JobGuard>,
     },
+    /// The job has completed, and its output is returned once the claim is released.
     Releasing {
         released: Releasing,
         output: Option<J::Output>,
@@ -96,6 +100,7 @@ impl<F, J: Future> WhileHeld<F, J> {
         self.end_term(*guard, output)
     }
 
+    /// Ends the term of a job that has been dropped, and returns the next step.
     fn end_term(&mut self, guard: JobGuard, output: Option<J::Output>) -> Result<Step<J>, Error> {
         Ok(match self.call.end(guard, output)? {
             Some((output, released)) => Step::Releasing { released, output: Some(output) },
@@ -123,11 +128,13 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
                             states: term.states(),
                             guard: Box::new(guard),
                         },
+                        // The closure has panicked, which is now the failure of the term.
                         None => this.end_term(guard, None)?,
                     }
                 }
                 Step::Running { job, states, guard } => {
                     let poll = guard.term().catch_poll(|| states.poll_while_held(job.as_mut(), cx));
+                    // A poll that has panicked ends the job without an output.
                     let output = ready!(poll.unwrap_or(Poll::Ready(None)));
                     this.end_job(output)?
                 }

@@ -18,9 +18,11 @@ use crate::{
     op::{ChildRange, Op, Txn},
 };
 
+/// The handle through which a write is made.
 #[derive(Clone)]
 pub(super) enum Writer {
     Service(Arc<Inner>),
+    /// The writes are fenced by this term.
     Term(Term),
 }
 
@@ -56,8 +58,12 @@ impl Writer {
 
     /// Returns the function that submits the steps of a deletion.
     pub(super) fn submitter(&self) -> impl Fn(Txn) -> Completion<Written> + Send + Sync + use<> {
-        let unfenced = self.service().ok().filter(|_| Mutant::DeletionUnfenced.active());
-        let writer = unfenced.map_or_else(|| self.clone(), Self::Service);
+        // Each step must pass through this writer, so that the steps of a term are fenced.
+        let writer = if Mutant::DeletionUnfenced.active() {
+            self.service().map_or_else(|_| self.clone(), Self::Service)
+        } else {
+            self.clone()
+        };
         move |txn| writer.txn(txn)
     }
 
@@ -81,10 +87,13 @@ impl Writer {
         }
     }
 
+    /// Queues a write whose result has no value.
     fn write(&self, plan: Plan) -> Completion<()> {
         self.queue(|service, origin| service.write(origin, plan))
     }
 
+    /// Calls `push` with the service and the origin of a write. A term that has ended fails at once
+    /// instead.
     fn queue<T>(&self, push: impl FnOnce(&Arc<Inner>, Origin) -> Completion<T>) -> Completion<T> {
         match self {
             Self::Service(service) => push(service, Origin::Service),

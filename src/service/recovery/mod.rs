@@ -27,7 +27,7 @@ use crate::{
 pub(super) struct Recovery {
     service: Arc<Inner>,
     job: Arc<Job>,
-    /// Whether a failure policy applies. Other calls end at a shortage.
+    /// Whether a failure policy applies. Without one, a [shortage](Cause::Shortage) ends the call.
     has_policy: bool,
 }
 
@@ -35,14 +35,15 @@ pub(super) struct Recovery {
 struct Job {
     /// The path that the application has passed to the call.
     path: Path,
-    /// Whether the job also runs on a drained instance.
+    /// Whether this is the job of a lock, which also runs on a drained instance.
     is_lock: bool,
-    streak: Mutex<Option<Streak>>,
+    /// The recent errors of the job's requests.
+    streak: Mutex<Option<ErrorStreak>>,
 }
 
-/// Errors that have followed each other closely.
+/// A series of errors with no long gap between them.
 #[derive(Clone)]
-struct Streak {
+struct ErrorStreak {
     began_at: Duration,
     latest: Error,
     latest_at: Duration,
@@ -52,7 +53,7 @@ struct Streak {
     ends_at: Duration,
 }
 
-/// The way in which the cause of an error or a wait can go away.
+/// The class of an error or a wait, by the way in which its cause can go away.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Cause {
     /// It usually passes by itself, such as an election or a lost session.
@@ -78,7 +79,7 @@ impl Recovery {
     }
 
     /// Waits until the request that has failed with `error` may be repeated. Warns at once of a
-    /// shortage, and of other errors once they have lasted for [`PATIENCE`].
+    /// shortage, and of other errors once they have lasted for [`WARN_AFTER`].
     ///
     /// Fails with the error that must end the call.
     pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
@@ -86,16 +87,19 @@ impl Recovery {
         if cause == Cause::Permanent || (cause == Cause::Shortage && !self.has_policy) {
             return Err(error);
         }
+
         let client = &self.service.client;
         let now = client.now();
         let streak = self.job.record(&error, now);
-        if cause == Cause::Shortage || now.saturating_sub(streak.began_at) >= PATIENCE {
+        if cause == Cause::Shortage || now.saturating_sub(streak.began_at) >= WARN_AFTER {
             self.service.waits.warn(client, &self.job.path, cause, &error);
         }
+
         if cause == Cause::Transient {
             return self.service.back_off(error).await;
         }
-        // Each refused attempt costs an entry in the log, and a shortage can last for hours.
+        // Back off exponentially. Each refused attempt costs an entry in the Raft log, and a
+        // shortage can last for hours.
         let delay = client.sleep(failure::delay(streak.shortages));
         delay.until(self.service.closing.wait()).await?;
         if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
@@ -111,7 +115,7 @@ impl Recovery {
     }
 
     /// Records that the job cannot run until the result is dropped. The service warns if that takes
-    /// longer than [`PATIENCE`].
+    /// longer than [`WARN_AFTER`].
     pub(super) fn wait(&self) -> Wait {
         Wait::begin(&self.service, Arc::clone(&self.job))
     }
@@ -119,30 +123,32 @@ impl Recovery {
 
 impl Job {
     /// Adds `error` to the current streak, or begins a new one. Returns that streak.
-    fn record(&self, error: &Error, now: Duration) -> Streak {
+    fn record(&self, error: &Error, now: Duration) -> ErrorStreak {
         let mut current = self.streak.lock();
-        let earlier = current.take().filter(|streak| now < streak.ends_at);
-        let began_at = earlier.as_ref().map_or(now, |streak| streak.began_at);
-        let mut shortages = earlier.map_or(0, |streak| streak.shortages);
+        let (began_at, mut shortages) = match current.take() {
+            Some(earlier) if now < earlier.ends_at => (earlier.began_at, earlier.shortages),
+            Some(_) | None => (now, 0),
+        };
+
         // The next request may take a whole timeout to fail.
-        let mut gap_max = 2 * PATIENCE;
+        let mut gap_max = 2 * WARN_AFTER;
         if Cause::of(error) == Cause::Shortage {
             shortages = shortages.saturating_add(1);
             gap_max += failure::delay(shortages);
         }
         let ends_at = now.saturating_add(gap_max);
-        let streak = Streak { began_at, latest: error.clone(), latest_at: now, shortages, ends_at };
+        let streak =
+            ErrorStreak { began_at, latest: error.clone(), latest_at: now, shortages, ends_at };
         *current = Some(streak.clone());
         streak
     }
 
     /// Returns the latest error, if it has occurred at or after `since`.
     fn error_since(&self, since: Duration) -> Option<Error> {
-        let streak = self.streak.lock();
-        streak
-            .as_ref()
-            .filter(|streak| streak.latest_at >= since)
-            .map(|streak| streak.latest.clone())
+        match &*self.streak.lock() {
+            Some(streak) if streak.latest_at >= since => Some(streak.latest.clone()),
+            Some(_) | None => None,
+        }
     }
 }
 
@@ -161,8 +167,8 @@ impl Cause {
     }
 }
 
-/// Returns whether a limit counts what others use too. Any other limit refuses the same request
-/// every time.
+/// Returns whether a limit counts a resource that other clients use too, and so may release. Any
+/// other limit refuses the same request every time.
 fn is_shared(limit: LimitName) -> bool {
     match limit {
         LimitName::Sessions
@@ -189,7 +195,7 @@ fn is_shared(limit: LimitName) -> bool {
 
 /// The time for which a job may be kept from running without a warning. An election, or a remote
 /// client's move to another member, takes less.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time
 use parking_lot::Mutex;
 use slog::warn;
 
-use super::{Cause, Job, PATIENCE, wakeups::Wakeups};
+use super::{Cause, Job, WARN_AFTER, wakeups::Wakeups};
 use crate::{
     client::Client,
     path::Path,
@@ -19,7 +19,8 @@ use crate::{
 #[derive(Default)]
 pub(in crate::service) struct Waits {
     waiting: Mutex<BTreeMap<u64, Waiting>>,
-    /// The time of each warning of the last [`WARNING_INTERVAL`]. Many calls can share a path.
+    /// The time of each warning of the last [`WARNING_INTERVAL`]. Many calls can share a path, and
+    /// then also share its warnings.
     warned_at: Mutex<BTreeMap<(Path, Cause), Duration>>,
     /// The time since which the lease of the session has been suspended.
     suspended_since: Mutex<Option<Duration>>,
@@ -32,44 +33,45 @@ pub(in crate::service) struct Wait {
     wakeups: Arc<Wakeups>,
 }
 
+/// The state of one waiting call.
 #[derive(Clone)]
 struct Waiting {
     job: Arc<Job>,
-    /// The time since which it has waited for the cluster, or `None` while it waits for a holder.
+    /// The time since which the call has waited for the cluster, or `None` while it waits for
+    /// another holder.
     since: Option<Duration>,
     wakeups: Arc<Wakeups>,
 }
 
 impl Waits {
-    /// Warns of each job that has waited for too long, and not for another holder.
+    /// Warns of each call that has waited for the cluster for too long, or is not being polled. A
+    /// call may wait for another holder for any time.
     pub(in crate::service) fn check(&self, service: &Inner) {
         let now = service.client.now();
         self.warned_at.lock().retain(|_, at| now.saturating_sub(*at) < WARNING_INTERVAL);
-        let suspended_since = {
-            let is_suspended = service.session.is_suspended();
-            let mut since = self.suspended_since.lock();
-            *since = if is_suspended { since.or(Some(now)) } else { None };
-            *since
-        };
+        let suspended_since = self.track_suspension(service.session.is_suspended(), now);
+
         let mut overdue = Vec::new();
         let mut unpolled = Vec::new();
         for Waiting { job, since, wakeups } in self.waiting.lock().values() {
+            // The job of a drained instance is meant to wait.
             if !job.is_lock && service.fitness.is_drained(&job.path) {
                 continue;
             }
-            if wakeups.check(now) >= PATIENCE {
+            if wakeups.check(now) >= WARN_AFTER {
                 unpolled.push(Arc::clone(job));
                 continue;
             }
             // Without a lease, a call would not get the claim even if its holder is gone.
             let Some(since) = since.or(suspended_since) else { continue };
-            if now.saturating_sub(since) >= PATIENCE {
+            if now.saturating_sub(since) >= WARN_AFTER {
                 overdue.push((Arc::clone(job), since));
             }
         }
+
         // A logger may block, which must not keep calls from beginning or ending.
         for (job, since) in overdue {
-            self.explain(service, &job, since);
+            self.warn_with_cause(service, &job, since);
         }
         for job in unpolled {
             self.warn(
@@ -81,21 +83,28 @@ impl Waits {
         }
     }
 
+    /// Records whether the lease is suspended, and returns the time since which it has been.
+    fn track_suspension(&self, is_suspended: bool, now: Duration) -> Option<Duration> {
+        let mut since = self.suspended_since.lock();
+        *since = if is_suspended { since.or(Some(now)) } else { None };
+        *since
+    }
+
     /// Returns whether a call waits for another holder, or has waited for the cluster since `time`.
     pub(in crate::service) fn has_waiter_since(&self, time: Duration) -> bool {
-        self.waiting.lock().values().any(|waiting| waiting.since.is_none_or(|since| since <= time))
+        self.waiting.lock().values().any(|call| call.has_waited_since(time))
     }
 
     /// Returns the paths of the calls that [`has_waiter_since`](Self::has_waiter_since) counts.
     pub(in crate::service) fn paths_since(&self, time: Duration) -> Vec<Path> {
         let waiting = self.waiting.lock();
-        let calls = waiting.values().filter(|call| call.since.is_none_or(|since| since <= time));
+        let calls = waiting.values().filter(|call| call.has_waited_since(time));
         calls.map(|call| call.job.path.clone()).collect()
     }
 
     /// Returns whether a call was woken long ago, and has not been polled since.
     pub(in crate::service) fn has_unpolled_call(&self, now: Duration) -> bool {
-        self.waiting.lock().values().any(|call| call.wakeups.check(now) >= PATIENCE)
+        self.waiting.lock().values().any(|call| call.wakeups.check(now) >= WARN_AFTER)
     }
 
     /// Logs that the job at `path` cannot run, unless that was logged recently.
@@ -108,6 +117,7 @@ impl Waits {
         }
         warned_at.insert(key, now);
         drop(warned_at);
+
         let remedy = match cause {
             Cause::Transient => "check the cluster's quorum, its disks and the network",
             Cause::Shortage => "free some room, or raise the limit",
@@ -119,7 +129,7 @@ impl Waits {
     }
 
     /// Warns with the most specific cause that is known of a wait that began at `since`.
-    fn explain(&self, service: &Inner, job: &Job, since: Duration) {
+    fn warn_with_cause(&self, service: &Inner, job: &Job, since: Duration) {
         let client = &service.client;
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
@@ -136,6 +146,14 @@ impl Waits {
     }
 }
 
+impl Waiting {
+    /// Returns whether the call waits for another holder, or has waited for the cluster since
+    /// `time`.
+    fn has_waited_since(&self, time: Duration) -> bool {
+        self.since.is_none_or(|since| since <= time)
+    }
+}
+
 impl Wait {
     pub(super) fn begin(service: &Arc<Inner>, job: Arc<Job>) -> Self {
         let id = service.client.next_id();
@@ -146,7 +164,8 @@ impl Wait {
         Self { service: service.monitored(), id, wakeups }
     }
 
-    /// Awaits `future`. The service warns if that is woken, and then not polled for [`PATIENCE`].
+    /// Awaits `future`. The service warns if the future is woken, and then not polled for
+    /// [`WARN_AFTER`].
     pub(in crate::service) async fn observe<F: Future>(
         &self,
         mut future: Pin<&mut F>,

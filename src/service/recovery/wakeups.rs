@@ -1,7 +1,7 @@
-//! The detection of a call that has been woken, and is not polled.
+//! Detects a call that has been woken, but that the application does not poll.
 //!
-//! The host keeps the session and the place of such a call alive, so the call becomes the holder in
-//! its turn, and blocks all others without ever starting its job.
+//! The host keeps the session of such a call and its place in the queue. The call therefore becomes
+//! the holder eventually, and then blocks all others without ever starting its job.
 
 use std::{
     pin::Pin,
@@ -25,7 +25,8 @@ enum State {
     #[default]
     Polled,
     Woken,
-    /// With the time of the first check that has found the call woken.
+    /// The call is woken, and a periodic check first found that at this time. Waking therefore
+    /// needs no clock.
     Noticed(Duration),
 }
 

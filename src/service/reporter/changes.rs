@@ -1,4 +1,5 @@
-//! The jobs that the next check has to visit, so that a job at rest costs nothing.
+//! Tracks the jobs that the reporter's next check has to visit, so that a job at rest costs
+//! nothing.
 
 use std::{
     collections::BTreeSet,
@@ -20,6 +21,7 @@ pub(super) struct JobSubscription {
     _states: States,
 }
 
+/// A waker that marks one job as changed.
 struct JobWaker {
     changed: ChangedJobs,
     key: u64,
@@ -38,11 +40,13 @@ impl ChangedJobs {
         mem::take(&mut self.0.lock())
     }
 
-    /// Call this before examining the job, or a change in between would be missed.
+    /// Marks the job `key` as changed when `term` next changes. Call this before examining the job,
+    /// or a change in between would be missed.
     pub(super) fn subscribe(&self, key: u64, term: &Term) -> JobSubscription {
         let waker = Waker::from(Arc::new(JobWaker { changed: self.clone(), key }));
         term.wake_on_change(&waker);
         let mut states = term.ownership().states();
+        // Poll until the stream is pending, which leaves the waker registered.
         while let Poll::Ready(Some(_)) = states.poll_next(&mut Context::from_waker(&waker)) {}
         JobSubscription { _states: states }
     }

@@ -1,6 +1,6 @@
-//! The log records and metrics of one running job.
+//! The log records and metrics of one running job, and its lines in the record of the session.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use slog::{debug, info, warn};
 
@@ -32,23 +32,27 @@ pub(in crate::service) enum Role {
     Partition,
 }
 
+/// The reporter's state for one job.
 pub(super) struct RunningJob {
     pub(super) term: Term,
     pub(super) role: Role,
-    /// The checksum of its recipe, if that has a queue of waiters.
-    pub(super) queue: Option<u32>,
+    /// The checksum of the recipe's path, if the recipe has a queue of waiters.
+    pub(super) recipe_checksum: Option<u32>,
+    /// Tells the reporter when the job needs another check.
     pub(super) subscription: Option<JobSubscription>,
     began: Duration,
-    /// Whether its znode is noticeably older than the job.
+    /// Whether the claim's znode is noticeably older than the job, so that the record must state
+    /// the job's age.
     has_waited: bool,
     /// The poll that was in progress at the last check, and the time at which it was first seen.
     poll: Option<(u64, Duration)>,
+    /// Counts the job in the gauge of stalled jobs, for as long as it is stalled.
     stall: Option<Counted>,
     is_loss_reported: bool,
 }
 
-/// A change that is due to be logged.
-pub(super) struct Notice {
+/// A change of a job that has yet to be logged. The caller logs it after releasing its locks.
+pub(super) struct JobEvent {
     term: Term,
     role: Role,
     change: Change,
@@ -62,6 +66,7 @@ enum Change {
 }
 
 impl RunningJob {
+    /// Logs the start of a job that has waited for its claim for `waited`.
     pub(super) fn begin(term: Term, role: Role, waited: Duration) -> Self {
         let path = term.path();
         let token = term.token().as_u64();
@@ -70,17 +75,21 @@ impl RunningJob {
         } else {
             debug!(term.logger(), "a job has begun"; "path" => %path, "token" => token);
         }
+
+        let began = term.client().now();
+        let recipe_checksum = match role {
+            Role::Lock(_) | Role::Leadership | Role::Scheduler => {
+                Some(RecentFailure::checksum_of(&role.root(term.path())))
+            }
+            Role::Run | Role::Membership | Role::Partition => None,
+        };
         Self {
-            began: term.client().now(),
-            queue: match role {
-                Role::Lock(_) | Role::Leadership | Role::Scheduler => {
-                    Some(RecentFailure::checksum_of(&role.root(term.path())))
-                }
-                Role::Run | Role::Membership | Role::Partition => None,
-            },
+            began,
+            recipe_checksum,
             term,
             role,
-            has_waited: waited >= BRIEF && !matches!(role, Role::Membership | Role::Partition),
+            has_waited: waited >= AGE_PRECISION
+                && !matches!(role, Role::Membership | Role::Partition),
             subscription: None,
             poll: None,
             stall: None,
@@ -88,9 +97,14 @@ impl RunningJob {
         }
     }
 
+    /// Logs any change that no check has seen yet, and the end of a leadership.
     pub(super) fn end(mut self, service: &Inner) {
         let now = service.client.now();
-        self.check(service, now).into_iter().flatten().for_each(Notice::log);
+        for event in self.check(service, now).into_iter().flatten() {
+            event.log();
+        }
+
+        // Only a leadership logs its end, and one that was lost has already done so.
         if self.role != Role::Leadership || self.is_loss_reported {
             return;
         }
@@ -103,41 +117,56 @@ impl RunningJob {
             "path" => %self.term.path(), "why" => why);
     }
 
-    pub(super) fn check(&mut self, service: &Inner, now: Duration) -> [Option<Notice>; 2] {
+    /// Returns the changes of the job's claim and of its polling since the last check.
+    pub(super) fn check(&mut self, service: &Inner, now: Duration) -> [Option<JobEvent>; 2] {
         let changes = [self.check_claim(service), self.check_poll(now)];
         changes.map(|change| {
-            Some(Notice { change: change?, term: self.term.clone(), role: self.role })
+            Some(JobEvent { change: change?, term: self.term.clone(), role: self.role })
         })
     }
 
+    /// Returns the loss of the claim, the first time that it is seen.
     fn check_claim(&mut self, service: &Inner) -> Option<Change> {
+        // The leader of a schedule reports the claim that its runs share. In a shutdown, claims end
+        // on purpose.
         if self.role == Role::Run || service.closing.get().is_some() {
             return None;
         }
         let loss = self.term.loss()?;
-        (!mem::replace(&mut self.is_loss_reported, true)).then_some(Change::Lost(loss))
+        if self.is_loss_reported {
+            return None;
+        }
+        self.is_loss_reported = true;
+        Some(Change::Lost(loss))
     }
 
+    /// Detects that one poll of an async job has lasted for [`STALL_MIN`], and that such a poll has
+    /// returned.
     fn check_poll(&mut self, now: Duration) -> Option<Change> {
         let current = self.term.poll_in_progress();
         match self.poll {
             Some((poll, since)) if current == Some(poll) => {
-                let is_new = self.stall.is_none() && now.saturating_sub(since) >= STALL_MIN;
-                is_new.then(|| {
-                    self.stall = Some(self.role.meter(self.term.path()).count(&STALLED));
-                    Change::Stalled
-                })
+                if self.stall.is_some() || now.saturating_sub(since) < STALL_MIN {
+                    return None;
+                }
+                self.stall = Some(self.role.meter(self.term.path()).count(&STALLED));
+                Some(Change::Stalled)
             }
             earlier => {
                 self.poll = current.map(|poll| (poll, now));
-                let (_, since) = self.stall.take().and(earlier)?;
-                Some(Change::Resumed(now.saturating_sub(since)))
+                let was_stalled = self.stall.take().is_some();
+                match earlier {
+                    Some((_, since)) if was_stalled => {
+                        Some(Change::Resumed(now.saturating_sub(since)))
+                    }
+                    Some(_) | None => None,
+                }
             }
         }
     }
 
     /// Returns whether the passing of time alone can change what is reported of this job.
-    pub(super) fn is_timed(&self) -> bool {
+    pub(super) fn needs_periodic_check(&self) -> bool {
         self.role == Role::Run || self.poll.is_some()
     }
 
@@ -146,38 +175,40 @@ impl RunningJob {
         self.has_waited
     }
 
+    /// Returns whether the job's claim belongs to `session`.
     pub(super) fn is_of(&self, session: &Session) -> bool {
         self.term.session().id == session.id()
     }
 
-    /// Adds the times at which the job has begun and has stalled. A brief job costs no write.
+    /// Adds the times at which the job began and stalled to `record`. A job that has neither waited
+    /// nor lasted adds nothing, and so costs no write.
     pub(super) fn describe(&self, record: &mut SessionRecord, now: Duration) {
         let claim = self.term.ownership().token();
-        let add = |entries: &mut BTreeMap<Zxid, Duration>, time| {
-            let has_room = entries.len() < ENTRIES_MAX;
-            entries.extend(has_room.then_some((claim, time)));
-            has_room
-        };
-        if self.role == Role::Run && now.saturating_sub(self.began) >= BRIEF {
-            add(&mut record.running, self.began);
+        if self.role == Role::Run && now.saturating_sub(self.began) >= AGE_PRECISION {
+            try_insert(&mut record.running, claim, self.began);
         }
+
         if self.has_waited || self.is_contended(record, now) {
-            record.is_truncated |= !add(&mut record.held, self.began);
+            let is_listed = try_insert(&mut record.held, claim, self.began);
+            record.is_truncated |= !is_listed;
         }
-        if let Some((_, since)) = self.poll.filter(|_| self.stall.is_some()) {
-            add(&mut record.stalled, since);
+
+        if self.stall.is_some() {
+            if let Some((_, since)) = self.poll {
+                try_insert(&mut record.stalled, claim, since);
+            }
         }
     }
 
     /// Returns whether a reader of `record` would wrongly take the claim for one that was just
     /// granted, unless it is listed.
     fn is_contended(&self, record: &SessionRecord, now: Duration) -> bool {
-        now.saturating_sub(self.began) >= BRIEF
-            && self.queue.is_some_and(|checksum| record.contended.contains(&checksum))
+        now.saturating_sub(self.began) >= AGE_PRECISION
+            && self.recipe_checksum.is_some_and(|checksum| record.contended.contains(&checksum))
     }
 }
 
-impl Notice {
+impl JobEvent {
     pub(super) fn log(self) {
         let logger = self.term.logger();
         let path = self.term.path();
@@ -187,10 +218,12 @@ impl Notice {
                 let why = loss.description();
                 // The membership reports what affects all partitions of the group.
                 if self.role == Role::Partition && loss != Loss::Deleted {
-                    return debug!(logger, "lost a partition"; "path" => %path, "why" => why);
+                    debug!(logger, "lost a partition"; "path" => %path, "why" => why);
+                    return;
                 }
                 meter.add(&LOSSES, Some(("cause", loss.label())), 1);
-                warn!(logger, "lost {}", self.role.claim(); "path" => %path, "why" => why);
+                let claim = self.role.claim_description();
+                warn!(logger, "lost {}", claim; "path" => %path, "why" => why);
             }
             Change::Stalled => warn!(logger, "a job is stalled: it has blocked its thread for \
                 {STALL_MIN:?}, and with it all jobs of the same task. Move blocking work to \
@@ -203,7 +236,8 @@ impl Notice {
 }
 
 impl Role {
-    fn claim(self) -> &'static str {
+    /// Returns the words for the claim in a log record.
+    fn claim_description(self) -> &'static str {
         match self {
             Self::Lock(_) => "a lock",
             Self::Leadership => "a leadership",
@@ -226,6 +260,7 @@ impl Role {
 
     /// Returns the path of the recipe to which a term with this `path` belongs.
     pub(in crate::service) fn root(self, path: &Path) -> Path {
+        // The number of levels by which the term's path lies below the recipe's.
         let depth = match self {
             Self::Lock(_) | Self::Leadership | Self::Membership => 0,
             Self::Scheduler | Self::Run => 1,
@@ -235,7 +270,8 @@ impl Role {
         root.unwrap_or_else(|| path.clone())
     }
 
-    /// Creates the series of losses before the first one.
+    /// Creates the series of the losses metric at zero, because an alert misses an increase that is
+    /// also the first sample.
     pub(in crate::service) fn prepare_losses(self, path: &Path) {
         let meter = self.meter(path);
         for loss in Loss::ALL {
@@ -244,10 +280,19 @@ impl Role {
     }
 }
 
+/// Adds an entry to one list of a record. Returns `false` if the list is full.
+fn try_insert(entries: &mut BTreeMap<Zxid, Duration>, claim: Zxid, time: Duration) -> bool {
+    if entries.len() >= ENTRIES_MAX {
+        return false;
+    }
+    entries.insert(claim, time);
+    true
+}
+
 const LOSSES: Metric = Metric::new("quorate_recipe_losses_total", "claims that jobs have lost");
 const STALLED: Metric = Metric::new("quorate_jobs_stalled", "async jobs that block their threads");
 
 /// The precision of the ages that an operator sees.
-pub(super) const BRIEF: Duration = Duration::from_secs(1);
+pub(super) const AGE_PRECISION: Duration = Duration::from_secs(1);
 /// The length of one poll from which an async job counts as stalled.
 const STALL_MIN: Duration = Duration::from_secs(5);

@@ -1,7 +1,10 @@
-//! What a service tells its operator about its jobs: log records, metrics and the record of its
-//! session (docs/design/operating.md).
+//! Reports a service's jobs to its operator, in log records, metrics and the record of its session
+//! (docs/design/operating.md). No safety rule depends on this module.
 //!
-//! No safety rule depends on it.
+//! Jobs register with the [`Reporter`] when they begin and end. The service's monitor calls
+//! [`Reporter::check`] periodically, which builds a [`SessionRecord`] and passes it to the
+//! [`Publisher`]. Until it is written, that record has points in time in place of ages, so that it
+//! changes only when the facts do.
 
 mod changes;
 mod job;
@@ -16,7 +19,11 @@ use std::{
 use parking_lot::Mutex;
 
 pub(super) use self::job::Role;
-use self::{changes::ChangedJobs, job::RunningJob, publisher::Publisher};
+use self::{
+    changes::ChangedJobs,
+    job::{JobEvent, RunningJob},
+    publisher::Publisher,
+};
 use super::{
     Term,
     failure::RECOVERY,
@@ -24,13 +31,16 @@ use super::{
     operating::{RecentFailure, SessionRecord},
 };
 use crate::{
+    client::Session,
     cost::{self, Unit},
     id::{SessionId, Zxid},
     path::Path,
 };
 
+/// The running jobs of one service, and the recent events that the record of its session shows.
 #[derive(Default)]
 pub(super) struct Reporter {
+    /// The running jobs, by their keys, which grow with the time at which the jobs began.
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
     changed: ChangedJobs,
     /// The keys of the jobs that the record of each session names even while they are at rest.
@@ -55,7 +65,7 @@ impl Reporter {
         if job.is_always_described() {
             self.described.lock().insert((term.session().id, key));
         }
-        if let Some(checksum) = job.queue {
+        if let Some(checksum) = job.recipe_checksum {
             self.queued.lock().insert((term.session().id, checksum, key));
         }
         self.jobs.lock().insert(key, job);
@@ -67,7 +77,7 @@ impl Reporter {
     pub(super) fn end(&self, key: u64, service: &Inner) {
         let job = self.jobs.lock().remove(&key).expect("a job ends once");
         self.described.lock().remove(&(job.term.session().id, key));
-        if let Some(checksum) = job.queue {
+        if let Some(checksum) = job.recipe_checksum {
             self.queued.lock().remove(&(job.term.session().id, checksum, key));
         }
         job.end(service);
@@ -102,12 +112,12 @@ impl Reporter {
     /// Returns whether a job has just failed or finished. The record must still say so, even if
     /// that was the last call of the service.
     pub(super) fn has_recent_end(&self, now: Duration) -> bool {
-        let is_recent = |time: &Duration| now.saturating_sub(*time) < PUBLICATION_TIME;
-        if self.failures.lock().iter().any(|failure| is_recent(&failure.age)) {
+        if self.failures.lock().iter().any(|failure| awaits_publication(failure.age, now)) {
             return true;
         }
+        // A job that has finished is not worth a first record.
         let has_record = self.publisher.lock().has_begun();
-        has_record && self.finished.lock().values().any(is_recent)
+        has_record && self.finished.lock().values().any(|time| awaits_publication(*time, now))
     }
 
     /// Returns whether the record has a failure that an operator must still see.
@@ -119,52 +129,18 @@ impl Reporter {
     pub(super) fn check(&self, service: &Arc<Inner>) {
         let now = service.client.now();
         let session = service.session.current();
-        // It has times in place of ages, so that it changes only with the facts.
+        let current = session.as_ref().map(|(session, _)| session);
+
         let mut record = SessionRecord::default();
         self.describe_waits(service, &mut record, now);
-        let mut notices = Vec::new();
-        let mut keys = self.changed.take();
-        if let Some((session, _)) = &session {
-            let described = self.described.lock();
-            let own = described.range((session.id(), 0)..=(session.id(), u64::MAX));
-            // One more than fits marks the record as truncated.
-            keys.extend(own.take(ENTRIES_MAX + 1).map(|(_, key)| *key));
-            let queued = self.queued.lock();
-            // The oldest jobs of all recipes go first. The record omits brief ones, so those of one
-            // recipe must not displace the holder of another.
-            let mut oldest = BTreeSet::<u64>::new();
-            for &checksum in &record.contended {
-                let jobs =
-                    queued.range((session.id(), checksum, 0)..=(session.id(), checksum, u64::MAX));
-                oldest.extend(jobs.take(ENTRIES_MAX + 1).map(|(_, _, key)| *key));
-            }
-            keys.extend(oldest.into_iter().take(ENTRIES_MAX + 1));
+        let events = self.check_jobs(service, current, &mut record, now);
+        // A logger may block, which must not keep jobs from beginning or ending. So the events are
+        // logged only now that no lock is held.
+        for event in events {
+            event.log();
         }
-        cost::count(Unit::Visit, keys.len());
-        for key in keys {
-            let mut jobs = self.jobs.lock();
-            let Some(job) = jobs.get_mut(&key) else { continue };
-            job.subscription = Some(self.changed.subscribe(key, &job.term));
-            notices.extend(job.check(service, now).into_iter().flatten());
-            if job.is_timed() {
-                self.changed.insert(key);
-            }
-            if session.as_ref().is_some_and(|(session, _)| job.is_of(session)) {
-                job.describe(&mut record, now);
-            }
-        }
-        // A logger may block, which must not keep jobs from beginning or ending.
-        notices.into_iter().for_each(job::Notice::log);
-        let mut failures = self.failures.lock();
-        failures.retain(|failure| now.saturating_sub(failure.age) < RECOVERY);
-        record.failures.clone_from(&failures);
-        drop(failures);
-        // A session with only a brief job writes nothing.
-        if self.publisher.lock().has_begun() {
-            let mut finished = self.finished.lock();
-            finished.retain(|_, time| now.saturating_sub(*time) < RECOVERY);
-            record.finished.clone_from(&finished);
-        }
+        self.describe_ended_jobs(&mut record, now);
+
         // A call that is refused at once must leave the tree as it was.
         let has_jobs = !self.jobs.lock().is_empty()
             || !record.failures.is_empty()
@@ -177,10 +153,81 @@ impl Reporter {
         }
     }
 
-    /// Announces the recipes whose claims may be much younger than their znodes. A grant is
-    /// published too late for that (docs/design/operating.md, "The age of a claim").
+    /// Checks the jobs that may have changed or that the record names, and adds those of `session`
+    /// to `record`. Returns the events that the caller must log.
+    fn check_jobs(
+        &self,
+        service: &Inner,
+        session: Option<&Session>,
+        record: &mut SessionRecord,
+        now: Duration,
+    ) -> Vec<JobEvent> {
+        let mut keys = self.changed.take();
+        if let Some(session) = session {
+            self.add_named_jobs(session.id(), &record.contended, &mut keys);
+        }
+        cost::count(Unit::Visit, keys.len());
+
+        let mut events = Vec::new();
+        for key in keys {
+            let mut jobs = self.jobs.lock();
+            let Some(job) = jobs.get_mut(&key) else { continue };
+            job.subscription = Some(self.changed.subscribe(key, &job.term));
+            events.extend(job.check(service, now).into_iter().flatten());
+            if job.needs_periodic_check() {
+                self.changed.insert(key);
+            }
+            if session.is_some_and(|session| job.is_of(session)) {
+                job.describe(record, now);
+            }
+        }
+        events
+    }
+
+    /// Adds to `keys` the jobs that the record of `session` may name even if they have not changed.
+    fn add_named_jobs(
+        &self,
+        session: SessionId,
+        contended: &BTreeSet<u32>,
+        keys: &mut BTreeSet<u64>,
+    ) {
+        // One job more than fits is needed to mark the record as truncated.
+        let limit = ENTRIES_MAX + 1;
+        let described = self.described.lock();
+        let own = described.range((session, 0)..=(session, u64::MAX));
+        keys.extend(own.take(limit).map(|(_, key)| *key));
+
+        // The oldest jobs of all recipes go first. The record omits brief ones, so those of one
+        // recipe must not displace the holder of another.
+        let queued = self.queued.lock();
+        let mut oldest = BTreeSet::<u64>::new();
+        for &checksum in contended {
+            let jobs = queued.range((session, checksum, 0)..=(session, checksum, u64::MAX));
+            oldest.extend(jobs.take(limit).map(|(_, _, key)| *key));
+        }
+        keys.extend(oldest.into_iter().take(limit));
+    }
+
+    /// Adds the jobs that have recently failed or finished to `record`, and forgets older ones.
+    fn describe_ended_jobs(&self, record: &mut SessionRecord, now: Duration) {
+        let mut failures = self.failures.lock();
+        failures.retain(|failure| now.saturating_sub(failure.age) < RECOVERY);
+        record.failures.clone_from(&failures);
+        drop(failures);
+
+        // A session with only a brief job writes nothing.
+        if self.publisher.lock().has_begun() {
+            let mut finished = self.finished.lock();
+            finished.retain(|_, time| now.saturating_sub(*time) < RECOVERY);
+            record.finished.clone_from(&finished);
+        }
+    }
+
+    /// Adds the recipes at which calls wait to `record`. A claim there may be much younger than its
+    /// znode, and the record follows a grant too late to say so (docs/design/operating.md, "The age
+    /// of a claim").
     fn describe_waits(&self, service: &Inner, record: &mut SessionRecord, now: Duration) {
-        let paths = service.waits.paths_since(now.saturating_sub(job::BRIEF));
+        let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
         let current: BTreeSet<u32> = paths.iter().map(RecentFailure::checksum_of).collect();
         // A call that is not polled never begins its job, so its claim would look new forever.
         record.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
@@ -194,7 +241,13 @@ impl Reporter {
     }
 }
 
-/// Covers a write in flight, the pause after it and the next check.
+/// Returns whether an event at `time` is so recent that the stored record may still lack it.
+fn awaits_publication(time: Duration, now: Duration) -> bool {
+    now.saturating_sub(time) < PUBLICATION_TIME
+}
+
+/// The time within which an event reaches the stored record. It covers a write in flight, the pause
+/// after that write and the next check.
 const PUBLICATION_TIME: Duration = Duration::from_secs(5);
 /// The most entries of each kind in a record.
 const ENTRIES_MAX: usize = 64;

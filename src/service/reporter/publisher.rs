@@ -1,10 +1,16 @@
-//! The writes of a session's record.
+//! Writes the record of a session to its znode, and restores the znode if it is deleted
+//! (docs/design/operating.md, "The record of a session").
+//!
+//! The publisher has no task of its own. Each periodic check calls it, and it then looks at the
+//! results of the requests that it has made earlier.
 
-use std::{mem, process, sync::Arc, time::Duration};
+use std::{process, sync::Arc, time::Duration};
 
-use super::job::BRIEF;
+use bytes::Bytes;
+
+use super::job::AGE_PRECISION;
 use crate::{
-    client::{Completion, Error, Session, Written},
+    client::{Client, Completion, Error, Session, Written},
     id::SessionId,
     op::{CreateMode, Op, OpError, Outcome, Stat},
     request::Consistency,
@@ -16,12 +22,15 @@ use crate::{
     },
 };
 
+/// The state of the record's znode, and the requests for it that are in flight.
 #[derive(Default)]
 pub(super) struct Publisher {
+    /// The session to which the other fields refer.
     session: Option<SessionId>,
     /// The record that was last written, with times in place of ages.
     stored: Option<SessionRecord>,
     in_flight: Option<(Completion<Written>, SessionRecord)>,
+    /// The earliest time of the next write.
     next_write: Duration,
     /// The read that finds out whether the record still exists.
     lookup: Option<Completion<Option<Stat>>>,
@@ -30,41 +39,35 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Writes `record` if it has news or its znode is missing, at most once a second.
+    /// Writes `record` if it differs from the stored one or its znode is missing, at most once a
+    /// second.
     pub(super) fn publish(
         &mut self,
         service: &Arc<Inner>,
         session: &Session,
         record: SessionRecord,
     ) {
+        // Each session has its own znode, but the warning is logged once for the whole service.
         if self.session != Some(session.id()) {
             let has_logged_refusal = self.has_logged_refusal;
             *self = Self { session: Some(session.id()), has_logged_refusal, ..Self::default() };
         }
+
         self.take_result(service, session);
         let client = &service.client;
         let now = client.now();
         if self.in_flight.is_some() || now < self.next_write {
             return;
         }
+
         self.check_existence(service, session);
         let record = SessionRecord { name: name::of(client), ..record };
-        if self.stored.as_ref().is_some_and(|stored| !has_news(&record, stored)) {
+        if self.stored.as_ref().is_some_and(|stored| !needs_write(&record, stored)) {
             return;
         }
-        let mut shown = SessionRecord {
-            host: name::host(client),
-            pid: if client.signal().is_simulated() { 0 } else { process::id() },
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            ..record.clone()
-        };
-        let jobs = [&mut shown.held, &mut shown.running, &mut shown.stalled, &mut shown.finished];
-        let times = jobs.into_iter().flat_map(|times| times.values_mut());
-        for time in times.chain(shown.failures.iter_mut().map(|failure| &mut failure.age)) {
-            *time = now.saturating_sub(*time);
-        }
+
         let path = SessionRecord::path(session.id());
-        let data = shown.encode();
+        let data = encode(&record, client, now);
         let plan = if self.stored.is_some() {
             Plan::Txn(Op::Set { path, data, version: None }.into())
         } else {
@@ -72,7 +75,7 @@ impl Publisher {
         };
         let write = service.submit(Origin::Session(Arc::clone(session.cell())), plan);
         self.in_flight = Some((write, record));
-        self.next_write = now.saturating_add(BRIEF);
+        self.next_write = now.saturating_add(AGE_PRECISION);
         // The write makes the result of an earlier lookup obsolete.
         self.lookup = None;
         self.next_lookup = now.saturating_add(REPAIR_INTERVAL);
@@ -93,6 +96,7 @@ impl Publisher {
                 self.stored = None;
             }
         }
+
         let now = service.client.now();
         if self.stored.is_some() && self.lookup.is_none() && now >= self.next_lookup {
             let path = SessionRecord::path(session.id());
@@ -101,6 +105,7 @@ impl Publisher {
         }
     }
 
+    /// Handles the result of the write in flight, if it has arrived.
     fn take_result(&mut self, service: &Inner, session: &Session) {
         let Some(result) = self.in_flight.as_mut().and_then(|(write, _)| write.try_take()) else {
             return;
@@ -122,6 +127,7 @@ impl Publisher {
                 self.stored = Some(SessionRecord::default())
             }
             Err(error) if is_refusal(&error) => self.back_off(service, &error.to_string()),
+            // The error is transient or the session is over. A later check writes again.
             Err(_) => {}
         }
     }
@@ -129,7 +135,8 @@ impl Publisher {
     /// Delays the next attempt after a refusal, and warns of the first one.
     fn back_off(&mut self, service: &Inner, why: &str) {
         self.next_write = service.client.now().saturating_add(REPAIR_INTERVAL);
-        if !mem::replace(&mut self.has_logged_refusal, true) {
+        if !self.has_logged_refusal {
+            self.has_logged_refusal = true;
             slog::warn!(service.client.shared().logger(), "`quorate jobs` cannot name this \
                 instance until it may write its record: it needs the permissions to create and \
                 write on /quorate/sessions"; "why" => why);
@@ -137,12 +144,36 @@ impl Publisher {
     }
 }
 
+/// Returns the data of the znode: `record` with the facts of this process, and with its points in
+/// time converted to ages.
+fn encode(record: &SessionRecord, client: &Client, now: Duration) -> Bytes {
+    let mut shown = SessionRecord {
+        host: name::host(client),
+        // A simulation must not depend on the process that runs it.
+        pid: if client.signal().is_simulated() { 0 } else { process::id() },
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..record.clone()
+    };
+
+    for times in [&mut shown.held, &mut shown.running, &mut shown.stalled, &mut shown.finished] {
+        for time in times.values_mut() {
+            *time = now.saturating_sub(*time);
+        }
+    }
+    for failure in &mut shown.failures {
+        failure.age = now.saturating_sub(failure.age);
+    }
+    shown.encode()
+}
+
+/// Returns whether the cluster has refused the write itself, for example because of an ACL.
 fn is_refusal(error: &Error) -> bool {
     error.op().is_some() && !error.is_session_lost()
 }
 
-/// The entry of a claim that has ended misleads nobody, so its end costs no write.
-fn has_news(record: &SessionRecord, stored: &SessionRecord) -> bool {
+/// Returns whether `record` has a change that is worth a write. The entry of a claim that has ended
+/// misleads no reader, so its removal is not.
+fn needs_write(record: &SessionRecord, stored: &SessionRecord) -> bool {
     record.held.keys().any(|claim| !stored.held.contains_key(claim))
         || record.finished.keys().any(|claim| !stored.finished.contains_key(claim))
         || record.contended != stored.contended

@@ -1,4 +1,5 @@
-//! The longer TTL of a service that cannot keep its own (docs/design/recipes.md, "Late renewals").
+//! Falls back to a longer TTL if the link is too slow for the configured one
+//! (docs/design/recipes.md, "Late renewals").
 //!
 //! On a slow link, keep-alives still reach the leader in time, but each is confirmed only when the
 //! lease has run out. Such a session never expires, so its contenders would reach the head of their
@@ -25,18 +26,19 @@ use crate::{
 pub(super) struct Fallback {
     /// The TTL that new sessions ask for instead of the configured one.
     pub(super) ttl: Option<Duration>,
-    evidence: Option<Evidence>,
-    /// The task that ends the fallback.
-    probe: Option<Task>,
+    late_renewals: Option<LateRenewals>,
+    /// The task that ends the fallback once writes are fast again.
+    recovery_task: Option<Task>,
 }
 
 /// The late renewals of one session.
-struct Evidence {
+struct LateRenewals {
     session: SessionId,
-    /// Their total at the last check.
+    /// The total number of late renewals at the last check.
     seen: u64,
     /// The number of checks that have found new ones, with no long gap between them.
     strikes: u32,
+    /// The time of the latest strike.
     latest_at: Duration,
 }
 
@@ -45,39 +47,48 @@ impl Inner {
     pub(in crate::service) fn check_renewals(self: &Arc<Self>) {
         let Some((session, _)) = self.session.current() else { return };
         let ttl = session.ttl();
-        // A delay of this size is an overload, which new sessions would only add to.
+        // If renewals are late even at the default TTL, the cluster is overloaded, and new sessions
+        // would only add to that.
         if ttl >= Service::TTL {
             return;
         }
+
         let late = session.cell().expiry.late_renewals();
         let strikes = self.session.fallback.lock().count(session.id(), late, self.client.now());
         if strikes < STRIKES_MAX {
             return;
         }
+
         let longer = longer_ttl(ttl, self.client.shared().write_latency.allowance(1));
         warn!(self.client.shared().logger(), "renewals keep arriving after the lease has run out, \
             so this instance falls back to a longer TTL: choose one that suits the latency of \
             the network and the disks"; "ttl" => ?ttl, "fallback" => ?longer);
-        let probe = self.client.spawn_cancellable(probe(Arc::downgrade(self), self.client.clone()));
-        let fallback = Fallback { ttl: Some(longer), evidence: None, probe: Some(probe) };
+        let recovery_task =
+            self.client.spawn_cancellable(end_when_fast(Arc::downgrade(self), self.client.clone()));
+        let fallback =
+            Fallback { ttl: Some(longer), late_renewals: None, recovery_task: Some(recovery_task) };
         // Dropping a task calls wakers, which must not happen under the lock.
-        let _earlier = std::mem::replace(&mut *self.session.fallback.lock(), fallback).probe;
+        let _earlier =
+            std::mem::replace(&mut *self.session.fallback.lock(), fallback).recovery_task;
         self.session.abandon();
     }
 
-    /// Returns to the configured TTL if a write takes at most a quarter of it. Returns whether it
-    /// has.
+    /// Times an empty write, and returns to the configured TTL if the write took at most a quarter
+    /// of that TTL. Returns whether the fallback has ended.
     async fn try_end_fallback(self: &Arc<Self>) -> Result<bool, Error> {
         let Some((session, granted)) = self.session.current() else { return Ok(false) };
         let (Ttl::Regular(wanted) | Ttl::Short(wanted)) = self.session.ttl;
+
         let limits = self.client.status().await?.limits;
         let start = self.client.now();
         self.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
         if self.client.now().saturating_sub(start) > wanted / 4 {
             return Ok(false);
         }
+
         self.session.fallback.lock().ttl = None;
-        // The cluster shortens no other session, and a new one would interrupt the jobs.
+        // The cluster shortens only a session that has its minimum TTL. Any other session keeps the
+        // longer TTL, because replacing it would interrupt the jobs.
         if matches!(self.session.ttl, Ttl::Short(_)) && granted <= limits.session_ttl_min {
             session.shorten(wanted);
             info!(self.client.shared().logger(), "writes are fast again, so this instance returns \
@@ -88,21 +99,27 @@ impl Inner {
 }
 
 impl Fallback {
-    /// Records that `session` has had `late` late renewals in all. Returns its strikes.
+    /// Records that `session` has had `late` late renewals in total. Returns its number of strikes.
     fn count(&mut self, session: SessionId, late: u64, now: Duration) -> u32 {
-        self.evidence.take_if(|evidence| evidence.session != session);
-        let evidence =
-            self.evidence.get_or_insert(Evidence { session, seen: 0, strikes: 0, latest_at: now });
-        if now.saturating_sub(evidence.latest_at) > GAP_MAX {
-            evidence.strikes = 0;
+        if self.late_renewals.as_ref().is_some_and(|earlier| earlier.session != session) {
+            self.late_renewals = None;
         }
-        // The end of an outage brings several at once, which count as one.
-        if late > evidence.seen {
-            evidence.seen = late;
-            evidence.strikes += 1;
-            evidence.latest_at = now;
+        let late_renewals = self.late_renewals.get_or_insert(LateRenewals {
+            session,
+            seen: 0,
+            strikes: 0,
+            latest_at: now,
+        });
+        if now.saturating_sub(late_renewals.latest_at) > GAP_MAX {
+            late_renewals.strikes = 0;
         }
-        evidence.strikes
+        // The end of an outage brings several late renewals at once, which count as one strike.
+        if late > late_renewals.seen {
+            late_renewals.seen = late;
+            late_renewals.strikes += 1;
+            late_renewals.latest_at = now;
+        }
+        late_renewals.strikes
     }
 }
 
@@ -112,25 +129,27 @@ fn longer_ttl(ttl: Duration, write: Duration) -> Duration {
 }
 
 /// Ends the fallback once its cause is gone. It keeps the service alive only between its waits.
-async fn probe(weak: Weak<Inner>, client: Client) {
+async fn end_when_fast(weak: Weak<Inner>, client: Client) {
     loop {
-        client.sleep(PROBE_INTERVAL).await;
+        client.sleep(LATENCY_CHECK_INTERVAL).await;
         let Some(service) = weak.upgrade() else { return };
-        // After an error the longer TTL stays, and the next probe tries again.
+        // After an error the longer TTL stays, and the next round tries again.
         if client.is_stopped() || service.try_end_fallback().await == Ok(true) {
             return;
         }
     }
 }
 
-/// More than a few elections or stalls in a row cause.
+/// The number of strikes that starts a fallback. It is more than a few elections or stalls in a row
+/// can cause.
 const STRIKES_MAX: u32 = 6;
-/// Longer than the interval of keep-alives at any TTL that is checked.
+/// The time without a strike after which the count starts again. It is longer than the interval of
+/// keep-alives at any TTL that is checked.
 const GAP_MAX: Duration = Duration::from_secs(5);
 /// The part of the shortest workable TTL that does not depend on the latency
 /// (docs/design/sessions.md, "The margin for an election").
 const MARGIN: Duration = Duration::from_secs(1);
-const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+const LATENCY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

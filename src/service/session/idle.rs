@@ -29,6 +29,8 @@ impl Inner {
         self.session.idle_check.get_or_init(|| self.client.spawn_cancellable(checks));
     }
 
+    /// Returns whether the service needs its session: for a write, a job, a waiting call, its
+    /// shutdown, or the record of a recent failure.
     fn has_work(&self) -> bool {
         self.writes.len() > 0
             || self.fitness.has_users()
@@ -43,20 +45,17 @@ impl SessionSlot {
         self.stays_open.store(true, Ordering::Relaxed);
     }
 
-    /// Does so if `txn` may give the session a znode or a lease. No read could show that it owns
-    /// nothing, because an ACL can hide a znode from its owner.
+    /// Keeps the current session open if `txn` may give it a znode or a lease. No read could later
+    /// show that the session owns nothing, because an ACL can hide a znode from its owner.
     pub(in crate::service) fn keep_open_for(&self, txn: &Txn) {
-        let binds = |op: &Op| match op {
-            Op::Create { mode, .. } => mode.is_ephemeral(),
-            op => matches!(op, Op::PutLeased { lease: Some(_), .. } | Op::Grant { .. }),
-        };
-        if txn.ops().any(binds) {
+        if txn.ops().any(binds_to_session) {
             self.keep_open();
         }
     }
 
-    /// Takes over a session whose caller has stopped waiting for it. It is renewed all the same.
-    fn finish_opening(&self, client: &Client) {
+    /// Moves a session into the slot whose caller has stopped waiting for it. Such a session is
+    /// renewed like any other, and could otherwise never be closed.
+    fn adopt_unclaimed_session(&self, client: &Client) {
         let is_done =
             matches!(&*self.state.lock(), SlotState::Opening(opening) if opening.is_done());
         if is_done {
@@ -65,7 +64,7 @@ impl SessionSlot {
     }
 
     /// Returns the session if nothing refers to it, and no call has taken it since the last check.
-    fn unused(&self, state: &SlotState) -> Option<SessionId> {
+    fn unused_session(&self, state: &SlotState) -> Option<SessionId> {
         let SlotState::Open(session, _) = state else { return None };
         let is_needed = self.was_used.load(Ordering::Relaxed)
             || self.stays_open.load(Ordering::Relaxed)
@@ -75,17 +74,18 @@ impl SessionSlot {
 
     /// Returns the session if it was unused for the whole interval, and begins the next interval.
     fn end_interval(&self, client: &Client) -> Option<SessionId> {
-        self.finish_opening(client);
+        self.adopt_unclaimed_session(client);
         let state = self.state.lock();
-        let unused = self.unused(&state);
+        let unused = self.unused_session(&state);
         self.was_used.store(false, Ordering::Relaxed);
         unused
     }
 
+    /// Closes the session `id`, unless a call has taken it in the meantime.
     fn close_if_unused(&self, id: SessionId) {
         // Calls take the session under this lock, so none gets it between the check and the close.
         let mut state = self.state.lock();
-        if self.unused(&state) == Some(id) {
+        if self.unused_session(&state) == Some(id) {
             self.was_closed_unused.store(true, Ordering::Relaxed);
             let last_handle = mem::replace(&mut *state, SlotState::Empty);
             // Dropping a session calls wakers, which must not happen under the lock.
@@ -95,8 +95,18 @@ impl SessionSlot {
     }
 }
 
+/// Returns whether `op` creates a znode or a lease that ends with its session.
+fn binds_to_session(op: &Op) -> bool {
+    match op {
+        Op::Create { mode, .. } => mode.is_ephemeral(),
+        op => matches!(op, Op::PutLeased { lease: Some(_), .. } | Op::Grant { .. }),
+    }
+}
+
+/// Checks for an unused session at each [`CHECK_INTERVAL`].
 async fn check_periodically(weak: Weak<Inner>, client: Client) {
-    // In either case a sleep would end at once.
+    // On a stopped host, and at the end of the clock, a sleep ends at once and this loop would
+    // spin.
     while !client.is_stopped() && client.now() < Duration::MAX {
         client.sleep(CHECK_INTERVAL).await;
         // After an error the session stays open, and the next check tries again.
@@ -104,20 +114,23 @@ async fn check_periodically(weak: Weak<Inner>, client: Client) {
     }
 }
 
+/// Closes the session if it has been unused since the last check, and owns nothing.
 async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
-    let without_work = || weak.upgrade().filter(|service| !service.has_work());
-    let Some(id) = without_work().and_then(|service| service.session.end_interval(client)) else {
-        return Ok(());
-    };
+    let Some(service) = service_without_work(weak) else { return Ok(()) };
+    let Some(id) = service.session.end_interval(client) else { return Ok(()) };
+    // The read below must not keep the service alive.
+    drop(service);
+
     // A recipe may have left a znode that is meant to last as long as the session.
     let owned = client.owned(id.lease(), None, Consistency::Linearizable).await?;
     if owned.resume.is_some() || owned.paths.iter().any(|path| *path != SessionRecord::path(id)) {
         return Ok(());
     }
-    let Some(service) = without_work() else { return Ok(()) };
+
+    let Some(service) = service_without_work(weak) else { return Ok(()) };
     let Some((session, _)) = service.session.current() else { return Ok(()) };
     // A write that has timed out may still be applied, and must not follow the writes of the next
-    // session. It precedes this one.
+    // session. Once this empty transaction has committed, no such write is left.
     service.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
     drop(session);
     if !service.has_work() {
@@ -126,6 +139,11 @@ async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// A session is closed after one to two of these. Closing it and opening the next take three
-/// commits, and keeping it for this time takes thirty.
+/// Returns the service if it still exists, and has no work.
+fn service_without_work(weak: &Weak<Inner>) -> Option<Arc<Inner>> {
+    weak.upgrade().filter(|service| !service.has_work())
+}
+
+/// The interval of the checks. A session is closed one to two intervals after its last use. Closing
+/// it and opening the next take three commits, and keeping it for one interval takes thirty.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);

@@ -1,5 +1,9 @@
-//! The notice of a job, and the jobs of the locks that it takes (docs/design/service.md, "Locks
-//! within jobs").
+//! Gives a job notice, and passes that notice on to the jobs of the locks that it takes
+//! (docs/design/service.md, "Locks within jobs").
+//!
+//! A job that is inside `with_lock` when its notice runs out is not ended halfway through the inner
+//! job. The outer job may take no further lock, and its term ends with the last lock that it holds.
+//! Each inner job has at most [`JOB_GRACE`] of notice itself.
 
 use std::{
     collections::BTreeMap,
@@ -13,29 +17,30 @@ use futures_lite::future::yield_now;
 use super::Term;
 use crate::{
     client::{Error, state::services::JOB_GRACE},
-    service::{RETRY_DELAY, drain::DrainGuard, job::run_while_held},
+    service::{RETRY_DELAY, drain::ShutdownGuard, job::run_while_held},
 };
 
-/// The jobs of the locks that one job holds.
+/// The locks that one job holds, and the progress of that job's notice.
 #[derive(Default)]
 pub(super) struct InnerLocks {
-    /// By the order in which they began.
+    /// The terms of the locks, in the order in which they began.
     terms: BTreeMap<u64, Term>,
     next_key: u64,
     notice: Notice,
     /// The time at which this job has had [`JOB_GRACE`] of notice.
     own_deadline: Duration,
     /// The time at which the latest lock to get notice has used up its own time.
-    deadline: Duration,
+    locks_deadline: Duration,
     /// The job within which this one runs, if this is the job of a lock.
     outer: Option<Term>,
 }
 
-/// The progress of the outer job's notice.
+/// The progress of a job's notice.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Notice {
     #[default]
     NotGiven,
+    /// The job has been asked to stop, and may still take locks.
     Given,
     /// No further lock may begin, because the notice of the outermost job is over. This job is that
     /// of a lock, and still has time of its own.
@@ -44,12 +49,14 @@ enum Notice {
     Over,
 }
 
-/// The record that the job of a lock runs within another job, which must not be dropped before it.
+/// The entry of a lock in the job within which it runs. The outer job's term does not end on notice
+/// while this exists and the lock has time left.
 pub(in crate::service) struct InnerLock {
     outer: Term,
     key: u64,
-    /// `None` if the lock is that of another service, and the outer one no longer waits for locks.
-    _drain: Option<DrainGuard>,
+    /// Makes a shutdown of the outer job's service wait for the lock, which may belong to another
+    /// service. It is `None` if that shutdown no longer waits for locks.
+    _shutdown_guard: Option<ShutdownGuard>,
 }
 
 impl InnerLocks {
@@ -76,26 +83,28 @@ impl Term {
     }
 
     /// Waits until the job may take no further lock.
-    pub(in crate::service) async fn refuses_locks(&self) {
+    pub(in crate::service) async fn locks_refused(&self) {
         self.0.notice_over.wait().await;
     }
 
     /// Waits for the end of the term, and returns the error for a lock that the job may not take.
     ///
     /// An earlier error could make the job drop its other locks, or return as if it had completed.
-    pub(in crate::service) async fn refuse_lock(&self) -> Error {
+    pub(in crate::service) async fn lock_error_after_end(&self) -> Error {
         self.0.ended.wait().await;
         // An async job is dropped here. If it retried the lock in a loop, it would never yield.
         yield_now().await;
-        self.0.draining.get().unwrap_or(Error::LockLost)
+        self.0.shutdown_begun.get().unwrap_or(Error::LockLost)
     }
 
     /// Delays the `error` of a lock that a shutdown has refused to this job, until its other locks
     /// have ended. The error could make the job drop them halfway.
     pub(in crate::service) async fn delay_refusal(&self, error: &Error) {
-        if self.0.draining.get().as_ref() != Some(error) {
+        // Any other error is returned at once.
+        if self.0.shutdown_begun.get().as_ref() != Some(error) {
             return;
         }
+
         for other in self.other_locks() {
             run_while_held(self.states(), other.0.ended.wait()).await;
         }
@@ -129,14 +138,15 @@ impl Term {
     }
 
     /// Refuses further locks to this job, and to the jobs of its locks at any depth. Returns the
-    /// time that the last of those has left, or `None` if there is none.
+    /// longest time that any of those locks has left, or `None` if the job holds no lock.
     fn stop_granting_locks(&self, notice: Notice) -> Option<Duration> {
         let mut shutdown = self.0.shutdown.lock();
         shutdown.locks.notice = notice;
         let inner_terms = shutdown.locks.terms();
-        let mut remaining = shutdown.locks.deadline.saturating_sub(self.client().now());
+        let mut remaining = shutdown.locks.locks_deadline.saturating_sub(self.client().now());
         drop(shutdown);
         self.0.notice_over.set(());
+
         for term in &inner_terms {
             // A lock that is just beginning on another thread may not have its notice yet.
             term.give_notice();
@@ -149,6 +159,7 @@ impl Term {
         if inner_terms.is_empty() { None } else { Some(remaining) }
     }
 
+    /// Asks this job and the jobs of its locks to stop, unless the job already has notice.
     fn give_notice(&self) {
         let inner_terms = {
             let locks = &mut self.0.shutdown.lock().locks;
@@ -157,7 +168,7 @@ impl Term {
             }
             locks.notice = Notice::Given;
             locks.own_deadline = self.client().now() + JOB_GRACE;
-            locks.deadline = locks.own_deadline;
+            locks.locks_deadline = locks.own_deadline;
             locks.terms()
         };
         self.0.stopping.set(());
@@ -166,7 +177,8 @@ impl Term {
         }
     }
 
-    /// A blocking job returns only after the job of its lock has, so that term must end too.
+    /// Ends this term, and the terms of its locks at any depth. A blocking job checks only the
+    /// innermost term, so ending the outer one alone would not stop it.
     fn end_with_locks(&self) {
         let inner_terms = {
             let locks = &mut self.0.shutdown.lock().locks;
@@ -182,53 +194,61 @@ impl Term {
 }
 
 impl InnerLock {
-    /// Records that the job of `outer` begins that of `lock`. Returns `None` if it may not, because
-    /// its notice is over.
+    /// Records that the job of `lock` begins within the job of `outer`. Returns `None` if the outer
+    /// job may take no further lock, because its notice is over.
     pub(in crate::service) fn enter(outer: &Term, lock: &Term) -> Option<Self> {
         let service = outer.0.service.upgrade();
-        let drain = service.and_then(|service| service.drain.delay_for_lock().ok());
+        let shutdown_guard = service.and_then(|service| service.drain.delay_for_lock().ok());
+
         let mut shutdown = outer.0.shutdown.lock();
-        if outer.0.draining.get().is_some() {
+        if outer.0.shutdown_begun.get().is_some() {
             // Records a cut-off that has already happened, so that this lock does not undo it.
-            shutdown.is_cut_off();
+            shutdown.check_cut_off();
         }
         let locks = &mut shutdown.locks;
         let notice = locks.notice;
         match notice {
             Notice::NotGiven => {}
-            Notice::Given => locks.deadline = outer.client().now() + JOB_GRACE,
+            // A lock that begins during the notice gets the full time.
+            Notice::Given => locks.locks_deadline = outer.client().now() + JOB_GRACE,
             Notice::Closed | Notice::Over => return None,
         }
         let key = locks.next_key;
         locks.next_key += 1;
         locks.terms.insert(key, lock.clone());
         drop(shutdown);
+
+        // A `HeldLock` enters several jobs. The first is the one that has acquired it.
         lock.0.shutdown.lock().locks.outer.get_or_insert_with(|| outer.clone());
         if notice == Notice::Given {
             lock.give_notice();
         }
-        Some(Self { outer: outer.clone(), key, _drain: drain })
+        Some(Self { outer: outer.clone(), key, _shutdown_guard: shutdown_guard })
     }
 }
 
 impl Drop for InnerLock {
-    /// This must happen before the lock's term ends, after which any look at it counts as an
-    /// interruption.
+    /// Removes the lock from the outer job. This must happen before the lock's term ends, after
+    /// which any look at that term counts as an interruption.
     fn drop(&mut self) {
         let outer = &self.outer.0;
-        let is_shutting_down = outer.draining.get().is_some();
+        let is_shutting_down = outer.shutdown_begun.get().is_some();
         let mut shutdown = outer.shutdown.lock();
         let lock = shutdown.locks.terms.remove(&self.key).expect("only this removes it");
         let notice = shutdown.locks.notice;
         let is_overdue = notice == Notice::Over && shutdown.locks.is_empty();
-        let is_cut_off = is_shutting_down && shutdown.is_cut_off();
+        let is_cut_off = is_shutting_down && shutdown.check_cut_off();
         drop(shutdown);
-        // The outer job now gets an error because of its notice. If it returns for that reason, it
-        // has not done all its work.
+
+        // The lock's job was interrupted by the outer job's notice, so its call fails. If the outer
+        // job returns because of that error, it has not done all its work.
         let has_notice = is_shutting_down || notice != Notice::NotGiven;
-        if has_notice && lock.0.was_told.load(Ordering::Acquire) {
+        if has_notice && lock.0.was_interrupted.load(Ordering::Acquire) {
             outer.interrupt();
         }
+
+        // End the outer term here. If the host's task did that later, the job could begin its next
+        // step in between.
         if is_overdue || is_cut_off {
             self.outer.end();
         }

@@ -1,4 +1,13 @@
 //! A job's view of the lock or leadership that it runs under.
+//!
+//! A [`Term`] combines the state of the claim, which the host publishes, with the reasons for which
+//! the service ends a job earlier. It also remembers whether the job has ever seen a reason to
+//! stop, because the job's output is then discarded. The submodules each add one group of methods:
+//!
+//! - `inner_lock`: notice, and the locks that a job takes.
+//! - `shutdown`: the time that a shutdown gives the term.
+//! - `verdict` and `fallible`: the failure of the job.
+//! - `observed`: the facts that the reporter needs.
 
 mod fallible;
 mod inner_lock;
@@ -21,7 +30,7 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 pub(super) use self::{inner_lock::InnerLock, observed::Loss};
-use self::{shutdown::Shutdown, verdict::Verdict};
+use self::{shutdown::ShutdownState, verdict::Verdict};
 use super::{
     inner::{Inner, Latch},
     job::run_while_held,
@@ -63,28 +72,33 @@ use crate::{
 pub struct Term(Arc<TermState>);
 
 struct TermState {
+    /// The claim under which the job runs.
     ownership: Arc<Ownership>,
     token: Zxid,
+    /// The guard that is added to each write of the term.
     fence: Guard,
     /// The path of the recipe.
     path: Path,
     service: Weak<Inner>,
     layout: Layout,
-    /// Set when a shutdown begins, and when it ends all terms.
-    draining: Latch<Error>,
+    /// Set when the service's shutdown begins, which gives the job notice.
+    shutdown_begun: Latch<Error>,
+    /// Set when that shutdown ends all terms.
     closing: Latch<Error>,
-    shutdown: Mutex<Shutdown>,
+    shutdown: Mutex<ShutdownState>,
     /// Set when the job may take no further lock.
     notice_over: Latch<()>,
     verdict: Mutex<Verdict>,
+    /// Set when the term has ended: its job has returned or failed, or its notice has run out.
     ended: Latch<()>,
     /// Set once the job has been asked to stop.
     stopping: Latch<()>,
-    /// Whether the job has ever been told to stop, or that the term is not held.
-    was_told: AtomicBool,
+    /// Whether the job has ever seen its notice, or seen that the term is not held. It may then
+    /// return with its work undone.
+    was_interrupted: AtomicBool,
     /// Set when the claim is first seen not to be held. It is `None` if that was intended.
     loss: OnceLock<Option<Loss>>,
-    /// Counts the beginning and the end of each poll of an async job.
+    /// Incremented before and after each poll of an async job, so it is odd during a poll.
     polls: AtomicU64,
     /// Tells the reporter that a poll has begun, or that `loss` is set.
     on_change: AtomicWaker,
@@ -107,13 +121,13 @@ impl Term {
             stopping: Latch::new(),
             service: Arc::downgrade(service),
             layout,
-            draining: service.drain.begun.clone(),
+            shutdown_begun: service.drain.begun.clone(),
             closing: service.closing.clone(),
             shutdown: Mutex::default(),
             notice_over: Latch::new(),
             verdict: Mutex::new(Verdict::Open),
             ended: Latch::new(),
-            was_told: AtomicBool::new(false),
+            was_interrupted: AtomicBool::new(false),
             loss: OnceLock::new(),
             polls: AtomicU64::new(0),
             on_change: AtomicWaker::new(),
@@ -163,7 +177,7 @@ impl Term {
     /// method or [`stopping`](Self::stopping) before.
     #[doc(alias = "is_revoked", alias = "is_cancelled")]
     pub fn is_stopping(&self) -> bool {
-        self.expect_notice();
+        self.note_notice_check();
         let is_stopping = !self.is_held() || self.was_asked_to_stop();
         if is_stopping {
             self.0.interrupt();
@@ -179,10 +193,10 @@ impl Term {
     /// [recipe]: crate::manual::service#stop-work-in-other-tasks
     #[doc(alias = "revoked", alias = "cancelled")]
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.expect_notice();
+        self.note_notice_check();
         let term = self.clone();
         async move {
-            let notice = or(term.0.stopping.wait(), term.0.draining.wait().map(drop));
+            let notice = or(term.0.stopping.wait(), term.0.shutdown_begun.wait().map(drop));
             run_while_held(term.states(), notice).await;
             term.0.interrupt();
         }
@@ -207,7 +221,8 @@ impl Term {
     /// ```
     pub fn fail(&self, error: impl fmt::Display) {
         let message = error.to_string();
-        if !(self.is_uninterrupted() && self.end_with_error(&message)) {
+        let is_recorded = self.is_uninterrupted() && self.end_with_error(&message);
+        if !is_recorded {
             slog::info!(self.logger(), "a job has failed after its interruption";
                 "path" => %self.0.path, "error" => %message.escape_debug());
             self.end();
@@ -244,8 +259,10 @@ impl Term {
         self.0.ownership.session()
     }
 
+    /// Returns whether the job has notice. Unlike [`is_stopping`](Self::is_stopping), this has no
+    /// effect.
     fn was_asked_to_stop(&self) -> bool {
-        self.0.stopping.get().is_some() || self.0.draining.get().is_some()
+        self.0.stopping.get().is_some() || self.0.shutdown_begun.get().is_some()
     }
 
     /// Returns the path of the recipe.
@@ -253,21 +270,23 @@ impl Term {
         &self.0.path
     }
 
-    /// Records that the job has ended.
+    /// Ends the term, so that it reports [`LeaseState::Lost`] and no longer delays a shutdown.
     pub(super) fn end(&self) {
         self.0.ended.set(());
-        let _drain = self.0.shutdown.lock().drain.take();
+        // Dropping the guard calls wakers, which must not happen under the lock.
+        let guard = self.0.shutdown.lock().guard.take();
+        drop(guard);
     }
 
     /// Returns whether a job that returns now has done all its work. One that was told to stop may
     /// have returned early for that reason, even if the lease has been renewed since.
     pub(super) fn is_uninterrupted(&self) -> bool {
-        let was_told = self.0.was_told.load(Ordering::Acquire);
-        self.is_held() && (!was_told || Mutant::ForgetsInterruption.active())
+        let was_interrupted = self.0.was_interrupted.load(Ordering::Acquire);
+        self.is_held() && (!was_interrupted || Mutant::ForgetsInterruption.active())
     }
 
     /// Turns the error of a write into [`Error::TermLost`] if the loss of the term caused it.
-    pub(super) fn explain(&self, error: Error) -> Error {
+    pub(super) fn convert_write_error(&self, error: Error) -> Error {
         match error.op() {
             Some(cause @ OpError::GuardFailed { path, .. }) if path == self.0.ownership.path() => {
                 self.lost(false, Some(cause))
@@ -279,6 +298,8 @@ impl Term {
         }
     }
 
+    /// Returns the error for a write that has failed because the term is lost. The job learns of
+    /// the loss in this way, and so counts as interrupted.
     pub(super) fn lost(&self, outcome_unknown: bool, cause: Option<&OpError>) -> Error {
         self.0.interrupt();
         let path = self.0.path.clone();
@@ -289,10 +310,15 @@ impl Term {
     pub(super) fn service(&self) -> Result<Arc<Inner>, Error> {
         let is_lost =
             self.0.ended.get().is_some() || self.0.ownership.lease_state() == LeaseState::Lost;
-        self.0.service.upgrade().filter(|_| !is_lost).ok_or_else(|| {
-            let cause = OpError::GuardFailed { index: 0, path: self.0.ownership.path().clone() };
-            self.lost(false, Some(&cause))
-        })
+        match self.0.service.upgrade() {
+            Some(service) if !is_lost => Ok(service),
+            // Report the same cause as the cluster does when a fence fails.
+            Some(_) | None => {
+                let cause =
+                    OpError::GuardFailed { index: 0, path: self.0.ownership.path().clone() };
+                Err(self.lost(false, Some(&cause)))
+            }
+        }
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -309,8 +335,10 @@ impl Term {
 }
 
 impl TermState {
+    /// Records that the job has seen a reason to stop. The term then stays stopping, even if its
+    /// lease is renewed.
     fn interrupt(&self) {
-        if !self.was_told.swap(true, Ordering::AcqRel) {
+        if !self.was_interrupted.swap(true, Ordering::AcqRel) {
             self.stopping.set(());
         }
     }
@@ -322,9 +350,10 @@ impl Observable for Arc<TermState> {
         // Read first, so that no deadline from after the end of the term is reported.
         let lease = self.ownership.lease_state();
         self.note_lease(lease);
+
         let is_over = self.ended.get().is_some()
             || self.closing.get().is_some()
-            || self.draining.get().is_some() && self.shutdown.lock().is_cut_off();
+            || (self.shutdown_begun.get().is_some() && self.shutdown.lock().check_cut_off());
         let state = if is_over { LeaseState::Lost } else { lease };
         if !matches!(state, LeaseState::Held { .. }) {
             self.interrupt();
@@ -335,8 +364,9 @@ impl Observable for Arc<TermState> {
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
         subscription.add(&self.ended.on_set);
         subscription.add(&self.closing.on_set);
-        if self.shutdown.lock().forgoes_notice {
-            subscription.add(&self.draining.on_set);
+        // The start of a shutdown changes the state only of a term that gets no notice.
+        if self.shutdown.lock().skips_notice {
+            subscription.add(&self.shutdown_begun.on_set);
         }
         self.ownership.subscribe(client, subscription);
     }

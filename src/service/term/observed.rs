@@ -1,4 +1,4 @@
-//! What the reporter needs to know of a term: the loss of its claim, and the polls of its job.
+//! The facts about a term that the reporter needs: the loss of its claim, and the polls of its job.
 
 use std::{sync::atomic::Ordering, task::Waker};
 
@@ -10,9 +10,13 @@ use crate::{client::LeaseState, request::Detach};
 /// The reason why a claim has ended before its job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::service) enum Loss {
+    /// The znode was deleted while the session lived.
     Deleted,
+    /// The lease ran out, and the session may or may not have expired.
     Unconfirmed,
+    /// The cluster has expired the session.
     Expired,
+    /// The session has ended for another reason.
     SessionEnded,
 }
 
@@ -20,6 +24,7 @@ impl Loss {
     pub(in crate::service) const ALL: [Self; 4] =
         [Self::Deleted, Self::Unconfirmed, Self::Expired, Self::SessionEnded];
 
+    /// Returns the value of the label `cause` in the metric of losses.
     pub(in crate::service) fn label(self) -> &'static str {
         match self {
             Self::Deleted => "deleted",
@@ -29,6 +34,7 @@ impl Loss {
         }
     }
 
+    /// Returns the explanation for the log.
     pub(in crate::service) fn description(self) -> &'static str {
         match self {
             Self::Deleted => "another client has deleted its znode, as `quorate evict` does",
@@ -54,7 +60,8 @@ impl Term {
         self.0.loss.get().copied().flatten()
     }
 
-    /// Records that the service itself is about to delete the claim.
+    /// Records that the service itself is about to delete the claim, so that this is not reported
+    /// as a loss.
     pub(in crate::service) fn expect_deletion(&self) {
         let _ = self.0.loss.set(None);
     }
@@ -75,7 +82,8 @@ impl Term {
 
     /// Returns a number that identifies the current poll of the job, if it is being polled.
     pub(in crate::service) fn poll_in_progress(&self) -> Option<u64> {
-        Some(self.0.polls.load(Ordering::Relaxed)).filter(|polls| polls % 2 == 1)
+        let polls = self.0.polls.load(Ordering::Relaxed);
+        if polls % 2 == 1 { Some(polls) } else { None }
     }
 
     pub(in crate::service) fn logger(&self) -> Logger {
@@ -84,6 +92,8 @@ impl Term {
 }
 
 impl TermState {
+    /// Records the cause of the loss, the first time that `lease`, the state of the claim, is not
+    /// held.
     pub(super) fn note_lease(&self, lease: LeaseState) {
         if matches!(lease, LeaseState::Held { .. }) {
             return;

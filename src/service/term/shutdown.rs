@@ -1,49 +1,57 @@
 //! The time that a shutdown gives one term (docs/design/service.md, "Shutdown").
+//!
+//! A shutdown normally gives a job notice and waits for it. A leader's job often loops forever
+//! without checking for notice, and waiting for it would only delay the handover. Its term
+//! therefore *skips* the notice: a shutdown cuts it off as soon as it holds no lock. A job that
+//! checks for notice before the shutdown begins gets the usual time.
 
 use std::time::Duration;
 
 use super::{Term, inner_lock::InnerLocks};
 use crate::{
     client::state::services::JOB_GRACE,
-    service::{drain::DrainGuard, inner::Inner},
+    service::{drain::ShutdownGuard, inner::Inner},
 };
 
+/// The state of a term that decides how notice and a shutdown end it.
 #[derive(Default)]
-pub(super) struct Shutdown {
+pub(super) struct ShutdownState {
     /// Makes a shutdown wait until the term has ended.
-    pub(super) drain: Option<DrainGuard>,
-    /// Whether a shutdown ends the term as soon as its job holds no lock.
-    pub(super) forgoes_notice: bool,
-    /// Whether that stays so after a look at the notice.
-    declines_notice: bool,
-    /// Whether a shutdown has ended the term in that way.
+    pub(super) guard: Option<ShutdownGuard>,
+    /// Whether a shutdown ends the term without notice, as soon as its job holds no lock.
+    pub(super) skips_notice: bool,
+    /// Whether `skips_notice` stays set even if the job checks for notice.
+    always_skips_notice: bool,
+    /// Whether a shutdown has ended the term without notice. This is final.
     is_cut_off: bool,
     pub(super) locks: InnerLocks,
     /// Whether this is a scheduled run with a longer notice than other jobs, or a lock within one.
     has_long_notice: bool,
 }
 
-impl Shutdown {
-    /// Returns whether the term has ended without notice. Call this only during a shutdown.
-    pub(super) fn is_cut_off(&mut self) -> bool {
-        self.is_cut_off |= self.forgoes_notice && self.locks.is_empty();
+impl ShutdownState {
+    /// Cuts the term off if it skips notice and holds no lock, and returns whether it is cut off.
+    /// Call this only during a shutdown.
+    pub(super) fn check_cut_off(&mut self) -> bool {
+        self.is_cut_off |= self.skips_notice && self.locks.is_empty();
         self.is_cut_off
     }
 
-    fn gains_notice_by_looking(&self) -> bool {
-        self.forgoes_notice && !self.declines_notice
+    /// Returns whether the term skips notice only because its job has not checked for it yet.
+    fn gains_notice_by_checking(&self) -> bool {
+        self.skips_notice && !self.always_skips_notice
     }
 }
 
 impl Term {
     /// Makes a shutdown wait until the term has ended.
-    pub(in crate::service) fn delay_shutdown(&self, guard: DrainGuard) {
-        self.0.shutdown.lock().drain = Some(guard);
+    pub(in crate::service) fn delay_shutdown(&self, guard: ShutdownGuard) {
+        self.0.shutdown.lock().guard = Some(guard);
     }
 
     /// Returns whether a shutdown waits for this term itself.
     pub(in crate::service) fn delays_shutdown(&self) -> bool {
-        self.0.shutdown.lock().drain.is_some()
+        self.0.shutdown.lock().guard.is_some()
     }
 
     /// Records that a shutdown gives this term, and the locks within it, `notice` to end.
@@ -62,28 +70,29 @@ impl Term {
         std::ptr::eq(self.0.service.as_ptr(), service) && self.0.shutdown.lock().has_long_notice
     }
 
-    /// Makes a shutdown end the term at once, unless the job has looked at its notice by then.
-    pub(in crate::service) fn forgo_notice(&self) {
-        self.0.shutdown.lock().forgoes_notice = true;
+    /// Makes a shutdown end the term at once, unless the job has checked for notice by then.
+    pub(in crate::service) fn skip_notice_unless_checked(&self) {
+        self.0.shutdown.lock().skips_notice = true;
     }
 
-    /// Makes a shutdown end a term that [forgoes notice](Self::forgo_notice) at once, whoever looks
-    /// at its notice.
-    pub(in crate::service) fn decline_notice(&self) {
-        self.0.shutdown.lock().declines_notice = true;
+    /// Makes a term that [skips notice](Self::skip_notice_unless_checked) keep doing so after a
+    /// check for notice.
+    pub(in crate::service) fn always_skip_notice(&self) {
+        self.0.shutdown.lock().always_skips_notice = true;
     }
 
-    /// Records that the job looks at its notice.
-    pub(super) fn expect_notice(&self) {
-        if !self.0.shutdown.lock().gains_notice_by_looking() {
+    /// Records that the job checks for notice, so that a later shutdown waits for it.
+    pub(super) fn note_notice_check(&self) {
+        if !self.0.shutdown.lock().gains_notice_by_checking() {
             return;
         }
         let Some(service) = self.0.service.upgrade() else { return };
         // Decided under the lock, so that a term that was seen to end stays ended.
         let mut shutdown = self.0.shutdown.lock();
-        if shutdown.forgoes_notice && self.0.ended.get().is_none() {
-            shutdown.drain = service.drain.delay().ok();
-            shutdown.forgoes_notice = shutdown.drain.is_none();
+        if shutdown.skips_notice && self.0.ended.get().is_none() {
+            // This fails if the shutdown has already begun, and the term then still skips notice.
+            shutdown.guard = service.drain.delay().ok();
+            shutdown.skips_notice = shutdown.guard.is_none();
         }
     }
 }

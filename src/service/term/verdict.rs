@@ -1,4 +1,5 @@
-//! The failure with which a term ends, if it does.
+//! Runs the code of a job, and records its failure: a panic, an error or a timeout. The call takes
+//! the failure when the job has ended.
 
 use std::{
     cell::RefCell,
@@ -11,6 +12,7 @@ use crate::service::{FailureCause, failure::Failure};
 
 /// Whether the job has failed.
 pub(super) enum Verdict {
+    /// The job has not failed so far.
     Open,
     Failed(Failure),
     /// The call has taken the failure, or found none.
@@ -23,18 +25,21 @@ thread_local! {
 }
 
 impl Term {
-    /// Runs code of the job. If that panics, ends the term and returns `None`.
+    /// Runs `step`, which is code of the job, with this as the thread's [running](Self::running)
+    /// term. If `step` panics, this records the failure, ends the term and returns `None`.
     pub(in crate::service) fn catch<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
-        // A job may be dropped with the thread's other locals, after this one.
+        // `RUNNING` may be gone, because a job can be dropped with the thread's other locals.
         let outer = RUNNING.try_with(|running| running.replace(Some(self.clone())));
         let result = catch_unwind(AssertUnwindSafe(step));
         let _ = RUNNING.try_with(|running| running.replace(outer.ok().flatten()));
+
         let payload = match result {
             Ok(output) => return Some(output),
             Err(payload) => payload,
         };
         let mut verdict = self.0.verdict.lock();
-        // A timeout has been reported, and its call must not keep the claim.
+        // A timeout stays the verdict. It has already been reported, and tells the call that it
+        // must not keep the claim.
         if !matches!(*verdict, Verdict::Failed(Failure::Timeout)) {
             *verdict = Verdict::Failed(Failure::Panic(payload));
         }
@@ -43,7 +48,7 @@ impl Term {
         None
     }
 
-    /// Returns the term of the job that has called this, if a job has.
+    /// Returns the term of the job that is running on this thread, if there is one.
     pub(in crate::service) fn running() -> Option<Self> {
         RUNNING.try_with(|running| running.borrow().clone()).ok().flatten()
     }
@@ -60,8 +65,10 @@ impl Term {
         true
     }
 
-    /// Ends the term at its timeout, and returns the cause to report, unless the job has ended. One
-    /// that has failed may still block its call.
+    /// Ends the term at its timeout, and returns the cause to report. Returns `None` if the call
+    /// has already seen the job end.
+    ///
+    /// A job that has failed may still block its call. Its own failure is then the cause.
     pub(in crate::service) fn time_out(&self) -> Option<FailureCause> {
         let mut verdict = self.0.verdict.lock();
         let cause = match &*verdict {
@@ -75,7 +82,7 @@ impl Term {
         Some(cause)
     }
 
-    /// Returns the failure of a job that has ended. Only a panic can follow.
+    /// Takes the failure of a job that has ended. After this, only a panic is still recorded.
     pub(in crate::service) fn take_failure(&self) -> Option<Failure> {
         match mem::replace(&mut *self.0.verdict.lock(), Verdict::Taken) {
             Verdict::Failed(failure) => Some(failure),

@@ -71,7 +71,9 @@ fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
         let created = on_container.map(|call| world.wait(call).unwrap());
         let value = world.wait(service.get(at)).unwrap().unwrap();
         assert_eq!(created, ["one", "other"].map(|own| value == own));
-        later.into_iter().for_each(|write| world.wait(write).unwrap());
+        for write in later {
+            world.wait(write).unwrap();
+        }
         assert_eq!([first, again].map(|call| world.wait(call)), [Ok(true), Ok(true)]);
         assert_eq!(world.wait(service.create(&child, "fourth")), Ok(false));
     }

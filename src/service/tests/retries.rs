@@ -160,9 +160,9 @@ fn sequential_writes_after_a_backlog_do_not_lower_the_pace_of_the_next() {
     let write = || session.set(&path("/"), "", None);
     for _ in 0..150 {
         let few: Vec<_> = (0..8).map(|_| write()).collect();
-        few.into_iter()
-            .try_for_each(|write| world.wait(write).map(drop))
-            .expect("they are delayed");
+        for write in few {
+            world.wait(write).expect("they are delayed");
+        }
     }
     let mut burst: Vec<_> = (0..100).map(|_| write()).collect();
     world.run(Duration::from_secs(3));

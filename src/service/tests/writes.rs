@@ -69,10 +69,14 @@ fn writes_time_out_while_the_disk_hangs_and_an_unsent_one_is_never_applied() {
         disk.publish_results();
         trio.step();
     };
-    (0..500).for_each(|_| step(&mut trio));
+    for _ in 0..500 {
+        step(&mut trio);
+    }
     assert_eq!(later.try_take(), Some(Ok(())));
     let mut value = service.get("/value");
-    (0..100).for_each(|_| step(&mut trio));
+    for _ in 0..100 {
+        step(&mut trio);
+    }
     assert_eq!(value.try_take(), Some(Ok(Some("first".into()))));
 }
 

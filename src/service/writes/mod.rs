@@ -1,8 +1,9 @@
 //! The queue through which all writes of a service pass, in call order (docs/design/service.md,
 //! "Writes").
 //!
-//! Callers append to the queue, and the host runs the [`Pipeline`] in its turns. The host lists the
-//! queue only while a write is unresolved, so that an idle one does not keep its service alive.
+//! Callers append to the [`Intake`]. In its turns, the host moves those writes to the [`Pipeline`],
+//! which sends and retries them. The queue is registered with the host only while a write is
+//! unresolved, so that an idle queue does not keep its service alive.
 
 mod creation;
 mod pipeline;
@@ -37,18 +38,21 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Writes {
     intake: Mutex<Intake>,
-    /// Locked by the host alone, and before `intake`.
+    /// The host's side of the queue. Only the host locks it, and it does so before locking
+    /// `intake`.
     pipeline: Mutex<Pipeline>,
 }
 
 /// The callers' side of the queue.
 #[derive(Default)]
 struct Intake {
+    /// The entries that the host has not moved to the pipeline yet.
     arrivals: Vec<Arrival>,
     /// The number of writes in the pipeline.
     accepted: usize,
-    /// Whether the host lists the queue.
-    is_busy: bool,
+    /// Whether the queue is registered with the host, which is the case while any write is
+    /// unresolved.
+    is_registered: bool,
 }
 
 enum Arrival {
@@ -95,7 +99,7 @@ impl Inner {
     /// Calls `callback` once all earlier writes are resolved.
     pub(super) fn after_writes(&self, callback: impl FnOnce() + Send + 'static) {
         let intake = self.writes.intake.lock();
-        if intake.is_busy {
+        if intake.is_registered {
             self.push(intake, Arrival::Callback(Box::new(callback)));
         } else {
             drop(intake);
@@ -110,6 +114,7 @@ impl Inner {
         flushed
     }
 
+    /// Appends a write and registers the queue with the host, or fails the write at once.
     fn push_write(self: &Arc<Self>, write: Write) {
         let write = Box::new(write);
         let mut intake = self.writes.intake.lock();
@@ -117,37 +122,43 @@ impl Inner {
             // A job may save its progress while the shutdown waits for it.
             Err(closed) if write.term().is_none() => Err(closed),
             _ if intake.len() >= QUEUED_MAX => Err(Error::Full { max: QUEUED_MAX }),
-            _ if intake.is_busy => Ok(()),
+            _ if intake.is_registered => Ok(()),
             _ => self.client.shared().writes.insert(self.id, self.clone()),
         };
         if let Err(error) = admitted {
             drop(intake);
             // The caller does not have the completion yet, so there is no task to wake.
-            return write.resolve(Err(error), &mut Vec::new());
+            write.resolve(Err(error), &mut Vec::new());
+            return;
         }
-        intake.is_busy = true;
+        intake.is_registered = true;
         self.push(intake, Arrival::Write(write));
     }
 
-    fn push(&self, mut intake: MutexGuard<'_, Intake>, entry: Arrival) {
-        intake.arrivals.push(entry);
+    /// Appends an entry, and releases the lock.
+    fn push(&self, mut intake: MutexGuard<'_, Intake>, arrival: Arrival) {
+        intake.arrivals.push(arrival);
         let is_first = intake.arrivals.len() == 1;
         drop(intake);
+        // If there are earlier arrivals, the host has already been woken for them.
         if is_first {
             self.wake_writes();
         }
     }
 
+    /// Asks the host to advance this queue in its next turn.
     fn wake_writes(&self) {
         self.client.shared().writes.wake(self.id);
     }
 
-    /// Calls the callbacks that are due, and publishes the length of the pipeline to the callers.
-    fn settle(&self, pipeline: &mut Pipeline) {
-        pipeline.call_back();
+    /// Runs the callbacks that are due, and publishes the length of the pipeline to the callers.
+    /// Unregisters the queue if it is now empty.
+    fn finish_step(&self, pipeline: &mut Pipeline) {
+        pipeline.run_callbacks();
         let mut intake = self.writes.intake.lock();
         intake.accepted = pipeline.len();
-        if intake.len() == 0 && mem::take(&mut intake.is_busy) {
+        if intake.len() == 0 && intake.is_registered {
+            intake.is_registered = false;
             self.client.shared().writes.remove(self.id);
         }
     }
@@ -170,20 +181,24 @@ impl WriteQueue for Inner {
         let mut wakers = Vec::new();
         let mut pipeline = self.writes.pipeline.lock();
         let failed = pipeline.advance(&self, outlet, &mut wakers);
-        self.settle(&mut pipeline);
+        self.finish_step(&mut pipeline);
         drop(pipeline);
-        wakers.into_iter().for_each(wake);
+
+        for waker in wakers {
+            wake(waker);
+        }
         failed
     }
 
     fn respond(&self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
         let mut pipeline = self.writes.pipeline.lock();
         pipeline.respond(self, position, result, wakers);
-        // A lone write needs no further turn. A callback does, for the call that it makes.
+        // The result of a lone write needs no further turn. A callback does need one, so that the
+        // host handles the call that it makes.
         if pipeline.has_work() {
             self.wake_writes();
         }
-        self.settle(&mut pipeline);
+        self.finish_step(&mut pipeline);
     }
 
     fn end(&self, gone: &NodeGone) {

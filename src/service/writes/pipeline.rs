@@ -1,9 +1,10 @@
-//! The owner of the order of a service's writes. It sends them, retries refused ones, and enforces
-//! their deadlines.
+//! The host's side of a service's write queue. It sends the writes in order, retries refused ones,
+//! and enforces their deadlines.
 //!
-//! After a refusal it sends nothing until no write is in flight, and starts again from the oldest
-//! unresolved one. So a retried write is never overtaken. A remote client learns of a refusal late,
-//! and its link then takes back the writes that were sent behind it.
+//! After a refusal, the pipeline sends nothing until no write is in flight, and then starts again
+//! from the oldest unresolved write. A retried write is therefore never overtaken. A remote client
+//! learns of a refusal late, and its link then takes back the writes that were sent behind the
+//! refused one.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,6 +29,8 @@ use crate::{
     task::{Subscription, Timer, wake},
 };
 
+/// The writes and callbacks that the host has accepted. Each has a position, which is its number in
+/// call order.
 #[derive(Default)]
 pub(super) struct Pipeline {
     /// The unresolved writes, by their position in the queue.
@@ -36,23 +39,27 @@ pub(super) struct Pipeline {
     deadlines: VecDeque<Deadline>,
     /// The unresolved writes that have a term.
     fenced: BTreeSet<u64>,
+    /// The callbacks that wait for the writes at earlier positions.
     callbacks: BTreeMap<u64, Callback>,
     last_position: u64,
     /// The attempts whose result is not handled yet, including those whose write has timed out.
     /// Their positions grow.
     in_flight: VecDeque<Attempt>,
     in_flight_bytes: usize,
-    /// Whether sending is suspended until no attempt is in flight.
-    is_draining: bool,
+    /// Whether sending is suspended until no attempt is in flight. That follows a refusal, and a
+    /// step of a write that may need further steps.
+    is_paused: bool,
     /// The number of times that the window has been halved. Each attempt behind a refused one is
     /// wasted, so a refusal closes the window, and successes open it again.
-    throttle: u32,
+    window_halvings: u32,
+    /// The time before which nothing is sent, after a refusal.
     retry_at: Duration,
     /// The reason why writes are waiting, which is reported if they time out unsent.
     obstacle: Option<Error>,
     /// The time since which writes have waited for a host that takes no input.
     blocked_since: Option<Duration>,
-    /// This and the timer own the service, so they exist only while a write is unresolved.
+    /// Wakes the queue when a session changes. This and the timer hold a reference to the service,
+    /// so they are set only while a write is unresolved.
     subscription: Subscription,
     timer: Option<Timer>,
 }
@@ -63,10 +70,12 @@ struct Deadline {
     at: Duration,
 }
 
+/// One transaction that has been sent for the write at `position`.
 struct Attempt {
     position: u64,
     bytes: usize,
-    /// Results are handled in order, and a refusal can arrive before those of earlier attempts.
+    /// The result, until it is handled. Results are handled in order, but a refusal can arrive
+    /// before the results of earlier attempts.
     result: Option<Result<Written, Error>>,
 }
 
@@ -77,15 +86,16 @@ impl Pipeline {
             return;
         }
         let deadline = client.now().saturating_add(client.call_timeout());
-        for entry in arrivals {
+        for arrival in arrivals {
             self.last_position += 1;
             let position = self.last_position;
-            match entry {
+            match arrival {
                 Arrival::Callback(callback) => {
                     self.callbacks.insert(position, callback);
                 }
                 Arrival::Write(write) => {
                     match write.origin {
+                        // This write has no timeout. It fails when the term's lease runs out.
                         Origin::Term(_) => {
                             self.fenced.insert(position);
                         }
@@ -116,12 +126,8 @@ impl Pipeline {
             Outlet::Open(_) => None,
             Outlet::Blocked(why) => Some(why),
         };
-        self.blocked_since = blocked.map(|_| self.blocked_since.unwrap_or(now));
-        // A host is often blocked for a moment. Like any call, a write is refused only after the
-        // request timeout.
-        let waits_for_host = self.blocked_since.is_some_and(|since| {
-            now.saturating_sub(since) < *client.shared().request_timeout.lock()
-        });
+        let waits_for_host = self.waits_for_host(blocked.is_some(), client, now);
+
         self.time_out(now, blocked, wakers);
         loop {
             self.fail_lost_terms(client, wakers);
@@ -129,13 +135,33 @@ impl Pipeline {
                 break;
             }
         }
-        let retry = Some(self.retry_at).filter(|at| *at > now && !self.writes.is_empty());
-        if let Some(due) =
-            self.deadlines.front().map(|first| first.at).into_iter().chain(retry).min()
-        {
+
+        if let Some(due) = self.next_wakeup(now) {
             client.shared().timers.set(&mut self.timer, due, &waker);
         }
         unresolved - self.writes.len()
+    }
+
+    /// Records whether the host is blocked, and returns whether the writes should wait for it.
+    ///
+    /// A host is often blocked for a moment. Like any call, a write is therefore refused only after
+    /// the request timeout.
+    fn waits_for_host(&mut self, is_blocked: bool, client: &Client, now: Duration) -> bool {
+        if !is_blocked {
+            self.blocked_since = None;
+            return false;
+        }
+        let since = *self.blocked_since.get_or_insert(now);
+        now.saturating_sub(since) < *client.shared().request_timeout.lock()
+    }
+
+    /// Returns the time of the next timeout or retry, whichever is earlier.
+    fn next_wakeup(&self, now: Duration) -> Option<Duration> {
+        let deadline = self.deadlines.front().map(|first| first.at);
+        if self.retry_at <= now || self.writes.is_empty() {
+            return deadline;
+        }
+        Some(self.retry_at.min(deadline.unwrap_or(Duration::MAX)))
     }
 
     /// Records the result of an attempt, and handles those that are now the oldest.
@@ -150,14 +176,19 @@ impl Pipeline {
         // A queue that has ended has forgotten its attempts.
         let Ok(index) = found else { return };
         if is_refusal(&result) {
-            self.is_draining |= !Mutant::LaterTaken.active();
-            // It may time out before its result is handled, and must then report the same outcome.
+            // No later write may be sent, because it would overtake the retry of this one.
+            if !Mutant::LaterTaken.active() {
+                self.is_paused = true;
+            }
+            // The write may time out before this result is handled, and must then report the same
+            // outcome.
             if let Some(write) = self.writes.get_mut(&position) {
                 write.is_in_flight = result.as_ref().is_err_and(Error::outcome_unknown);
             }
         }
         let before = self.in_flight[index].result.replace(result);
         debug_assert!(before.is_none(), "write {position} has two results");
+
         while let Some(oldest) = self.in_flight.front_mut() {
             let Some(result) = oldest.result.take() else { return };
             let position = oldest.position;
@@ -166,18 +197,24 @@ impl Pipeline {
             self.handle_result(service, position, result, wakers);
         }
         debug_assert_eq!(self.in_flight_bytes, 0, "the window has leaked");
-        self.is_draining = false;
+        self.is_paused = false;
     }
 
-    /// Calls the callbacks whose earlier writes are resolved, and stops waiting if all are.
-    pub(super) fn call_back(&mut self) {
+    /// Runs the callbacks whose earlier writes are resolved. Drops the timer and the subscription
+    /// if no write is left.
+    pub(super) fn run_callbacks(&mut self) {
         // Callbacks do not wait for claims, which have no timeout.
-        let timed = self.deadlines.front().map(|first| first.position);
-        let oldest =
-            timed.into_iter().chain(self.fenced.first().copied()).min().unwrap_or(u64::MAX);
-        while let Some(first) = self.callbacks.first_entry().filter(|first| *first.key() < oldest) {
-            first.remove()();
+        let oldest_timed = self.deadlines.front().map_or(u64::MAX, |first| first.position);
+        let oldest_fenced = self.fenced.first().copied().unwrap_or(u64::MAX);
+        let oldest = oldest_timed.min(oldest_fenced);
+        while let Some(first) = self.callbacks.first_entry() {
+            if *first.key() >= oldest {
+                break;
+            }
+            let callback = first.remove();
+            callback();
         }
+
         if self.writes.is_empty() {
             debug_assert!(self.deadlines.is_empty() && self.fenced.is_empty());
             self.blocked_since = None;
@@ -186,14 +223,16 @@ impl Pipeline {
         }
     }
 
-    /// Fails all writes, because no host follows.
+    /// Fails all writes, because the host has stopped for good.
     pub(super) fn end(mut self, gone: &NodeGone) {
         let mut wakers = Vec::new();
         while let Some((&position, write)) = self.writes.first_key_value() {
             self.resolve(position, Err(gone.error(write.is_in_flight)), &mut wakers);
         }
-        self.call_back();
-        wakers.into_iter().for_each(wake);
+        self.run_callbacks();
+        for waker in wakers {
+            wake(waker);
+        }
     }
 
     /// Returns the number of unresolved writes.
@@ -201,11 +240,13 @@ impl Pipeline {
         self.writes.len()
     }
 
-    /// Returns whether anything remains that a result may have made possible.
+    /// Returns whether any write or callback remains, which a result may have unblocked.
     pub(super) fn has_work(&self) -> bool {
         !(self.writes.is_empty() && self.callbacks.is_empty())
     }
 
+    /// Handles the result of the oldest attempt. Its write moves to its next step, waits for a
+    /// retry, or is resolved.
     fn handle_result(
         &mut self,
         service: &Inner,
@@ -217,15 +258,18 @@ impl Pipeline {
             service.fitness.report_full_disk();
         }
         if is_refusal(&result) {
-            self.throttle = WINDOW.ilog2();
+            // Close the window to a single write.
+            self.window_halvings = WINDOW.ilog2();
         } else {
             debug_assert!(
                 self.writes.keys().next().is_none_or(|&oldest| oldest >= position),
                 "write {position} overtook one that waits for a retry"
             );
-            self.throttle = self.throttle.saturating_sub(1);
+            self.window_halvings = self.window_halvings.saturating_sub(1);
             self.obstacle = None;
         }
+
+        // The write has already been resolved if it has timed out, or its term was lost.
         let Some(write) = self.writes.get_mut(&position) else { return };
         write.is_in_flight = false;
         if !write.plan.advance(&result) {
@@ -233,10 +277,14 @@ impl Pipeline {
         }
     }
 
+    /// Fails the writes whose deadline has passed.
     fn time_out(&mut self, now: Duration, blocked: Option<&Error>, wakers: &mut Vec<Waker>) {
-        while let Some(&Deadline { position, .. }) =
-            self.deadlines.front().filter(|first| first.at <= now)
-        {
+        while let Some(&Deadline { position, at }) = self.deadlines.front() {
+            if at > now {
+                break;
+            }
+            // A write in flight may still be applied. Any other has had no effect, and reports what
+            // has held it up.
             let error = if self.writes[&position].is_in_flight {
                 Error::timed_out()
             } else {
@@ -273,37 +321,46 @@ impl Pipeline {
         while now >= self.retry_at {
             let next = self.in_flight.back().map_or(0, |attempt| attempt.position + 1);
             let Some((&position, write)) = self.writes.range(next..).next() else { break };
-            if self.is_draining
-                || self.in_flight.len() >= WINDOW >> self.throttle
-                || self.in_flight_bytes >= WINDOW_BYTES
-            {
+            if !self.has_room() {
                 let max = self.in_flight.len() as u64;
                 let full = SubmitError::Overloaded { what: "writes in flight", max };
                 self.obstacle.get_or_insert(full.into());
                 break;
             }
+
             let session = match &write.origin {
                 Origin::Service => self.current_session(service),
                 Origin::Session(session) | Origin::Claim(session) => Some(Ok(Arc::clone(session))),
                 Origin::Term(term) => Some(Ok(Arc::clone(term.session()))),
             };
             match session {
+                // The session is being opened. The subscription wakes the queue when it is ready.
                 None => break,
                 Some(Ok(session)) => {
-                    let Err(error) = self.send_one(position, &session, service, outlet) else {
-                        continue;
-                    };
-                    self.respond(service, position, Err(error), wakers);
+                    if let Err(error) = self.send_one(position, &session, service, outlet) {
+                        self.respond(service, position, Err(error), wakers);
+                        return true;
+                    }
                 }
                 Some(Err(error)) => {
-                    self.retry_or_resolve(position, Err(unsent(error)), &service.client, wakers)
+                    let error = unsent_error(error);
+                    self.retry_or_resolve(position, Err(error), &service.client, wakers);
+                    return true;
                 }
             }
-            return true;
         }
         false
     }
 
+    /// Returns whether another attempt may be sent.
+    fn has_room(&self) -> bool {
+        !self.is_paused
+            && self.in_flight.len() < WINDOW >> self.window_halvings
+            && self.in_flight_bytes < WINDOW_BYTES
+    }
+
+    /// Sends the next step of one write. The attempt is recorded even if it is refused at once, so
+    /// the caller must pass an error to [`respond`](Self::respond).
     fn send_one(
         &mut self,
         position: u64,
@@ -313,11 +370,13 @@ impl Pipeline {
     ) -> Result<(), Error> {
         let write = self.writes.get_mut(&position).expect("it is unresolved");
         debug_assert!(!write.is_in_flight, "write {position} is sent twice");
-        self.is_draining = write.plan.is_multi_step();
+        self.is_paused = write.plan.is_multi_step();
         let txn = write.begin_attempt();
+        // A transaction of the application may create an ephemeral znode or a lease.
         if matches!(write.origin, Origin::Service | Origin::Term(_)) {
             service.session.keep_open_for(&txn);
         }
+
         let bytes = txn.bytes();
         self.in_flight_bytes += bytes;
         self.in_flight.push_back(Attempt { position, bytes, result: None });
@@ -330,14 +389,20 @@ impl Pipeline {
         }
     }
 
+    /// Returns the service's session, or `None` while it is being opened.
     fn current_session(&mut self, service: &Inner) -> Option<Result<Arc<SessionCell>, Error>> {
-        let session = service.session.try_get(&service.client).or_else(|| {
-            self.subscription.add(&service.session.changed);
-            service.session.try_get(&service.client)
-        })?;
+        let session = match service.session.try_get(&service.client) {
+            Some(session) => session,
+            None => {
+                // Ask again after subscribing, or a change in between would be missed.
+                self.subscription.add(&service.session.changed);
+                service.session.try_get(&service.client)?
+            }
+        };
         Some(session.map(|session| Arc::clone(session.cell())))
     }
 
+    /// Leaves the write in the queue if `result` allows a retry, and otherwise resolves it.
     fn retry_or_resolve(
         &mut self,
         position: u64,
@@ -346,7 +411,7 @@ impl Pipeline {
         wakers: &mut Vec<Waker>,
     ) {
         match result {
-            // An earlier refusal has decided when to go on.
+            // The write was taken back behind a refused one, which has set the time of the retry.
             Err(Error::Withheld) => {}
             Err(error) if self.writes[&position].can_retry(&error) => {
                 // Without a delay, the write would be refused again and again in this turn.
@@ -359,6 +424,7 @@ impl Pipeline {
         }
     }
 
+    /// Removes the write from the queue, and gives its caller `result`.
     fn resolve(&mut self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
         if let Ok(index) =
             self.deadlines.binary_search_by_key(&position, |deadline| deadline.position)
@@ -370,14 +436,15 @@ impl Pipeline {
     }
 }
 
-/// Returns whether the state machine has not decided the attempt in its session.
+/// Returns whether the attempt has failed without the state machine accepting or rejecting the
+/// transaction itself. The loss of the session counts as such a failure.
 fn is_refusal(result: &Result<Written, Error>) -> bool {
     result.as_ref().is_err_and(|error| error.op().is_none() || error.is_session_lost())
 }
 
 /// Converts the failure to open a session to the error of a write that has waited for it. Whatever
 /// became of that request, the write was not sent.
-fn unsent(error: Error) -> Error {
+fn unsent_error(error: Error) -> Error {
     match error {
         Error::Closed { why, .. } => Error::Closed { why, submitted: false },
         error if error.outcome_unknown() => RequestError::NoLeader.into(),
@@ -385,7 +452,7 @@ fn unsent(error: Error) -> Error {
     }
 }
 
-/// The most writes in flight, and their size. Both leave room in a session's default limits for the
-/// requests of locks.
+/// The most writes in flight, and their total size. Both leave room in a session's default limits
+/// for the requests of locks.
 const WINDOW: usize = 1024;
 const WINDOW_BYTES: usize = 8 << 20;

@@ -19,6 +19,7 @@ use crate::{
 /// The next step of a write.
 #[derive(Debug)]
 pub(in crate::service) enum Plan {
+    /// A transaction that is sent as it is.
     Txn(Txn),
     Put {
         path: Path,
@@ -40,12 +41,12 @@ pub(in crate::service) enum Plan {
         path: Path,
         data: Bytes,
     },
-    /// The first step of that under older rules, which reads the stat.
+    /// The first step of `PutIfAbsent` under older rules, which reads the znode's stat.
     Inspect {
         path: Path,
         data: Bytes,
     },
-    /// Its second step, which applies unless the znode has changed since.
+    /// The step after `Inspect`, which puts the value unless the znode has changed since.
     PutIfUnchanged {
         path: Path,
         data: Bytes,
@@ -60,25 +61,27 @@ impl Plan {
 
     /// Returns the transaction of this step.
     pub(super) fn txn(&self) -> Txn {
-        Txn::new(match self {
-            Self::Txn(txn) => return txn.clone(),
-            Self::Put { path, data } => Op::Put { path: path.clone(), data: data.clone() },
-            Self::Delete { path } => Op::DeleteIfPresent { path: path.clone() },
-            Self::Set { path, data } => {
-                Op::Set { path: path.clone(), data: data.clone(), version: None }
+        match self {
+            Self::Txn(txn) => txn.clone(),
+            Self::Put { path, data } => {
+                Txn::new(Op::Put { path: path.clone(), data: data.clone() })
             }
-            Self::Create(creation) => creation.op(),
+            Self::Delete { path } => Txn::new(Op::DeleteIfPresent { path: path.clone() }),
+            Self::Set { path, data } => {
+                Txn::new(Op::Set { path: path.clone(), data: data.clone(), version: None })
+            }
+            Self::Create(creation) => Txn::new(creation.op()),
             Self::PutIfAbsent { path, data } => {
                 let check = Check::AbsentOr(Box::new(Check::Unwritten));
                 let put = Op::Put { path: path.clone(), data: data.clone() };
-                return Txn::new(put).guard(Guard { path: path.clone(), check });
+                Txn::new(put).guard(Guard { path: path.clone(), check })
             }
-            Self::Inspect { path, .. } => Op::Exists { path: path.clone() },
+            Self::Inspect { path, .. } => Txn::new(Op::Exists { path: path.clone() }),
             Self::PutIfUnchanged { path, data, mzxid } => {
                 let put = Op::Put { path: path.clone(), data: data.clone() };
-                return Txn::new(put).guard(unchanged(path, *mzxid));
+                Txn::new(put).guard(unchanged(path, *mzxid))
             }
-        })
+        }
     }
 
     /// Returns whether another step may follow after this one is applied. A write that was sent
@@ -115,6 +118,7 @@ impl Plan {
                 if !exists || creation.mode != CreateMode::Persistent {
                     return false;
                 }
+                // Another client has created the znode since the `Set` step found it missing.
                 *self = Self::Set { path: creation.path.clone(), data: creation.data.clone() };
             }
             Self::PutIfAbsent { path, data } if is_unsupported => {
@@ -130,7 +134,8 @@ impl Plan {
                 let mzxid = stat.map(|stat| stat.mzxid);
                 *self = Self::PutIfUnchanged { path: path.clone(), data: data.clone(), mzxid };
             }
-            // If a fence has failed instead, it also ends the next step.
+            // The znode has changed, so inspect it again. If the failed guard was a term's fence
+            // instead, that step fails too, and ends the write.
             Self::PutIfUnchanged { path, data, .. }
                 if error.and_then(Error::failed_guard).is_some() =>
             {

@@ -12,9 +12,12 @@ use crate::{
     service::Term,
 };
 
+/// A write in the queue, until its caller has a result.
 pub(super) struct Write {
     pub(super) origin: Origin,
     pub(super) plan: Plan,
+    /// Whether an attempt may still be applied. The outcome is unknown if the write fails while
+    /// this is set.
     pub(super) is_in_flight: bool,
     /// Whether the fence was added as the first operation, rather than as a guard.
     has_fence_op: bool,
@@ -26,9 +29,11 @@ pub(super) struct Write {
 pub(in crate::service) enum Origin {
     /// The service's session at the time of sending.
     Service,
+    /// This session only. The write fails if the session is lost.
     Session(Arc<SessionCell>),
-    /// This session, without a timeout: the write has a result unless the session ends. Reads and
-    /// releases do not wait for it.
+    /// This session only, for a write that creates or deletes a recipe's ephemeral znode. It has no
+    /// timeout, so its outcome is known unless the session ends. Reads and releases do not wait for
+    /// it.
     Claim(Arc<SessionCell>),
     /// The session of a term. The write is fenced, and waits for as long as the term is held.
     Term(Term),
@@ -58,6 +63,7 @@ impl Write {
 
     /// Returns whether `error` proves that the attempt had no effect, and a later one may succeed.
     pub(super) fn can_retry(&self, error: &Error) -> bool {
+        // Only a write that is bound to no particular session can continue in the next one.
         if error.is_session_lost() {
             return matches!(self.origin, Origin::Service);
         }
@@ -67,11 +73,12 @@ impl Write {
 
     /// Stores the result, and adds the caller's waker to `wakers`.
     pub(super) fn resolve(self, mut result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
+        // The caller must see the results and error indexes of its own operations only.
         if self.has_fence_op {
             result = without_fence(result);
         }
         if let Some(term) = self.term() {
-            result = result.map_err(|error| term.explain(error));
+            result = result.map_err(|error| term.convert_write_error(error));
         }
         self.promise.fill_quietly(result, wakers);
     }

@@ -173,7 +173,10 @@ impl RemoteClient {
                 ConnectionEvent::Message(Box::new(it.expect("it was written by a link")))
             });
             let asks: Vec<ConnectionEvent> = asks.collect();
-            if let Some(line) = self.line.as_ref().filter(|_| !self.is_black_hole) {
+            if self.is_black_hole {
+                continue;
+            }
+            if let Some(line) = &self.line {
                 self.connection_events(line, asks);
             }
         }
@@ -538,7 +541,9 @@ fn a_plain_write_that_may_have_left_is_not_repeated() {
 #[test]
 fn a_client_that_reaches_no_member_lists_the_addresses_tried() {
     let mut out = RemoteClient::new();
-    out.trio.hosts.iter_mut().for_each(|host| drop(host.take()));
+    for host in &mut out.trio.hosts {
+        drop(host.take());
+    }
     out.step();
     out.host.link.tried("10.0.0.1:7001: nobody listens there".into());
     let read = out.client.exists(&path("/a"), Consistency::Local);

@@ -1,9 +1,10 @@
 //! The order in which concurrent updates of one znode make their attempts (docs/design/recipes.md,
 //! "Updates").
 //!
-//! The calls of one service wait in a local queue. The first of them also waits in a queue in the
-//! cluster, once any service has lost repeatedly. Both only prevent conflicts: each write is still
-//! conditional, so a caller that holds up either queue is passed.
+//! The calls of one service wait in a local queue. Once any service has had repeated conflicts, the
+//! first call of each service also waits for a lock in the cluster. Both queues only prevent
+//! conflicts. Each write is still conditional, so it is safe for the others to go on without a
+//! caller that has stalled.
 
 use std::{collections::BTreeMap, str, time::Duration};
 
@@ -22,44 +23,48 @@ use crate::{
 /// The updates of one znode that a service has in progress.
 #[derive(Default)]
 pub(super) struct LocalQueue {
-    /// In order of arrival. The first has the turn.
+    /// The calls, in order of arrival. The first may make attempts.
     calls: BTreeMap<u64, Notify>,
-    /// The time from which the others stop waiting for the first.
+    /// The time at which the first call counts as stalled, and the others stop waiting for it.
     stalls_at: Duration,
-    /// The service's turn in the cluster, which passes from call to call.
-    place: Option<Place>,
+    /// The lock in the cluster, if the service holds it. It passes from call to call.
+    cluster_lock: Option<ClusterLock>,
 }
 
-struct Place {
+/// The lock in the cluster that lets one service make attempts.
+struct ClusterLock {
     guard: LockGuard,
-    /// The time from which it is not passed on.
+    /// The time after which the lock is released instead of being passed to the next call.
     ends_at: Duration,
 }
 
-/// The membership of one call in the local queue.
-pub(super) struct Turn<'a> {
+/// One call of `update` in the local queue. Dropping this lets the next call proceed.
+pub(super) struct QueuedUpdate<'a> {
     service: &'a Inner,
     queue: Registered<Mutex<LocalQueue>>,
     id: u64,
-    is_first: Notify,
+    /// Notified when this call has become the first.
+    became_first: Notify,
     /// The path of the queue in the cluster. `None` once this call has failed to join it.
     cluster_queue: Option<Path>,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> QueuedUpdate<'a> {
+    /// Appends a call to the local queue of `path`.
     pub(super) fn new(service: &'a Inner, path: &Path) -> Self {
         let queue = service.updates.get_or_create(path, Mutex::default);
-        let is_first = Notify::default();
+        let became_first = Notify::default();
         let mut locked = queue.lock();
         let id = service.client.next_id();
         if locked.calls.is_empty() {
-            locked.stalls_at = service.client.now() + patience(service, Duration::ZERO);
+            locked.stalls_at = service.client.now() + stall_timeout(service, Duration::ZERO);
         }
-        locked.calls.insert(id, is_first.clone());
+        locked.calls.insert(id, became_first.clone());
         drop(locked);
+
         // Paths with the same checksum share a queue, which costs only time.
         let text = format!("{CLUSTER_QUEUES}/{:08x}", crc32c::crc32c(path.as_str().as_bytes()));
-        Self { service, queue, id, is_first, cluster_queue: Path::new(&text).ok() }
+        Self { service, queue, id, became_first, cluster_queue: Path::new(&text).ok() }
     }
 
     /// Waits until this call is the first of its service, or the first has stalled.
@@ -70,7 +75,7 @@ impl<'a> Turn<'a> {
             if left.is_zero() {
                 return;
             }
-            let first = self.is_first.wait_for(|| self.is_first().then_some(()));
+            let first = self.became_first.wait_for(|| self.is_first().then_some(()));
             // The loop finds out which of the two has happened.
             let _ = first.until(client.sleep(left)).await;
         }
@@ -79,13 +84,14 @@ impl<'a> Turn<'a> {
     /// Asks the later calls to wait for another attempt, which takes about `attempt`.
     pub(super) fn extend(&self, attempt: Duration) {
         if self.is_first() {
-            let stalls_at = self.service.client.now() + patience(self.service, attempt);
+            let stalls_at = self.service.client.now() + stall_timeout(self.service, attempt);
             self.queue.lock().stalls_at = stalls_at;
         }
     }
 
-    /// Starts to find out whether this call must wait for other services.
-    pub(super) fn others_wait(&self) -> impl Future<Output = bool> + Send + use<> {
+    /// Starts a read that finds out whether the lock in the cluster has contenders, behind which
+    /// this call must wait.
+    pub(super) fn cluster_has_waiters(&self) -> impl Future<Output = bool> + Send + use<> {
         let read = self.queue_to_join().map(|path| {
             // A stale result only costs a conflict.
             self.service.client.exists(path, Consistency::Local)
@@ -96,8 +102,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Waits for the service's turn in the cluster, for attempts that take about `attempt`. Returns
-    /// without it if the queue cannot be used, for example because of an ACL.
+    /// Waits for the lock in the cluster, for attempts that take about `attempt`. Returns without
+    /// the lock if it cannot be used, for example because of an ACL.
     ///
     /// # Errors
     ///
@@ -105,15 +111,19 @@ impl<'a> Turn<'a> {
     pub(super) async fn wait_in_cluster(&mut self, attempt: Duration) -> Result<(), Error> {
         let Some(path) = self.queue_to_join().cloned() else { return Ok(()) };
         let client = &self.service.client;
-        let joining = client.sleep(patience(self.service, Duration::ZERO));
-        let Ok(Ok(session)) = self.service.session().until(joining).await else { return Ok(()) };
-        let slice = SLICE.max(client.shared().write_latency.allowance(2));
-        let needs = slice + patience(self.service, attempt);
-        let place = session.lock_with(Layout::Curator, &path, needs.as_millis().to_string());
+        let timeout = client.sleep(stall_timeout(self.service, Duration::ZERO));
+        let Ok(Ok(session)) = self.service.session().until(timeout).await else { return Ok(()) };
+
+        // The data of the claim tells the waiters how long this service may hold the lock.
+        let sharing_time = SHARING_TIME_MIN.max(client.shared().write_latency.allowance(2));
+        let hold_time = sharing_time + stall_timeout(self.service, attempt);
+        let place = session.lock_with(Layout::Curator, &path, hold_time.as_millis().to_string());
+
         match self.acquire(&path, place, attempt).await? {
             Some(guard) => {
-                let place = Place { guard, ends_at: client.now() + slice };
-                let lost = self.queue.lock().place.replace(place);
+                let lock = ClusterLock { guard, ends_at: client.now() + sharing_time };
+                // An earlier lock that was lost is dropped outside the queue's mutex.
+                let lost = self.queue.lock().cluster_lock.replace(lock);
                 drop(lost);
             }
             None => self.cluster_queue = None,
@@ -122,7 +132,8 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Waits for `place`, and removes each holder that takes longer than it has announced.
+    /// Waits until `place` holds the lock, and deletes each holder that takes longer than it has
+    /// announced. Returns `None` if the lock cannot be used.
     async fn acquire(
         &self,
         path: &Path,
@@ -130,29 +141,33 @@ impl<'a> Turn<'a> {
         attempt: Duration,
     ) -> Result<Option<LockGuard>, Error> {
         let client = &self.service.client;
-        let joins_by = client.now() + 2 * patience(self.service, Duration::ZERO);
+        let joins_by = client.now() + 2 * stall_timeout(self.service, Duration::ZERO);
         let mut holder = String::new();
         let mut holder_since = client.now();
         loop {
             self.extend(attempt);
-            let look = async {
+            let list_later = async {
                 client.sleep(CHECK_INTERVAL).await;
                 client.list(List::of(path.clone()).with_data(), Consistency::Linearizable).await
             };
-            let listing = match (&mut place).until(look).await {
+            let listing = match (&mut place).until(list_later).await {
                 Ok(guard) => return Ok(guard.ok()),
                 Err(listing) => listing,
             };
+
             let children = match listing {
                 Ok(page) => page.children,
                 Err(error) if error.is_no_node() => Vec::new(),
                 Err(error) if error.is_transient() => return Err(error),
                 Err(_) => return Ok(None),
             };
-            // The member refuses writes, which the update's own write will report.
+
+            // The claim has not been created in time, so the member probably refuses writes. The
+            // update's own write will report that.
             if place.ahead().is_none() && client.now() >= joins_by {
                 return Ok(None);
             }
+
             let contenders = children.into_iter().filter(|child| sequence(&child.name).is_some());
             let Some(first) = contenders.min_by_key(|child| sequence(&child.name)) else {
                 continue;
@@ -160,7 +175,7 @@ impl<'a> Turn<'a> {
             if first.name != holder {
                 holder = first.name;
                 holder_since = client.now();
-            } else if client.now() >= holder_since + announced(first.data.as_deref()) {
+            } else if client.now() >= holder_since + announced_time(first.data.as_deref()) {
                 let deleted = client.delete(&path.join(&holder)?, None).await;
                 if deleted.is_err_and(|error| !error.is_no_node()) {
                     return Ok(None);
@@ -171,9 +186,11 @@ impl<'a> Turn<'a> {
 
     /// Returns the queue in the cluster, if this call is the one that would have to join it.
     fn queue_to_join(&self) -> Option<&Path> {
-        let is_held = |place: &Place| matches!(place.guard.state(), State::Held { .. });
-        let has_place = self.queue.lock().place.as_ref().is_some_and(is_held);
-        self.cluster_queue.as_ref().filter(|_| self.is_first() && !has_place)
+        let has_lock = self.queue.lock().cluster_lock.as_ref().is_some_and(ClusterLock::is_held);
+        if has_lock || !self.is_first() {
+            return None;
+        }
+        self.cluster_queue.as_ref()
     }
 
     fn is_first(&self) -> bool {
@@ -181,7 +198,13 @@ impl<'a> Turn<'a> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl ClusterLock {
+    fn is_held(&self) -> bool {
+        matches!(self.guard.state(), State::Held { .. })
+    }
+}
+
+impl Drop for QueuedUpdate<'_> {
     fn drop(&mut self) {
         let now = self.service.client.now();
         let mut queue = self.queue.lock();
@@ -190,32 +213,41 @@ impl Drop for Turn<'_> {
         if !was_first {
             return;
         }
-        queue.stalls_at = now + patience(self.service, Duration::ZERO);
+
+        queue.stalls_at = now + stall_timeout(self.service, Duration::ZERO);
         let next = queue.calls.values().next().cloned();
-        let ended = queue.place.take_if(|place| next.is_none() || now >= place.ends_at);
+        // The next call inherits the lock in the cluster, but only for a while, so that other
+        // services are not starved.
+        let is_expired = queue.cluster_lock.as_ref().is_some_and(|lock| now >= lock.ends_at);
+        let released = if next.is_none() || is_expired { queue.cluster_lock.take() } else { None };
         drop(queue);
-        drop(ended);
-        next.iter().for_each(Notify::notify_all);
+
+        drop(released);
+        if let Some(next) = next {
+            next.notify_all();
+        }
     }
 }
 
 /// Returns the time after which a caller whose attempts take about `attempt` has stalled.
-fn patience(service: &Inner, attempt: Duration) -> Duration {
-    PATIENCE_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt
+fn stall_timeout(service: &Inner, attempt: Duration) -> Duration {
+    STALL_TIMEOUT_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt
 }
 
-/// Parses the time that the holder of a place needs, in milliseconds.
-fn announced(data: Option<&[u8]>) -> Duration {
+/// Returns the time for which a holder may keep the lock, which its claim's data has in
+/// milliseconds.
+fn announced_time(data: Option<&[u8]>) -> Duration {
     let millis = data.and_then(|data| str::from_utf8(data).ok()?.parse().ok());
-    millis.map_or(PATIENCE_MIN, Duration::from_millis).min(ANNOUNCED_MAX)
+    millis.map_or(STALL_TIMEOUT_MIN, Duration::from_millis).min(ANNOUNCED_MAX)
 }
 
 /// The parent of the queues in the cluster. They are not beside the values, where they would appear
 /// in the application's listings and followed trees.
 const CLUSTER_QUEUES: &str = "/quorate-updates";
-/// The least time for which the calls of a service share one turn in the cluster.
-const SLICE: Duration = Duration::from_millis(50);
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
+/// The least time for which the calls of a service pass the lock in the cluster on to each other.
+const SHARING_TIME_MIN: Duration = Duration::from_millis(50);
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The longest time that a holder can announce.
 const ANNOUNCED_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a waiter in the cluster looks at the holder.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
