@@ -4,7 +4,7 @@
 use super::{drain_marker, drain_markers};
 use crate::{
     client::{Client, Completion},
-    op::{Acl, Principal, Rights},
+    op::{Acl, Grant, Principal, Rights},
     path::{Path, PathError},
     request::Consistency,
 };
@@ -68,20 +68,11 @@ impl DrainScope {
     /// remove it must be able to contend for the job. `scope` is the ACL of the scope's
     /// [znode](Self::znode).
     pub fn has_authority(scope: Option<&Acl>, job: &Acl) -> bool {
-        let may_contend = |principal: &Principal| {
-            let rights = rights_of(principal, job);
-            rights.contains(Rights::CREATE) || rights.contains(Rights::ADMIN)
-        };
-        let Some(scope) = scope else { return may_contend(&Principal::World) };
-        // An entry that may only delete is allowed if it may do the same to the job's claims.
-        scope.grants().iter().all(|grant| {
-            let needed = [Rights::CREATE, Rights::DELETE, Rights::ADMIN];
-            let rights = rights_of(&grant.principal, job);
-            may_contend(&grant.principal)
-                || needed
-                    .iter()
-                    .all(|right| !grant.rights.contains(*right) || rights.contains(*right))
-        })
+        match scope {
+            Some(scope) => scope.grants().iter().all(|grant| is_within_job_rights(grant, job)),
+            // Anyone may be able to place this marker.
+            None => may_contend(&Principal::World, job),
+        }
     }
 
     /// Returns whether all contenders of a job with the ACL `job` may read the ACL `scope`, without
@@ -106,6 +97,25 @@ pub fn acl_in_force(client: &Client, path: &Path) -> Completion<Acl> {
             }
         }
     })
+}
+
+/// Returns whether a client that matches `principal` may contend for a job with the ACL `job`, or
+/// may give itself that permission.
+fn may_contend(principal: &Principal, job: &Acl) -> bool {
+    let rights = rights_of(principal, job);
+    rights.contains(Rights::CREATE) || rights.contains(Rights::ADMIN)
+}
+
+/// Returns whether `grant`, an entry in the ACL of a marker's parent, gives its clients no power
+/// over a job that the job's own ACL `job` denies them.
+fn is_within_job_rights(grant: &Grant, job: &Acl) -> bool {
+    if may_contend(&grant.principal, job) {
+        return true;
+    }
+    // An entry that may only delete is allowed if it may do the same to the job's claims.
+    let job_rights = rights_of(&grant.principal, job);
+    let marker_rights = [Rights::CREATE, Rights::DELETE, Rights::ADMIN];
+    marker_rights.iter().all(|right| !grant.rights.contains(*right) || job_rights.contains(*right))
 }
 
 /// Returns the permissions that `acl` gives to every client that matches `principal`.
@@ -135,10 +145,7 @@ const ANCESTORS_MAX: usize = 6;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        op::{DigestId, Grant},
-        recipes::layout::sequence,
-    };
+    use crate::{op::DigestId, recipes::layout::sequence};
 
     /// Parses entries such as `ann:rc`. The user `*` is everyone.
     fn acl(text: &str) -> Acl {

@@ -1,4 +1,9 @@
-//! Takes claims from their holder without an overlap (docs/design/operating.md, "Eviction").
+//! Takes claims from their holder without letting two jobs overlap (docs/design/operating.md,
+//! "Eviction").
+//!
+//! A holder may work until its lease ends, even if it never learns that its claim was deleted. Each
+//! claim is therefore replaced with a placeholder, which keeps the next holder out until that lease
+//! must have run out.
 
 use std::time::Duration;
 
@@ -22,19 +27,19 @@ pub enum Eviction {
     Place(Path, Zxid),
     /// The claim on a partition.
     Partition(Path, Zxid),
-    /// The membership in a group. No job runs under it, so nothing stands in for it.
+    /// The membership in a group. No job runs under it, so it needs no placeholder.
     Membership(Path, Zxid),
 }
 
-/// The session of the placeholders. If it is dropped, it must expire instead of being closed.
+/// The session that owns the placeholders. Dropping this leaves the session to expire, because
+/// closing it would delete the placeholders too early.
 struct Placeholders(Session);
 
 /// Asks the member for the TTL that an eviction of the claims of `lease` must wait for. Returns
-/// zero if the lease has ended, and `None` if the member's release does not tell.
+/// zero if the lease has ended, and `None` if the member's release is too old to report it.
 pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Duration>> {
     let handle = client.clone();
     client.run_cancellable(async move {
-        let is_missing = |error: &Error| matches!(error.op(), Some(OpError::NoLease { .. }));
         match handle.read(ReadOp::Lease(lease), Consistency::Linearizable).await {
             Ok(Answer { outcome: ReadOutcome::Lease(stat), .. }) => {
                 // A session that was shortened keeps the deadline of its earlier TTL. Any other
@@ -43,16 +48,21 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
                 return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
             }
             Ok(_) => return Err(Error::unexpected_response(false)),
-            Err(error) if is_missing(&error) => {}
+            Err(error) if is_no_lease(&error) => {}
             Err(error) => return Err(error),
         }
+
         // A member before release 0.6 gives the same error for a lease that still exists.
         match handle.owned(lease, None, Consistency::Linearizable).await {
             Ok(_) => Ok(None),
-            Err(error) if is_missing(&error) => Ok(Some(Duration::ZERO)),
+            Err(error) if is_no_lease(&error) => Ok(Some(Duration::ZERO)),
             Err(error) => Err(error),
         }
     })
+}
+
+fn is_no_lease(error: &Error) -> bool {
+    matches!(error.op(), Some(OpError::NoLease { .. }))
 }
 
 /// Replaces each znode with a placeholder, and deletes those once every lease of up to `ttl` has
@@ -66,12 +76,18 @@ pub fn evict(client: &Client, evictions: Vec<Eviction>, ttl: Duration) -> Comple
     client.run_cancellable(async move {
         let placeholders = Placeholders(handle.open_session(wait.saturating_mul(2)).await?);
         let session = placeholders.0.clone();
+
         let steps = stream::iter(evictions).map(|eviction| replace(session.clone(), eviction));
-        let count = |sum: usize, existed: bool| async move { Ok(sum + usize::from(existed)) };
-        let replaced = steps.buffered(IN_FLIGHT_MAX).try_fold(0, count).await?;
+        let replaced = steps
+            .buffered(IN_FLIGHT_MAX)
+            .try_fold(0, |sum: usize, existed| async move { Ok(sum + usize::from(existed)) })
+            .await?;
+
         if replaced > 0 && !Mutant::EvictsAtOnce.active() {
             handle.sleep(wait).await;
         }
+
+        // If the session has ended, its placeholders may have been deleted too early.
         if let Some(lost) = session.cell().over_error() {
             return Err(lost);
         }
@@ -80,48 +96,54 @@ pub fn evict(client: &Client, evictions: Vec<Eviction>, ttl: Duration) -> Comple
     })
 }
 
-/// Returns whether the znode still existed.
+/// Replaces one znode with its placeholder. Returns whether the znode still existed.
 async fn replace(session: Session, eviction: Eviction) -> Result<bool, Error> {
-    let result: Result<bool, Error> = async {
-        let Some(txn) = eviction.txn(&session).await? else { return Ok(false) };
-        session.txn(txn).await.map(|_| true)
-    }
-    .await;
+    let result = match eviction.txn(&session).await {
+        Ok(Some(txn)) => session.txn(txn).await.map(|_| true),
+        Ok(None) => Ok(false),
+        Err(error) => Err(error),
+    };
     match result {
+        // The claim has been released, and another znode may have taken its path.
         Err(error) if error.is_no_node() || error.failed_guard().is_some() => Ok(false),
         result => result,
     }
 }
 
 impl Eviction {
-    /// Returns `None` for a placeholder. It may have to stay for longer than this eviction waits.
+    /// Builds the transaction that evicts this znode.
+    ///
+    /// Returns `None` if the znode is itself a placeholder, which may have to stay for longer than
+    /// this eviction waits.
     async fn txn(&self, session: &Session) -> Result<Option<Txn>, Error> {
         let (Self::Place(path, czxid)
         | Self::Partition(path, czxid)
         | Self::Membership(path, czxid)) = self;
         let parent = path.parent().unwrap_or_else(Path::root);
-        let acl_of = |path| session.get_acl(path, Consistency::Linearizable);
-        let reads =
-            try_join3(session.get(path, Consistency::Linearizable), acl_of(path), acl_of(&parent));
+        let reads = try_join3(
+            session.get(path, Consistency::Linearizable),
+            session.get_acl(path, Consistency::Linearizable),
+            session.get_acl(&parent, Consistency::Linearizable),
+        );
         let ((data, stat), (own_acl, _), (parent_acl, _)) = reads.await?;
         if is_placeholder(path, &stat) {
             return Ok(None);
         }
-        // The placeholder inherits the ACL, which must not disclose the data.
+
+        // The placeholder inherits the parent's ACL, which must not disclose the claim's data.
         let data = if own_acl == parent_acl { data } else { Bytes::new() };
-        let create = |path: Path| Op::Create {
-            path: path.into(),
-            data: data.clone(),
-            mode: CreateMode::Ephemeral,
-            acl: None,
-        };
         let delete = Op::Delete { path: path.clone(), version: None };
         let txn = match self {
             // A waiter may act between two events of one transaction, so the creation is first.
-            Self::Place(..) => Txn::all([create(parent.join(&placeholder(path.name()))?), delete]),
+            Self::Place(..) => {
+                let placeholder_path = parent.join(&placeholder(path.name()))?;
+                Txn::all([create_ephemeral(placeholder_path, data), delete])
+            }
+            // This placeholder has the claim's name. The second write tells it from a claim.
             Self::Partition(..) => {
-                let mark = Op::Set { path: path.clone(), data: data.clone(), version: None };
-                Txn::all([delete, create(path.clone()), mark])
+                let create = create_ephemeral(path.clone(), data.clone());
+                let mark = Op::Set { path: path.clone(), data, version: None };
+                Txn::all([delete, create, mark])
             }
             Self::Membership(..) => Txn::all([delete]),
         };
@@ -137,5 +159,9 @@ impl Drop for Placeholders {
     }
 }
 
-/// Far below the limits for the requests of one session.
+fn create_ephemeral(path: Path, data: Bytes) -> Op {
+    Op::Create { path: path.into(), data, mode: CreateMode::Ephemeral, acl: None }
+}
+
+/// The most znodes that are replaced at a time. It is far below the limits on a session's requests.
 const IN_FLIGHT_MAX: usize = 32;

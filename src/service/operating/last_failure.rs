@@ -53,11 +53,13 @@ impl LastFailure {
         })
     }
 
-    /// Shows this to operators, for a job of `recipe` that may restart after `delay`.
+    /// Stores this failure where `quorate jobs` shows it, for a job of `recipe` that may restart
+    /// after `delay`.
     pub fn publish(&self, service: &Service, recipe: &Path, job: FailedJob, delay: Duration) {
         self.publish_in(&service.inner, recipe, job, delay);
     }
 
+    /// Like [`publish`](Self::publish), for a caller that has no [`Service`] handle.
     pub(in crate::service) fn publish_in(
         &self,
         service: &Inner,
@@ -68,6 +70,7 @@ impl LastFailure {
         let client = service.client.clone();
         // The record of the session shows the failure even if it gets no znode.
         service.reporter.failed(recipe, job.partition(), self.count, client.now());
+
         let Some(path) = job.znode(recipe) else { return };
         let txn = self.replacement(path, delay);
         let recipe = recipe.clone();
@@ -81,6 +84,7 @@ impl LastFailure {
         });
     }
 
+    /// Returns the transaction that stores this failure at `path`, in place of any earlier one.
     fn replacement(&self, path: Path, delay: Duration) -> Txn {
         let mode = CreateMode::Ttl(delay.min(DELAY_MAX) + Self::RETENTION);
         let create = Op::Create { path: path.clone().into(), data: self.encode(), mode, acl: None };
@@ -133,6 +137,7 @@ impl FailedJob {
         let handle = client.clone();
         let recipe = recipe.clone();
         client.run_cancellable(async move {
+            // The znode of a partition is a child of the recipe, and so inherits the recipe's ACL.
             let (Self::Leader, Some(parent)) = (self, recipe.parent()) else { return Ok(true) };
             let own = acl_in_force(&handle, &recipe);
             let inherited = acl_in_force(&handle, &parent);
@@ -145,19 +150,24 @@ impl FailedJob {
     async fn has_room(self, client: &Client, recipe: &Path) -> Result<bool, Error> {
         let ancestors = iter::successors(Some(recipe.clone()), Path::parent);
         let reads = Vec::from_iter(ancestors.map(|path| client.quota(&path, Consistency::Local)));
+        // The number of further znodes that each hard limit allows.
         let mut rooms = Vec::new();
         for read in reads {
             match read.await {
                 Ok(Some((quota, usage))) => {
-                    let free_bytes = quota.bytes_hard.map(|max| max.saturating_sub(usage.bytes));
-                    rooms.extend(free_bytes.map(|bytes| bytes / ZNODE_BYTES));
-                    rooms.extend(quota.nodes_hard.map(|max| max.saturating_sub(usage.nodes)));
+                    if let Some(max) = quota.bytes_hard {
+                        rooms.push(max.saturating_sub(usage.bytes) / ZNODE_BYTES);
+                    }
+                    if let Some(max) = quota.nodes_hard {
+                        rooms.push(max.saturating_sub(usage.nodes));
+                    }
                 }
                 Err(error) if error.op().is_none() => return Err(error),
                 // An empty election may be gone, and an ACL may hide the ancestors of a tenant.
                 Ok(None) | Err(_) => {}
             }
         }
+
         let Some(room) = rooms.into_iter().min() else { return Ok(true) };
         let mut needed = SPARE_ZNODES;
         if self != Self::Leader {
@@ -182,7 +192,8 @@ const SPARE_ZNODES: u64 = 100;
 const ZNODE_BYTES: u64 = 1 << 10;
 const MARKER: &str = "quorate:failure\n";
 const TEXT_CHARS_MAX: usize = 200;
-/// A policy may have any delay, but a TTL has a limit.
+/// The longest restart delay that the znode's TTL covers. A policy may have any delay, but a TTL
+/// has a limit.
 const DELAY_MAX: Duration = Duration::from_secs(86_400);
 
 #[cfg(test)]

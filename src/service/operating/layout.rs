@@ -66,13 +66,14 @@ pub enum QueueKind {
 pub struct SchedulePaths {
     /// The last recorded due time, as 8 bytes in big-endian order.
     pub last: Path,
-    /// The rest of the record.
+    /// The rest of the schedule's record, beyond the time in `last`.
     pub notes: Path,
     /// The election.
     pub election: Path,
     /// Exists while the schedule is paused.
     pub paused: Path,
-    /// Exists while a run is requested, which gets the time of the request.
+    /// Exists while an operator requests a run. The time of the request becomes that run's due
+    /// time.
     pub request: Path,
     /// Exists while a run of a given time is requested.
     pub rerun: Path,
@@ -85,13 +86,14 @@ pub struct SchedulePaths {
 impl Recipe {
     /// Reads the data of a recipe's znode.
     pub fn parse(data: &[u8]) -> Option<Self> {
-        let size = |marker| Size::parse(marker, data).map(|size| size.value);
         if data == SCHEDULE_MARKER.as_bytes() {
             Some(Self::Schedule)
         } else if data == PARTITIONS_MARKER.as_bytes() {
             Some(Self::Partitions)
+        } else if let Some(limit) = Size::parse(SEMAPHORE_MARKER, data) {
+            Some(Self::Semaphore(limit.value))
         } else {
-            size(SEMAPHORE_MARKER).map(Self::Semaphore).or(size(BARRIER_MARKER).map(Self::Barrier))
+            Size::parse(BARRIER_MARKER, data).map(|size| Self::Barrier(size.value))
         }
     }
 }
@@ -164,7 +166,7 @@ pub fn drain_markers() -> Path {
     Path::new("/quorate/drained").expect("the path is valid")
 }
 
-/// Returns the znode that drains the instances with this name of the jobs that no ACL protects.
+/// Returns the marker that makes the instances called `name` give up the jobs that no ACL protects.
 ///
 /// # Errors
 ///
@@ -178,11 +180,15 @@ pub fn is_reserved(path: &Path) -> bool {
     reserved::contains(path.as_str())
 }
 
-/// Returns whether the znode stands in for one that was evicted. That of a partition cannot have a
-/// name of its own, and differs from a claim in having been written twice.
+/// Returns whether the znode stands in for a claim that was evicted.
+///
+/// The placeholder of a partition must have the same name as the claim. It differs from a claim in
+/// having been written twice.
 pub fn is_placeholder(path: &Path, stat: &Stat) -> bool {
-    let is_partition = || path.parent().is_some_and(|parent| parent.name() == Part::Owners.name());
-    is_placeholder_name(path.name()) || (stat.version > 0 && is_partition())
+    if is_placeholder_name(path.name()) {
+        return true;
+    }
+    stat.version > 0 && path.parent().is_some_and(|parent| parent.name() == Part::Owners.name())
 }
 
 /// Returns whether `name` is that of a znode that stands in for a contender or a permit.

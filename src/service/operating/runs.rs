@@ -1,4 +1,5 @@
-//! The list of a schedule's recent runs.
+//! The list of a schedule's recent runs, which the schedule's leader stores for the command line
+//! (docs/design/operating.md, "The znodes").
 
 use std::{str, time::Duration};
 
@@ -63,14 +64,8 @@ impl Run {
 
     /// Adds this run to a list, and returns the list's data.
     pub(in crate::service) fn append_to(mut self, runs: &mut Vec<Self>) -> Bytes {
-        let escape = |character: char| {
-            if character.is_control() {
-                character.escape_default().collect()
-            } else {
-                vec![character]
-            }
-        };
-        self.message = self.message.chars().flat_map(escape).take(TEXT_CHARS_MAX).collect();
+        // A tab or a line break in the message would add a field or a run to the list.
+        self.message = self.message.chars().flat_map(escape_control).take(TEXT_CHARS_MAX).collect();
         runs.push(self);
         runs.drain(..runs.len().saturating_sub(RUNS_MAX));
         let lines: String = runs.iter().map(Self::line).collect();
@@ -104,6 +99,11 @@ impl RunOutcome {
 
     pub(in crate::service) const ALL: [Self; 5] =
         [Self::Ok, Self::Failed, Self::TimedOut, Self::Interrupted, Self::GivenUp];
+}
+
+/// Returns the escape sequence of a control character, and any other character as it is.
+fn escape_control(character: char) -> Vec<char> {
+    if character.is_control() { character.escape_default().collect() } else { vec![character] }
 }
 
 const MARKER: &str = "quorate:runs\n";

@@ -1,4 +1,6 @@
-//! The record in which a service names its session, and describes its jobs.
+//! The format of the znode in which a service names its instance and describes its jobs
+//! (docs/design/operating.md, "The record of a session"). `service/reporter` writes it, and the
+//! command line reads it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,12 +34,14 @@ pub struct SessionRecord {
     pub version: String,
     /// The longest TTL that the session has had.
     pub ttl: Duration,
-    /// The ages of the claims that were granted over a second after their znodes were created.
+    /// The times since claims were granted, for the claims that were granted over a second after
+    /// their znodes were created.
     pub held: BTreeMap<Zxid, Duration>,
     /// The [checksums](RecentFailure::checksum_of) of the recipes at which the service has waited.
     /// For these, `held` also has every other claim that has lasted for a second.
     pub contended: BTreeSet<u32>,
-    /// The times since the jobs of leaders have returned, which has ended their calls.
+    /// The times since the jobs of leaders returned, by their claims. The calls of these jobs have
+    /// ended.
     pub finished: BTreeMap<Zxid, Duration>,
     /// The ages of the scheduled runs in progress, by the claim of their leader.
     pub running: BTreeMap<Zxid, Duration>,
@@ -74,36 +78,29 @@ impl SessionRecord {
         for line in str::from_utf8(data).ok()?.strip_prefix(MARKER)?.lines() {
             record.read_line(line);
         }
-        (!record.name.is_empty() && !record.ttl.is_zero()).then_some(record)
+        if record.name.is_empty() || record.ttl.is_zero() {
+            return None;
+        }
+        Some(record)
     }
 
+    /// Adds the fact in `line`. Returns `None` if the line is malformed.
     fn read_line(&mut self, line: &str) -> Option<()> {
         let (key, value) = line.split_once(' ').unwrap_or((line, ""));
-        let mut numbers = value.split(' ').map(|word| word.parse::<u64>().ok());
-        let mut number = || numbers.next().flatten();
-        let mut add_age = |ages: &mut BTreeMap<Zxid, Duration>| {
-            ages.insert(Zxid::new(number()?), Duration::from_millis(number()?));
-            Some(())
-        };
         match key {
             "name" => value.clone_into(&mut self.name),
             "host" => value.clone_into(&mut self.host),
             "version" => value.clone_into(&mut self.version),
             "pid" => self.pid = value.parse().ok()?,
             "ttl" => self.ttl = Duration::from_millis(value.parse().ok()?),
-            "held" => add_age(&mut self.held)?,
+            "held" => insert_age(&mut self.held, value)?,
             "contended" => {
                 self.contended.insert(value.parse().ok()?);
             }
-            "finished" => add_age(&mut self.finished)?,
-            "running" => add_age(&mut self.running)?,
-            "stalled" => add_age(&mut self.stalled)?,
-            "failed" => self.failures.push(RecentFailure {
-                checksum: number()?.try_into().ok()?,
-                count: number()?.try_into().ok()?,
-                age: Duration::from_millis(number()?),
-                partition: number().and_then(|partition| partition.try_into().ok()),
-            }),
+            "finished" => insert_age(&mut self.finished, value)?,
+            "running" => insert_age(&mut self.running, value)?,
+            "stalled" => insert_age(&mut self.stalled, value)?,
+            "failed" => self.failures.push(RecentFailure::parse(value)?),
             "truncated" => self.is_truncated = true,
             _ => {}
         }
@@ -115,6 +112,7 @@ impl SessionRecord {
         let ttl = self.ttl.as_micros().div_ceil(1_000);
         let mut text =
             format!("{MARKER}name {name}\nhost {host}\npid {pid}\nversion {version}\nttl {ttl}\n");
+
         let ages = [
             ("held", &self.held),
             ("running", &self.running),
@@ -130,8 +128,11 @@ impl SessionRecord {
             let _ = writeln!(text, "contended {checksum}");
         }
         for RecentFailure { checksum, partition, count, age } in &self.failures {
-            let partition = partition.map_or(String::new(), |partition| format!(" {partition}"));
-            let _ = writeln!(text, "failed {checksum} {count} {}{partition}", age.as_millis());
+            let _ = write!(text, "failed {checksum} {count} {}", age.as_millis());
+            if let Some(partition) = partition {
+                let _ = write!(text, " {partition}");
+            }
+            text.push('\n');
         }
         if self.is_truncated {
             text.push_str("truncated\n");
@@ -145,6 +146,30 @@ impl RecentFailure {
     pub fn checksum_of(path: &Path) -> u32 {
         crc32c::crc32c(path.as_str().as_bytes())
     }
+
+    /// Reads the value of a `failed` line.
+    fn parse(value: &str) -> Option<Self> {
+        let mut words = value.split(' ');
+        Some(Self {
+            checksum: next_number(&mut words)?.try_into().ok()?,
+            count: next_number(&mut words)?.try_into().ok()?,
+            age: Duration::from_millis(next_number(&mut words)?),
+            partition: next_number(&mut words).and_then(|partition| partition.try_into().ok()),
+        })
+    }
+}
+
+/// Reads a czxid and an age in milliseconds from `value`, and adds them to `ages`.
+fn insert_age(ages: &mut BTreeMap<Zxid, Duration>, value: &str) -> Option<()> {
+    let mut words = value.split(' ');
+    let claim = Zxid::new(next_number(&mut words)?);
+    let age = Duration::from_millis(next_number(&mut words)?);
+    ages.insert(claim, age);
+    Some(())
+}
+
+fn next_number<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
+    words.next()?.parse().ok()
 }
 
 const MARKER: &str = "quorate:session\n";
