@@ -35,23 +35,28 @@ use crate::{
     task::Notify,
 };
 
+/// The followers of one host. Each is represented by a [`FollowedCell`], which it shares with its
+/// handles.
 pub(super) struct Follows {
     shared: Arc<Shared>,
-    /// Each has the id of the cell that it has started with.
+    /// The groups by their ids. A group has the id of the cell that it has started with.
     groups: BTreeMap<u64, Group>,
+    /// The path and id of each group.
     by_path: BTreeSet<(Path, u64)>,
     /// The group of each cell.
     group_of: BTreeMap<u64, u64>,
-    /// For each selection, the newest recorded transaction and a group that is exactly there.
-    newest: BTreeMap<u64, (Zxid, u64)>,
+    /// For each [selection](Group::selection), the newest recorded transaction and a group whose
+    /// watch is exactly at that transaction. The next group that records it is merged with that
+    /// group.
+    merge_targets: BTreeMap<u64, (Zxid, u64)>,
     /// The linearizable reads in flight, each with the groups that are loaded after it.
     barriers: BTreeMap<Ticket, Vec<u64>>,
     /// Groups whose barrier or watch failed. They are retried at the next tick.
-    retry: Vec<u64>,
+    retries: Vec<u64>,
     /// Groups that are to be loaded again, and when.
     reloads: BTreeMap<u64, Duration>,
     /// The notifications for the changes in this batch of outputs.
-    woken: Vec<Notify>,
+    pending_wakeups: Vec<Notify>,
     /// Whether this node has caught up with a leader since it started. Never set on remote clients.
     caught_up: bool,
 }
@@ -60,7 +65,8 @@ pub(super) struct Follows {
 struct Group {
     /// Invariant: there is at least one.
     cells: BTreeMap<u64, Arc<FollowedCell>>,
-    /// A number that all groups with the same path, scope and identities have.
+    /// Identifies the followed znodes. Groups have the same number if they have the same path,
+    /// scope and identities, and only those can be merged.
     selection: u64,
     watch: Option<WatchId>,
     /// The changes after the last snapshot, once there is one.
@@ -79,11 +85,11 @@ impl Follows {
             groups: BTreeMap::new(),
             by_path: BTreeSet::new(),
             group_of: BTreeMap::new(),
-            newest: BTreeMap::new(),
+            merge_targets: BTreeMap::new(),
             barriers: BTreeMap::new(),
-            retry: Vec::new(),
+            retries: Vec::new(),
             reloads: BTreeMap::new(),
-            woken: Vec::new(),
+            pending_wakeups: Vec::new(),
             caught_up: false,
         }
     }
@@ -94,6 +100,8 @@ impl Follows {
         if cells.is_empty() {
             return false;
         }
+
+        // The groups that may be loaded only once the endpoint has caught up.
         let mut waiting = Vec::new();
         for (id, cell) in cells.into_iter().filter(|(_, cell)| !cell.is_dropped()) {
             let is_local = cell.freshness == Freshness::Local || Mutant::FollowsEmptyTree.active();
@@ -121,7 +129,8 @@ impl Follows {
         }
     }
 
-    /// Records the events of one transaction.
+    /// Records the events of one transaction for the group `id`, and merges the group if another
+    /// one is at the same transaction.
     pub(super) fn record(
         &mut self,
         id: u64,
@@ -137,19 +146,35 @@ impl Follows {
             // No event reports the znodes that were deleted while they were unreadable.
             self.reloads.insert(id, routes.now.saturating_add(RELOAD_DELAY));
         }
+
         let zxid = changes.zxid;
-        let is_recorded = cell.record(feed, changes.into_changes(), &mut self.woken);
-        if !is_recorded || !group.is_loaded || group.is_reloading {
-            return;
+        let is_recorded = cell.record(feed, changes.into_changes(), &mut self.pending_wakeups);
+        if is_recorded && group.is_loaded && !group.is_reloading {
+            self.try_merge(id, group.selection, zxid, endpoint, routes);
         }
-        let newest = self.newest.entry(group.selection).or_insert((zxid, id));
-        if newest.0 < zxid {
-            *newest = (zxid, id);
-        } else if newest.0 == zxid && newest.1 != id {
-            let other = newest.1;
+    }
+
+    /// Merges the group `id`, which has just recorded `zxid`, with another group of its `selection`
+    /// that is at the same transaction. If the group is ahead of the others, it becomes the target
+    /// for them instead.
+    fn try_merge(
+        &mut self,
+        id: u64,
+        selection: u64,
+        zxid: Zxid,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) {
+        let (target_zxid, target) = self.merge_targets.entry(selection).or_insert((zxid, id));
+        if *target_zxid < zxid {
+            *target_zxid = zxid;
+            *target = id;
+        } else if *target_zxid == zxid && *target != id {
             // Merging into the older group bounds the feeds that a cell retains until it is read.
-            newest.1 = id.min(other);
-            self.merge(id.max(other), id.min(other), endpoint, routes);
+            let older = id.min(*target);
+            let newer = id.max(*target);
+            *target = older;
+            self.merge(newer, older, endpoint, routes);
         }
     }
 
@@ -171,13 +196,13 @@ impl Follows {
     /// Wakes the readers that wait for a change. If each transaction did that, the same readers
     /// could be woken again for each transaction of a batch.
     pub(super) fn wake(&mut self) {
-        cost::count(Unit::Change, self.woken.len());
-        for changed in self.woken.drain(..) {
+        cost::count(Unit::Change, self.pending_wakeups.len());
+        for changed in self.pending_wakeups.drain(..) {
             changed.notify_all();
         }
     }
 
-    /// Handles the response to a barrier.
+    /// Handles the response to a barrier, the linearizable read for which new groups wait.
     pub(super) fn barrier_done(
         &mut self,
         ticket: Ticket,
@@ -191,7 +216,9 @@ impl Follows {
         for id in self.barriers.remove(&ticket).unwrap_or_default() {
             match &result {
                 Err(error) if self.shared.is_remote() => self.failed(id, error.clone()),
-                Err(_) if !self.caught_up => self.retry.push(id),
+                // The tree may still be empty, so the group must not be loaded from it.
+                Err(_) if !self.caught_up => self.retries.push(id),
+                // A node that has caught up once may load from its own tree even after an error.
                 _ => self.arm(id, endpoint, routes),
             }
         }
@@ -205,7 +232,8 @@ impl Follows {
         }
         self.caught_up = true;
         let loaded = self.groups.iter().filter(|(_, group)| group.any_cell().version() > 0);
-        for id in loaded.map(|(&id, _)| id).collect::<Vec<_>>() {
+        let ids: Vec<u64> = loaded.map(|(&id, _)| id).collect();
+        for id in ids {
             self.arm(id, endpoint, routes);
         }
     }
@@ -229,16 +257,18 @@ impl Follows {
             for cell in group.cells.values() {
                 cell.set_loaded(Err(error.clone()));
             }
-            self.retry.push(id);
+            self.retries.push(id);
         }
     }
 
+    /// Returns whether a retry or a reload is pending.
     pub(super) fn waits_for_a_tick(&self) -> bool {
-        !(self.retry.is_empty() && self.reloads.is_empty())
+        !(self.retries.is_empty() && self.reloads.is_empty())
     }
 
+    /// Retries the loads that have failed, and starts the reloads that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let mut retry = mem::take(&mut self.retry);
+        let mut retry = mem::take(&mut self.retries);
         retry.retain(|id| self.groups.contains_key(id));
         if self.caught_up && !endpoint.has_leader() {
             // Without a quorum, the local tree is the newest state that can be known.
@@ -248,8 +278,10 @@ impl Follows {
         } else if !retry.is_empty() || self.needs_first_barrier(endpoint) {
             self.start_barrier(retry, endpoint, routes);
         }
+
         let due = self.reloads.iter().filter(|(_, at)| **at <= routes.now);
-        for id in due.map(|(&id, _)| id).collect::<Vec<_>>() {
+        let ids: Vec<u64> = due.map(|(&id, _)| id).collect();
+        for id in ids {
             self.reloads.remove(&id);
             self.reload(id, endpoint, routes);
         }
@@ -260,17 +292,19 @@ impl Follows {
         self.wake();
         self.by_path.clear();
         self.group_of.clear();
-        self.newest.clear();
+        self.merge_targets.clear();
         let groups = mem::take(&mut self.groups).into_values();
         self.shared.followed.lock().extend(groups.flat_map(|group| group.cells));
     }
 
+    /// Adds a group that has only `cell`, and no watch yet.
     fn add_group(&mut self, cell: Arc<FollowedCell>) {
         let id = cell.id;
         let same_path = self.by_path.range((cell.path.clone(), 0)..=(cell.path.clone(), u64::MAX));
         let mut others = same_path.map(|(_, other)| &self.groups[other]);
         let same = others.find(|other| other.any_cell().follows_same_as(&cell));
         let selection = same.map_or(id, |same| same.selection);
+
         self.by_path.insert((cell.path.clone(), id));
         self.group_of.insert(id, id);
         let group = Group {
@@ -284,6 +318,7 @@ impl Follows {
         self.groups.insert(id, group);
     }
 
+    /// Removes a group, and cancels its watch.
     fn remove_group(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> Group {
         self.stop_merging(id);
         self.reloads.remove(&id);
@@ -314,11 +349,12 @@ impl Follows {
     /// Keeps a group from being merged at the last transaction that it has recorded.
     fn stop_merging(&mut self, id: u64) {
         let Some(group) = self.groups.get(&id) else { return };
-        if self.newest.get(&group.selection).is_some_and(|(_, newest)| *newest == id) {
-            self.newest.remove(&group.selection);
+        if self.merge_targets.get(&group.selection).is_some_and(|(_, newest)| *newest == id) {
+            self.merge_targets.remove(&group.selection);
         }
     }
 
+    /// Records that a group has no watch any more. Its followers keep their values.
     fn forget_watch(&mut self, id: u64) {
         self.stop_merging(id);
         if let Some(group) = self.groups.get_mut(&id) {
@@ -327,6 +363,7 @@ impl Follows {
         }
     }
 
+    /// Loads a group from a new snapshot, on the same watch if the endpoint supports that.
     fn reload(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let Some(watch) = group.watch else { return };
@@ -340,8 +377,10 @@ impl Follows {
         }
     }
 
-    /// A member with a service finds out early that it has caught up, so that it can still start
-    /// followers if it loses the quorum later.
+    /// Returns whether to send a barrier although no group waits for one.
+    ///
+    /// A member with a service thereby finds out early that it has caught up, so that it can still
+    /// start followers if it loses the quorum later.
     fn needs_first_barrier(&self, endpoint: &dyn Endpoint) -> bool {
         !self.caught_up
             && !self.shared.is_remote()
@@ -350,6 +389,7 @@ impl Follows {
             && endpoint.has_leader()
     }
 
+    /// Sends a linearizable read, after which the groups `ids` are loaded.
     fn start_barrier(&mut self, ids: Vec<u64>, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let consistency = Consistency::Linearizable;
         match endpoint.read(Read { caller: Caller::world(), op: ReadOp::Barrier, consistency }) {
@@ -358,12 +398,15 @@ impl Follows {
                 self.barriers.insert(ticket, ids);
             }
             Err(error) if self.shared.is_remote() => {
-                ids.into_iter().for_each(|id| self.failed(id, error.clone().into()));
+                for id in ids {
+                    self.failed(id, error.clone().into());
+                }
             }
-            Err(_) => self.retry.extend(ids),
+            Err(_) => self.retries.extend(ids),
         }
     }
 
+    /// Gives a group a watch and a snapshot, unless it has a watch or has been removed.
     fn arm(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(group @ Group { watch: None, .. }) = self.groups.get_mut(&id) else {
             return;
@@ -394,7 +437,7 @@ impl Group {
         let cell = self.any_cell();
         let has_value = self.cells.values().any(|cell| cell.version() > 0);
         if has_value && cell.is_hidden_in(&view) {
-            // The last known value stays.
+            // The znode has become unreadable, so the last known value stays.
             self.load(zxid, None);
         } else {
             let snapshot = cell.snapshot_of(view);
@@ -414,11 +457,14 @@ impl Group {
         self.is_reloading = false;
     }
 
+    /// Completes the calls that wait for the first value.
     fn set_loaded(&mut self) {
-        if !mem::replace(&mut self.is_loaded, true) {
-            for cell in self.cells.values() {
-                cell.set_loaded(Ok(()));
-            }
+        if self.is_loaded {
+            return;
+        }
+        self.is_loaded = true;
+        for cell in self.cells.values() {
+            cell.set_loaded(Ok(()));
         }
     }
 }

@@ -12,9 +12,12 @@ pub(crate) struct ConnectionId {
     pub(crate) number: u64,
 }
 
+/// The way in which a client in another process reaches this member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Protocol {
+    /// Through a gateway, such as the listener for ZooKeeper's protocol.
     Gateway,
+    /// As a remote client, with quorate's own protocol.
     Remote,
 }
 
@@ -27,8 +30,9 @@ impl ConnectionId {
         Self { protocol: Protocol::Remote, queue, number }
     }
 
-    /// Returns the sender of its requests that have no session. Each client of a gateway opens
-    /// only one session, so they count together.
+    /// Returns the source to which flow control attributes this client's requests outside a
+    /// session. Each client of a gateway opens only one session, so all its clients count as one
+    /// source.
     pub(crate) fn source(self) -> Source {
         let number = if self.protocol == Protocol::Remote { self.number } else { u64::MAX };
         Source::Connection { queue: self.queue, number }
@@ -41,6 +45,6 @@ pub(crate) enum RecipeRequest {
     Submit,
     List,
     Get,
-    /// Whether the znode of this watch still exists.
+    /// A sweep's check of whether the predecessor that this watch observes still exists.
     Exists(WatchId),
 }

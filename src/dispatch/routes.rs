@@ -34,15 +34,16 @@ use crate::{
     task::wake,
 };
 
+/// The owner of each request and watch that the dispatcher has on its endpoint.
 #[derive(Default)]
 pub(crate) struct Routes {
     pub(crate) sessions: Sessions,
     /// The requests in flight.
-    requests: HashMap<Ticket, Expected, FixedState>,
+    requests: HashMap<Ticket, PendingRequest, FixedState>,
     watches: HashMap<WatchId, Watching, FixedState>,
     /// The outputs that the host's server has yet to take.
     routed: VecDeque<(ConnectionId, Routed)>,
-    /// The responses and events for the handles in this process.
+    /// The counts of responses and events for the handles in this process.
     pub(crate) local_load: Load,
     /// The start of the current turn.
     pub(crate) now: Duration,
@@ -53,7 +54,7 @@ pub(crate) struct Routes {
 }
 
 /// A request in flight.
-struct Expected {
+struct PendingRequest {
     waiter: Waiter,
     /// The sequence number, if the request is a write of a session.
     write: Option<SessionWrite>,
@@ -70,12 +71,15 @@ pub(crate) enum Waiter {
     Barrier,
     /// A call that opens or attaches a session.
     Session(Promise<Session>, Secret, Identities),
+    /// A call that closes a session.
     Closed(Promise<()>),
     /// A lease grant, with the time at which it was requested.
     Granted(Promise<Lease>, Session, Duration),
+    /// A call that creates a handle for an existing lease, and waits for the lease's stat.
     KeptLease(Promise<Lease>, Session),
     /// A watch that waits for its starting zxid to be applied.
     Watch(Box<Watch>, Promise<Watcher>),
+    /// The recipe with this id.
     Recipe(u64, RecipeRequest),
     /// A client in another process, with its number of the request if it has one.
     Connection(ConnectionId, u64),
@@ -88,6 +92,7 @@ pub(crate) enum Watching {
     Handle(Arc<Stream<Delivery>>, Cell<u64>),
     /// A handle that waits for the watch to be armed, with the size of its buffer.
     Arming(Promise<Watcher>, u32),
+    /// The recipe with this id.
     Recipe(u64),
     /// A group of followers.
     Follower(u64),
@@ -100,7 +105,8 @@ pub(crate) enum Watching {
 pub(crate) enum Routed {
     Answer(u64, Output),
     Refused(u64, SubmitError),
-    /// The keep-alives that the node had taken at `asked` have renewed the session for `ttl`.
+    /// The session is renewed for `ttl`, which covers the keep-alives that the node had accepted by
+    /// the time `asked`.
     Renewed {
         session: SessionId,
         until: Duration,
@@ -136,7 +142,7 @@ impl Routes {
                 u64::from(write.is_some() || matches!(waiter, Waiter::Session(..)));
         }
         let before =
-            self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
+            self.requests.insert(ticket, PendingRequest { waiter, write, requested_at: self.now });
         debug_assert!(before.is_none(), "{ticket:?} has two recipients");
     }
 
@@ -148,48 +154,57 @@ impl Routes {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
-        let room = read.caller.session().map_or(Ok(()), |session| endpoint.check_backlog(session));
-        match room.and_then(|()| endpoint.read(read)) {
+        if let Some(session) = read.caller.session() {
+            if let Err(error) = endpoint.check_backlog(session) {
+                promise.fill(Err(error.into()));
+                return;
+            }
+        }
+        match endpoint.read(read) {
             Ok(ticket) => self.expect(ticket, None, waiter(promise)),
             Err(error) => promise.fill(Err(error.into())),
         }
     }
 
-    /// Times out the waiters of requests made before `late`. The requests stay in flight.
-    pub(super) fn give_up(&mut self, late: Duration) {
-        if self.oldest_request >= late {
+    /// Times out the waiters of requests made before `cutoff`. The requests stay in flight.
+    pub(super) fn give_up(&mut self, cutoff: Duration) {
+        // Most calls find nothing to do, and need not visit every request.
+        if self.oldest_request >= cutoff {
             return;
         }
+
         self.oldest_request = self.now;
         let mut tickets = Vec::new();
-        for (&ticket, expected) in &self.requests {
-            if expected.requested_at < late {
+        for (&ticket, pending) in &self.requests {
+            if pending.requested_at < cutoff {
                 tickets.push(ticket);
             } else {
-                self.oldest_request = self.oldest_request.min(expected.requested_at);
+                self.oldest_request = self.oldest_request.min(pending.requested_at);
             }
         }
+
+        // Fail the callers in the order of their requests, and not in that of the hash map.
         tickets.sort_unstable();
         for ticket in tickets {
-            if let Some(expected) = self.requests.get_mut(&ticket) {
-                expected.waiter.give_up();
+            if let Some(pending) = self.requests.get_mut(&ticket) {
+                pending.waiter.give_up();
             }
         }
     }
 
     /// Returns whether a session is being closed.
-    pub(super) fn closes(&self) -> bool {
-        self.requests.values().any(|expected| matches!(expected.waiter, Waiter::Closed(_)))
+    pub(super) fn is_closing_session(&self) -> bool {
+        self.requests.values().any(|pending| matches!(pending.waiter, Waiter::Closed(_)))
     }
 
-    /// Takes the recipient of a response, and the time that it has waited. The session acknowledges
-    /// the response from now on.
+    /// Takes the recipient of a response, and the time that it has waited. If the request was a
+    /// session's write, the session's later commands acknowledge this response.
     pub(super) fn answered(
         &mut self,
         ticket: Ticket,
         output: &Output,
     ) -> Option<(Waiter, Duration)> {
-        let Expected { waiter, write, requested_at } = self.requests.remove(&ticket)?;
+        let PendingRequest { waiter, write, requested_at } = self.requests.remove(&ticket)?;
         if !matches!(waiter, Waiter::Connection(..)) {
             self.local_load.count_response(output);
         }
@@ -209,7 +224,7 @@ impl Routes {
 
     /// Takes the recipient of a late refusal, and the sequence number of the write.
     pub(super) fn refused(&mut self, ticket: Ticket) -> Option<(Waiter, Option<SessionWrite>)> {
-        let Expected { waiter, write, .. } = self.requests.remove(&ticket)?;
+        let PendingRequest { waiter, write, .. } = self.requests.remove(&ticket)?;
         Some((waiter, write))
     }
 
@@ -218,6 +233,7 @@ impl Routes {
         self.routed.push_back((to, routed));
     }
 
+    /// Takes the oldest output for a client in another process.
     pub(crate) fn next_routed(&mut self) -> Option<(ConnectionId, Routed)> {
         self.routed.pop_front()
     }
@@ -247,9 +263,10 @@ impl Routes {
     pub(super) fn end(&mut self, gone: &NodeGone) {
         let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
         requests.sort_by_key(|(ticket, _)| *ticket);
-        for (_, expected) in requests {
-            expected.waiter.fail(Failure::Gone(gone));
+        for (_, pending) in requests {
+            pending.waiter.fail(Failure::Gone(gone));
         }
+
         let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
         watches.sort_by_key(|(watch, _)| *watch);
         for (_, watching) in watches {
@@ -269,7 +286,8 @@ impl Waiter {
         let discard = match self {
             // These wait indefinitely by design, or handle timeouts themselves.
             Self::Queued(_) | Self::Recipe(..) | Self::Connection(..) | Self::Barrier => return,
-            // A stopping host still waits for it.
+            // The waiter keeps its kind, because a stopping host still waits for the session to
+            // close.
             Self::Closed(_) => Self::Closed(Promise::default()),
             _ => Self::Reply(Reply::default()),
         };
@@ -283,7 +301,9 @@ impl Waiter {
             Self::Queued(write) => {
                 let mut wakers = Vec::new();
                 write.respond(Err(failure.into_error(true).0), &mut wakers);
-                wakers.into_iter().for_each(wake);
+                for waker in wakers {
+                    wake(waker);
+                }
             }
             Self::Session(promise, ..) => promise.fail(failure),
             Self::Closed(promise) => promise.fail(failure),
@@ -294,7 +314,7 @@ impl Waiter {
     }
 
     /// Returns whether the application reads the result of this write.
-    pub(super) fn is_looked_at(&self) -> bool {
+    pub(super) fn is_read_by_application(&self) -> bool {
         match self {
             Self::Reply(reply) => reply.has_completion(),
             waiter => matches!(waiter, Self::Granted(..)),

@@ -1,4 +1,5 @@
-//! The sessions that are attached here, with their sequence numbers and owners.
+//! The sessions that are attached through this host: their owners, the sequence numbers of their
+//! writes, and their keep-alives (docs/design/sessions.md, "Sequence numbers").
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -23,11 +24,12 @@ use crate::{
     request::{Attachment, Detach, Endpoint, Request, Seq, SubmitError, Ticket},
 };
 
+/// The attached sessions, and the schedule of their keep-alives.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     attached: HashMap<SessionId, AttachedSession, FixedState>,
-    /// The due time of the next keep-alive of each session and lease that has a handle, and of
-    /// the retry for any other session.
+    /// The due time of the next keep-alive of each session and lease that has a handle. A session
+    /// of a connection has an entry only to retry a keep-alive that was refused.
     keep_alives: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
 }
 
@@ -40,7 +42,8 @@ struct AttachedSession {
     last_seq: u64,
     /// Every reply up to this number has reached its client.
     acked: u64,
-    /// The size of the replies that the writes in flight were too early to acknowledge.
+    /// The total size of the replies that arrived after the writes in flight were sent. Those
+    /// writes cannot acknowledge them.
     unacknowledged_bytes: u64,
     /// The number of writes that have timed out since the last reply, and for whose reply no early
     /// keep-alive has been sent.
@@ -69,9 +72,11 @@ pub(super) struct HandleSession {
     shortening: Option<Shortening>,
 }
 
+/// A request for a TTL below the cluster's minimum that has not been granted yet.
 #[derive(Debug)]
 struct Shortening {
     ttl: Duration,
+    /// The time of the next warning that the request is not granted.
     warn_at: Duration,
 }
 
@@ -159,8 +164,9 @@ impl Sessions {
         }
     }
 
-    /// Returns whether this handle owns the session.
-    pub(super) fn is_of_handle(&self, cell: &Arc<SessionCell>) -> bool {
+    /// Returns whether the session of `cell` is attached here, and the handle with this cell owns
+    /// it.
+    pub(super) fn is_owned_by(&self, cell: &Arc<SessionCell>) -> bool {
         let handle = self.attached.get(&cell.id).and_then(AttachedSession::handle);
         handle.is_some_and(|handle| Arc::ptr_eq(&handle.cell, cell))
     }
@@ -178,14 +184,14 @@ impl Sessions {
     }
 
     /// Like [`submit`](Self::submit), if this handle still owns the session.
-    pub(super) fn submit_of_handle(
+    pub(super) fn submit_for_handle(
         &mut self,
         endpoint: &mut dyn Endpoint,
         cell: &Arc<SessionCell>,
         txn: Txn,
     ) -> Result<(Ticket, SessionWrite), Error> {
-        if !self.is_of_handle(cell) {
-            return Err(over(cell));
+        if !self.is_owned_by(cell) {
+            return Err(session_over_error(cell));
         }
         endpoint.check_backlog(cell.id)?;
         Ok(self.submit(endpoint, cell.id, |seq| Request::SessionTxn { seq, txn })?)
@@ -197,8 +203,8 @@ impl Sessions {
         endpoint: &mut dyn Endpoint,
         cell: &Arc<SessionCell>,
     ) -> Result<(Ticket, SessionWrite), Error> {
-        if !self.is_of_handle(cell) {
-            return Err(over(cell));
+        if !self.is_owned_by(cell) {
+            return Err(session_over_error(cell));
         }
         // Stop the keep-alives whether or not the close succeeds.
         self.attached[&cell.id].forget_keep_alives(&mut self.keep_alives);
@@ -214,29 +220,40 @@ impl Sessions {
         }
     }
 
-    /// Withholds further writes until the result of `write` is read, if it is the application's
-    /// first one that was taken back. The refused write itself may have been a recipe's.
+    /// Withholds further writes until the application has read the result of `write`, if that is
+    /// the first of the application's writes to be taken back. The write that the member refused
+    /// may have been a recipe's, whose result the application never sees.
     pub(super) fn report_gap(&mut self, write: SessionWrite) -> Option<UnreadRefusal> {
         let handle = self.attached.get_mut(&write.session)?.handle_mut()?;
-        mem::take(&mut handle.has_unreported_gap).then(|| handle.cell.host_gate.refuse())
+        if !handle.has_unreported_gap {
+            return None;
+        }
+        handle.has_unreported_gap = false;
+        Some(handle.cell.host_gate.refuse())
     }
 
-    /// Records that a write has timed out. Its reply still takes room in the cluster's window, and
-    /// may fill it, but arrives unnoticed. One keep-alive is therefore sent early for it.
+    /// Records that a write has timed out.
+    ///
+    /// If the write is applied later, the cluster caches its reply, which may fill the session's
+    /// window. Nothing reports that here, so one keep-alive is sent early to acknowledge the reply.
     pub(super) fn timed_out(&mut self, write: SessionWrite) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.acked = session.acked.max(write.seq.min(session.last_seq));
         session.late_replies = session.late_replies.saturating_add(1);
     }
 
-    /// Records that the reply to a write has reached its client. It has `bytes` of results.
+    /// Records that the reply to a write has reached its client. The reply has `bytes` of results.
     ///
-    /// The cluster keeps a reply until a later command acknowledges it, and pauses a session that
-    /// has too many. The writes in flight cannot do that, so a keep-alive does.
+    /// The cluster caches a reply until a later command acknowledges it, and pauses a session that
+    /// has too many. Writes that are already in flight cannot acknowledge this reply, so a
+    /// keep-alive is sent once enough has accumulated.
     pub(super) fn replied(&mut self, write: SessionWrite, bytes: u64, now: Duration) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.acked = session.acked.max(write.seq.min(session.last_seq));
         session.late_replies = 0;
+
+        // With no write in flight, the next write acknowledges everything. A client in another
+        // process sends its own keep-alives.
         if session.acked == session.last_seq || session.handle().is_none() {
             session.unacknowledged_bytes = 0;
             return;
@@ -254,10 +271,18 @@ impl Sessions {
         let &mut AttachedSession { epoch, ttl, acked, late_replies, .. } = session;
         session.late_replies = late_replies.saturating_sub(1);
         let submitted = endpoint.submit(Request::KeepAlive { session: id, epoch, acked });
-        let early =
-            if late_replies > 0 { now.saturating_add(LATE_INTERVAL) } else { Duration::MAX };
-        let regular = session.handle().map(|_| next_keep_alive(now, ttl).min(early));
-        self.schedule_keep_alive(id, retry_at(&submitted, now, ttl).or(regular));
+
+        let next = if let Some(retry) = retry_at(&submitted, now, ttl) {
+            Some(retry)
+        } else if session.handle().is_none() {
+            // A client in another process asks for each keep-alive itself.
+            None
+        } else if late_replies > 0 {
+            Some(next_keep_alive(now, ttl).min(now.saturating_add(LATE_REPLY_INTERVAL)))
+        } else {
+            Some(next_keep_alive(now, ttl))
+        };
+        self.schedule_keep_alive(id, next);
     }
 
     /// Makes a handle's session ask for a TTL below the cluster's minimum, with each keep-alive.
@@ -268,19 +293,20 @@ impl Sessions {
         ttl: Duration,
         now: Duration,
     ) {
-        if !self.is_of_handle(cell) || ttl >= cell.ttl() {
+        if !self.is_owned_by(cell) || ttl >= cell.ttl() {
             return;
         }
         if let Some(handle) = self.attached.get_mut(&cell.id).and_then(AttachedSession::handle_mut)
         {
-            let warn_at = now.saturating_add(SHORTENING_PATIENCE);
+            let warn_at = now.saturating_add(SHORTENING_WARNING_DELAY);
             handle.shortening = Some(Shortening { ttl, warn_at });
         }
         endpoint.shorten_session(cell.id, ttl);
         self.hasten_keep_alive(cell.id, now);
     }
 
-    /// Follows the TTL of a handle's session that has been renewed.
+    /// Checks whether a renewal has granted the shorter TTL that a handle's session has asked for.
+    /// Adopts that TTL, or warns if the cluster keeps ignoring the request.
     pub(super) fn renewed(
         &mut self,
         endpoint: &dyn Endpoint,
@@ -295,6 +321,7 @@ impl Sessions {
             session.ttl = ttl;
             handle.cell.set_ttl(ttl);
             handle.shortening = None;
+            // The next keep-alive was scheduled for the longer TTL, and would come too late.
             self.hasten_keep_alive(id, now);
         } else if now >= shortening.warn_at {
             shortening.warn_at = now.saturating_add(SHORTENING_WARNING_INTERVAL);
@@ -312,24 +339,26 @@ impl Sessions {
         }
     }
 
+    /// Replaces the due time of a session's next keep-alive. `None` cancels it.
     fn schedule_keep_alive(&mut self, id: SessionId, at: Option<Duration>) {
         let Some(session) = self.attached.get_mut(&id) else { return };
         if let Some(before) = mem::replace(&mut session.keep_alive_at, at) {
             self.keep_alives.remove(&(before, id, None));
         }
-        self.keep_alives.extend(at.map(|at| (at, id, None)));
+        if let Some(at) = at {
+            self.keep_alives.insert((at, id, None));
+        }
     }
 
     /// Sends keep-alives for a lease from `first` on, while it has handles.
     pub(super) fn keep_lease(&mut self, cell: &Arc<LeaseCell>, id: SessionId, first: Duration) {
-        let session = self.attached.get_mut(&id);
-        if let Some(handle) = session.and_then(AttachedSession::handle_mut) {
-            let kept = KeptLease { cell: Arc::downgrade(cell), keep_alive_at: first };
-            if let Some(before) = handle.leases.insert(cell.id, kept) {
-                self.keep_alives.remove(&(before.keep_alive_at, id, Some(cell.id)));
-            }
-            self.keep_alives.insert((first, id, Some(cell.id)));
+        let Some(session) = self.attached.get_mut(&id) else { return };
+        let Some(handle) = session.handle_mut() else { return };
+        let kept = KeptLease { cell: Arc::downgrade(cell), keep_alive_at: first };
+        if let Some(before) = handle.leases.insert(cell.id, kept) {
+            self.keep_alives.remove(&(before.keep_alive_at, id, Some(cell.id)));
         }
+        self.keep_alives.insert((first, id, Some(cell.id)));
     }
 
     /// Returns the lease if it has handles here.
@@ -339,13 +368,16 @@ impl Sessions {
 
     /// Ends a lease if its session is attached with `epoch`.
     pub(super) fn lease_ended(&mut self, id: SessionId, epoch: u64, lease: LeaseId) {
-        let session = self.attached.get_mut(&id).filter(|session| session.epoch == epoch);
-        let handle = session.and_then(AttachedSession::handle_mut);
-        if let Some(kept) = handle.and_then(|handle| handle.leases.remove(&lease)) {
-            self.keep_alives.remove(&(kept.keep_alive_at, id, Some(lease)));
-            if let Some(cell) = kept.cell.upgrade() {
-                cell.end();
-            }
+        let Some(session) = self.attached.get_mut(&id) else { return };
+        if session.epoch != epoch {
+            return;
+        }
+        let Some(handle) = session.handle_mut() else { return };
+        let Some(kept) = handle.leases.remove(&lease) else { return };
+
+        self.keep_alives.remove(&(kept.keep_alive_at, id, Some(lease)));
+        if let Some(cell) = kept.cell.upgrade() {
+            cell.end();
         }
     }
 
@@ -357,15 +389,17 @@ impl Sessions {
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, now: Duration) {
         // Collect first, so that each is sent once even if its successor is already due.
         let due = self.keep_alives.iter().take_while(|(at, ..)| *at <= now);
-        for (at, id, lease) in due.copied().collect::<Vec<_>>() {
+        let due: Vec<_> = due.copied().collect();
+        for (at, id, lease) in due {
             self.keep_alives.remove(&(at, id, lease));
             let Some(lease) = lease else {
                 self.keep_alive(endpoint, id, now);
                 continue;
             };
-            let session = self.attached.get_mut(&id);
-            let next = session.and_then(|session| session.keep_lease_alive(endpoint, lease, now));
-            self.keep_alives.extend(next.map(|at| (at, id, Some(lease))));
+            let Some(session) = self.attached.get_mut(&id) else { continue };
+            if let Some(next) = session.keep_lease_alive(endpoint, lease, now) {
+                self.keep_alives.insert((next, id, Some(lease)));
+            }
         }
     }
 
@@ -375,14 +409,16 @@ impl Sessions {
         self.keep_alives.clear();
         let mut sessions: Vec<_> = self.attached.drain().collect();
         sessions.sort_by_key(|(id, _)| *id);
-        let handles = sessions.into_iter().filter_map(|(_, session)| match session.owner {
-            Owner::Handle(handle) => Some(handle),
-            Owner::Connection(_) => None,
-        });
-        for handle in handles.filter(|_| matches!(gone, NodeGone::Replaced)) {
+        if !matches!(gone, NodeGone::Replaced) {
+            return;
+        }
+
+        for (_, session) in sessions {
+            let Owner::Handle(handle) = session.owner else { continue };
             handle.cell.end(Detach::NodeEnded);
-            let leases = handle.leases.values().filter_map(|kept| kept.cell.upgrade());
-            leases.for_each(|lease| lease.end());
+            for lease in handle.leases.values().filter_map(|kept| kept.cell.upgrade()) {
+                lease.end();
+            }
         }
     }
 }
@@ -410,6 +446,7 @@ impl AttachedSession {
         let &mut Self { id: session, epoch, last_seq, acked, .. } = self;
         let seq = last_seq + 1;
         let ticket = endpoint.submit(request(Seq { session, epoch, seq, acked }))?;
+        // A refused write does not use up its number, so the sequence has no gaps.
         self.last_seq = seq;
         Ok((ticket, SessionWrite { session, seq }))
     }
@@ -434,6 +471,7 @@ impl AttachedSession {
                 }
             }
         }
+        // The lease has ended or has no handle left, so its keep-alives stop.
         leases.remove(&lease);
         None
     }
@@ -452,7 +490,7 @@ impl AttachedSession {
 }
 
 /// Returns the error for a write of a session that is not attached here.
-pub(super) fn over(cell: &SessionCell) -> Error {
+pub(super) fn session_over_error(cell: &SessionCell) -> Error {
     cell.over_error().unwrap_or(Error::SessionOver { session: cell.id, cause: Detach::Moved })
 }
 
@@ -464,8 +502,10 @@ fn retry_at(
     now: Duration,
     ttl: Duration,
 ) -> Option<Duration> {
-    let retries = submitted.is_err() && !Mutant::DropsKeepAlive.active();
-    retries.then(|| now.saturating_add(ttl / 30))
+    if submitted.is_ok() || Mutant::DropsKeepAlive.active() {
+        return None;
+    }
+    Some(now.saturating_add(ttl / 30))
 }
 
 /// Returns the time of the next keep-alive, which is a third of the TTL away to tolerate losses.
@@ -479,10 +519,12 @@ pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
     next_keep_alive(until.saturating_sub(ttl), ttl)
 }
 
-/// Well below the part of `Limits::window_bytes_max` that a session can fill without a pause.
+/// The size of unacknowledged replies at which a keep-alive is sent early. It is well below the
+/// part of `Limits::window_bytes_max` that a session can fill without a pause.
 const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
-/// The time in which a cluster that has just started allows and grants a short TTL.
-const SHORTENING_PATIENCE: Duration = Duration::from_secs(3);
+/// The delay of the first warning that a short TTL is not granted. A cluster that has just started
+/// needs up to this long to allow and grant one.
+const SHORTENING_WARNING_DELAY: Duration = Duration::from_secs(3);
 const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between keep-alives that acknowledge late replies.
-const LATE_INTERVAL: Duration = Duration::from_millis(500);
+const LATE_REPLY_INTERVAL: Duration = Duration::from_millis(500);

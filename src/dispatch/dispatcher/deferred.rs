@@ -1,10 +1,13 @@
-//! Results that a node usually returns at once, but that a remote client receives later.
+//! Handles results that a node returns at once, but that a remote client receives later, such as
+//! the refusal of a request or the confirmation of a watch. The host of a remote client calls these
+//! methods.
 
 use crate::{
-    client::{Error, completion::Failure},
+    client::{Error, completion::Failure, state::gate::UnreadRefusal},
     dispatch::{
         Dispatcher,
         routes::{Routed, Waiter, Watching},
+        sessions::SessionWrite,
     },
     id::{Lineage, Zxid},
     namespace::View,
@@ -18,11 +21,11 @@ impl Dispatcher {
         let Some((waiter, write)) = self.routes.refused(ticket) else { return };
         match waiter {
             Waiter::Recipe(id, recipe_request) => {
+                // A recipe repeats its request after any refusal that is transient, as this one is.
                 self.recipes.refused(id, recipe_request, SubmitError::NoLeader);
             }
             waiter => {
-                let write = write.filter(|_| waiter.is_looked_at());
-                let unread = write.and_then(|write| self.routes.sessions.report_gap(write));
+                let unread = self.report_gap(&waiter, write);
                 waiter.fail(Failure::Refused(Error::Withheld, unread));
             }
         }
@@ -30,6 +33,7 @@ impl Dispatcher {
 
     /// Completes the call that waits for a watch to be armed.
     pub(crate) fn armed(&mut self, watch: WatchId, zxid: Zxid, lineage: Lineage) {
+        // Look before removing the entry, because a watch with any other owner must keep it.
         if let Some(Watching::Arming(..)) = self.routes.watching(watch) {
             if let Some(Watching::Arming(promise, buffer)) = self.routes.watch_ended(watch) {
                 self.watcher(watch, View::absent(lineage, zxid), promise, buffer);
@@ -52,9 +56,10 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         let Some((waiter, write)) = self.routes.refused(ticket) else { return };
-        write.into_iter().for_each(|write| self.routes.sessions.take_back(write));
-        let write = write.filter(|_| waiter.is_looked_at());
-        let unread = write.and_then(|write| self.routes.sessions.report_gap(write));
+        if let Some(write) = write {
+            self.routes.sessions.take_back(write);
+        }
+        let unread = self.report_gap(&waiter, write);
         match waiter {
             Waiter::Barrier => {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
@@ -75,5 +80,20 @@ impl Dispatcher {
             Some(Watching::Follower(group)) => self.follows.failed(group, error.into()),
             _ => {}
         }
+    }
+
+    /// Makes the result of a failed `write` report that its session's writes were taken back. Later
+    /// writes are withheld until the application has read that result.
+    ///
+    /// A result that the application never reads, such as that of a recipe, cannot report this.
+    fn report_gap(
+        &mut self,
+        waiter: &Waiter,
+        write: Option<SessionWrite>,
+    ) -> Option<UnreadRefusal> {
+        if !waiter.is_read_by_application() {
+            return None;
+        }
+        self.routes.sessions.report_gap(write?)
     }
 }

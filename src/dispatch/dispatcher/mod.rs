@@ -5,17 +5,17 @@
 //! switches.
 
 mod deferred;
+mod sessions;
 mod watches;
 
 use std::{sync::Arc, task::Waker, time::Duration};
 
 use crate::{
     client::{
-        Client, Error, Lease, NodeGone, Session, SessionKey, Shared,
+        Error, NodeGone, Session, Shared,
         answer::{done, found, written},
         call::{Call, Start},
         completion::{Failure, Promise},
-        lease::LeaseCell,
         local::NO_MEMBER,
         ownership::Ownership,
         state::{
@@ -27,21 +27,20 @@ use crate::{
     },
     dispatch::{
         follows::Follows,
-        ids::ConnectionId,
         recipes::Recipes,
         routes::{Routed, Routes, Waiter, Watching},
-        sessions::{Owner, first_keep_alive, over},
+        sessions::session_over_error,
     },
-    id::{LeaseId, Secret, SessionId},
-    op::{Identities, Op, Outcome, Txn},
+    op::Txn,
     recipes::{Observer, contender::Contender},
-    request::{
-        Attachment, Caller, ClaimStatus, Consistency, Detach, Endpoint, Output, Read, ReadOp,
-        ReadOutcome, Request, SubmitError, Ticket,
-    },
+    request::{ClaimStatus, Endpoint, Output, Request, SubmitError, Ticket},
     task::wake,
 };
 
+/// The state that connects the handles of one host to its [`Endpoint`].
+///
+/// The host passes each call of a handle to [`call`](Self::call), and each output of the endpoint
+/// to [`deliver`](Self::deliver). It calls [`wake`](Self::wake) after each batch of outputs.
 pub(crate) struct Dispatcher {
     pub(super) shared: Arc<Shared>,
     entropy: Entropy,
@@ -94,11 +93,7 @@ impl Dispatcher {
             }
             Call::Read { read, reply } => self.routes.read(read, reply, Waiter::Reply, endpoint),
             Call::Grant { session, seen, ttl, promise } => {
-                let cell = Arc::clone(session.cell());
-                let requested_at = self.now;
-                let waiter = |promise| Waiter::Granted(promise, session, requested_at);
-                let txn = Txn::new(Op::Grant { ttl });
-                self.write(&cell, seen, txn, promise, waiter, endpoint);
+                self.grant_lease(session, seen, ttl, promise, endpoint);
             }
             Call::KeepLease { session, lease, promise } => {
                 self.keep_lease(session, lease, promise, endpoint);
@@ -110,50 +105,22 @@ impl Dispatcher {
             Call::EndScan(zxid) => endpoint.end_scan(zxid),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
             Call::Open { secret, is_reopening, ttl, identities, promise } => {
-                let is_own = secret.is_some();
-                let secret =
-                    secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
-                let secret = match secret {
-                    Ok(secret) => secret,
-                    Err(error) => return promise.fill(Err(error)),
-                };
-                let who = identities.clone();
-                let request = Request::OpenSession { secret, ttl, identities };
-                let waiter = |promise| Waiter::Session(promise, secret, who);
-                let submitted = if is_reopening {
-                    endpoint.reopen_session(request)
-                } else {
-                    endpoint.submit(request)
-                };
-                let ticket = self.expect_response(submitted, promise, waiter);
-                if let Some(ticket) = ticket.filter(|_| !is_own) {
-                    endpoint.may_draw_again(ticket);
-                }
+                self.open_session(secret, is_reopening, ttl, identities, promise, endpoint);
             }
-            Call::Attach { key: SessionKey { session, secret, epoch }, identities, promise } => {
-                let who = identities.clone();
-                let request = Request::Attach { session, secret, epoch, identities };
-                let waiter = |promise| Waiter::Session(promise, secret, who);
-                self.submit(request, promise, waiter, endpoint);
+            Call::Attach { key, identities, promise } => {
+                self.attach_session(key, identities, promise, endpoint);
             }
-            Call::Close { session, promise } => self.close(&session, promise, endpoint),
+            Call::Close { session, promise } => self.close_session(&session, promise, endpoint),
             Call::Shorten { session, ttl } => {
                 self.routes.sessions.shorten(endpoint, &session, ttl, self.now);
             }
-            Call::Leave(cell) => {
-                cell.end(Detach::Moved);
-                if self.routes.sessions.is_of_handle(&cell) {
-                    let owner = self.routes.sessions.remove(cell.id);
-                    endpoint.leave_session(cell.id);
-                    self.detached(cell.id, owner, Detach::Moved, endpoint);
-                }
-            }
+            Call::Leave(cell) => self.leave_session(&cell, endpoint),
             Call::Contend { session, start, ownership, promise } => {
                 self.contend(start, session, ownership, promise)
             }
             Call::Release { id, promise } => self.recipes.release(id, promise, self.now),
-            Call::Observe { id, who, path, cell } => {
-                self.recipes.observe(id, Observer::new(path), who, cell);
+            Call::Observe { id, who: identities, path, cell } => {
+                self.recipes.observe(id, Observer::new(path), identities, cell);
             }
             Call::Unobserve(id) => self.recipes.remove(id, endpoint, &mut self.routes),
             // The host of a member handles all other calls itself.
@@ -170,12 +137,14 @@ impl Dispatcher {
         if queues.is_empty() {
             return 0;
         }
-        // The deletes of earlier releases go first.
+        // Submit the deletes of earlier releases first, so that later writes do not overtake them.
         self.recipes.pump(endpoint, &mut self.routes);
+
         let mut sent = 0;
         let mut submit = |session: &Arc<SessionCell>, txn, queued| {
-            let (ticket, write) = self.routes.sessions.submit_of_handle(endpoint, session, txn)?;
-            // The queue has deadlines of its own, and must learn each outcome in the end.
+            let (ticket, write) = self.routes.sessions.submit_for_handle(endpoint, session, txn)?;
+            // The queue has deadlines of its own, and must eventually learn the outcome of each
+            // write.
             endpoint.disable_timeout(session.id, ticket);
             self.routes.expect(ticket, Some(write), Waiter::Queued(queued));
             sent += 1;
@@ -197,47 +166,19 @@ impl Dispatcher {
             | Output::Read { ticket, .. }
             | Output::Session { ticket, .. } => self.answer(ticket, output, endpoint),
             Output::Renewed { session, epoch, until } => {
-                match self.routes.sessions.owner(session, epoch) {
-                    Some(Owner::Handle(handle)) => {
-                        handle.cell.expiry.renew(until, &self.shared.clock);
-                        let logger = || self.shared.logger();
-                        self.routes.sessions.renewed(endpoint, session, self.now, logger);
-                    }
-                    Some(&Owner::Connection(client)) => {
-                        // A session that has ended since is about to be detached.
-                        let Some(ttl) = endpoint.session_ttl(session) else { return };
-                        let asked =
-                            until.saturating_sub(endpoint.earliest_end(Duration::ZERO, ttl));
-                        self.routes.route(client, Routed::Renewed { session, until, asked, ttl });
-                    }
-                    None => {}
-                }
+                self.session_renewed(session, epoch, until, endpoint);
             }
             Output::LeaseRenewed { session, epoch, lease, until } => {
-                match self.routes.sessions.owner(session, epoch) {
-                    Some(Owner::Handle(_)) => {
-                        if let Some(cell) = self.routes.sessions.lease(session, lease) {
-                            cell.expiry.renew(until, &self.shared.clock);
-                        }
-                    }
-                    Some(&Owner::Connection(client)) => {
-                        self.routes.route(client, Routed::LeaseRenewed { session, lease, until });
-                    }
-                    None => {}
-                }
+                self.lease_renewed(session, epoch, lease, until);
             }
-            Output::LeaseEnded { session, epoch, lease } => {
-                if let Some(&Owner::Connection(client)) = self.routes.sessions.owner(session, epoch)
-                {
-                    self.routes.route(client, Routed::LeaseEnded { session, lease });
-                }
-                self.routes.sessions.lease_ended(session, epoch, lease);
-            }
+            Output::LeaseEnded { session, epoch, lease } => self.lease_ended(session, epoch, lease),
             Output::Detached { session, epoch, cause } => {
                 let owner = self.routes.sessions.detached(session, epoch);
                 self.detached(session, owner, cause, endpoint);
             }
             Output::Events { watch, zxid, events } => {
+                // An empty list stands for events that several watches share, which the endpoint
+                // hands over separately.
                 let is_shared = events.is_empty();
                 let events = if is_shared { endpoint.take_shared_events() } else { events.into() };
                 #[cfg(test)]
@@ -246,18 +187,7 @@ impl Dispatcher {
                 }
                 self.events(watch, Delivery { zxid, events }, endpoint);
             }
-            Output::Progress { watch, zxid } => match self.routes.watching(watch) {
-                Some(Watching::Handle(..)) => {
-                    self.events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
-                }
-                Some(&Watching::Follower(group)) => self.follows.set_loaded(group),
-                // Without credit, a waiter would not hear that its predecessor has left.
-                Some(Watching::Recipe(_)) => endpoint.credit(watch, 1),
-                Some(&Watching::Connection(client, number)) => {
-                    self.routes.route(client, Routed::Progress(number, zxid));
-                }
-                _ => {}
-            },
+            Output::Progress { watch, zxid } => self.progress(watch, zxid, endpoint),
             Output::WatchEnded { watch, cause } => self.watch_ended(watch, cause, endpoint),
         }
     }
@@ -273,6 +203,7 @@ impl Dispatcher {
                 // The holder has released the claim in the meantime.
                 _ => {}
             }
+            // The endpoint no longer tracks this claim.
             if status != ClaimStatus::Present {
                 self.routes.watch_ended(watch);
             }
@@ -286,7 +217,9 @@ impl Dispatcher {
             *self.shared.test_hooks.submitted.lock() = self.routes.submitted;
         }
         self.follows.wake();
-        self.wakers.drain(..).for_each(wake);
+        for waker in self.wakers.drain(..) {
+            wake(waker);
+        }
     }
 
     /// Sets the time with which new requests are stamped.
@@ -316,21 +249,21 @@ impl Dispatcher {
     /// Submits the pending requests of recipes and followers. Returns whether this gave the
     /// endpoint work.
     pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
-        let recipes = self.recipes.pump(endpoint, &mut self.routes);
-        let follows = self.follows.adopt(endpoint, &mut self.routes);
-        recipes || follows
+        let has_requests = self.recipes.pump(endpoint, &mut self.routes);
+        let has_new_followers = self.follows.adopt(endpoint, &mut self.routes);
+        has_requests || has_new_followers
     }
 
-    /// Times out the requests made before `late`. The endpoint does this itself while its clock
-    /// advances.
-    pub(crate) fn give_up(&mut self, late: Duration) {
-        self.routes.give_up(late);
-        self.recipes.give_up(late);
+    /// Times out the requests that were made before `cutoff`. The endpoint has timeouts of its own,
+    /// but those pass only while its clock advances.
+    pub(crate) fn give_up(&mut self, cutoff: Duration) {
+        self.routes.give_up(cutoff);
+        self.recipes.give_up(cutoff);
     }
 
     /// Returns whether the release of a guard or the closing of a session is in flight.
     pub(crate) fn gives_back(&self) -> bool {
-        self.recipes.gives_back() || self.routes.closes()
+        self.recipes.is_releasing() || self.routes.is_closing_session()
     }
 
     /// Fails all pending calls, because the endpoint has stopped.
@@ -381,31 +314,18 @@ impl Dispatcher {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
-        if session.withholds(seen) && self.routes.sessions.is_of_handle(session) {
-            return promise.fill(Err(Error::Withheld));
+        if session.withholds(seen) && self.routes.sessions.is_owned_by(session) {
+            promise.fill(Err(Error::Withheld));
+            return;
         }
-        match self.routes.sessions.submit_of_handle(endpoint, session, txn) {
+        match self.routes.sessions.submit_for_handle(endpoint, session, txn) {
             Ok((ticket, write)) => {
                 promise.submitted();
                 self.routes.expect(ticket, Some(write), waiter(promise));
             }
             Err(error @ Error::SessionOver { .. }) => promise.fill(Err(error)),
+            // Withhold later writes until the application has read this refusal.
             Err(error) => promise.fail(Failure::Refused(error, Some(session.host_gate.refuse()))),
-        }
-    }
-
-    fn close(
-        &mut self,
-        session: &Arc<SessionCell>,
-        mut promise: Promise<()>,
-        endpoint: &mut dyn Endpoint,
-    ) {
-        match self.routes.sessions.close(endpoint, session) {
-            Ok((ticket, write)) => {
-                promise.submitted();
-                self.routes.expect(ticket, Some(write), Waiter::Closed(promise));
-            }
-            Err(error) => promise.fill(Err(error)),
         }
     }
 
@@ -417,8 +337,9 @@ impl Dispatcher {
         ownership: Arc<Ownership>,
         grant: Promise<()>,
     ) {
-        if !self.routes.sessions.is_of_handle(session.cell()) {
-            return grant.fill(Err(over(session.cell())));
+        if !self.routes.sessions.is_owned_by(session.cell()) {
+            grant.fill(Err(session_over_error(session.cell())));
+            return;
         }
         let contender = match start {
             Start::Adopt(znode) => Contender::holding(znode),
@@ -435,10 +356,13 @@ impl Dispatcher {
         self.recipes.contend(contender, session, ownership, grant);
     }
 
+    /// Passes the response to a request on to the request's waiter.
     fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {
         let Some((waiter, waited)) = self.routes.answered(ticket, &output) else {
             return;
         };
+        // A write that has succeeded measures the latency of writes. It also shows that the
+        // endpoint has applied everything that was committed before it.
         if matches!(
             output,
             Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
@@ -446,6 +370,7 @@ impl Dispatcher {
             self.shared.write_latency.record(waited, self.now);
             self.follows.set_caught_up(endpoint, &mut self.routes);
         }
+
         let wakers = &mut self.wakers;
         match waiter {
             Waiter::Barrier => {
@@ -459,113 +384,18 @@ impl Dispatcher {
                 self.routes.route(client, Routed::Answer(number, output));
             }
             Waiter::Closed(promise) => promise.fill(done(Ok(output))),
-            Waiter::Session(promise, secret, who) => {
-                promise.fill(match output {
-                    Output::Session { result: Ok(attachment), .. } => {
-                        Ok(self.attached(attachment, secret, who, endpoint))
-                    }
-                    Output::Session { result: Err(error), .. } => Err(error.into()),
-                    _ => Err(Error::session_ended()),
-                });
+            Waiter::Session(promise, secret, identities) => {
+                promise.fill(self.session_attached(output, secret, identities, endpoint));
             }
+            // The endpoint has now applied the zxid at which the watch starts.
             Waiter::Watch(watch, promise) => match found(Ok(output)) {
                 Ok(_) => self.watch(*watch, promise, endpoint),
                 Err(error) => promise.fill(Err(error)),
             },
             Waiter::Granted(promise, session, requested_at) => {
-                promise.fill(written(Ok(output)).and_then(|written| match written.outcome {
-                    Outcome::Granted { lease, ttl } => {
-                        let until = endpoint.earliest_end(requested_at, ttl);
-                        let cell = LeaseCell::new(lease, ttl, session, until);
-                        Ok(self.keep(cell, first_keep_alive(until, ttl)))
-                    }
-                    _ => Err(Error::unexpected_response(true)),
-                }));
+                promise.fill(self.lease_granted(output, session, requested_at, endpoint));
             }
-            Waiter::KeptLease(promise, session) => {
-                promise.fill(found(Ok(output)).and_then(|answer| match answer.outcome {
-                    ReadOutcome::Lease(stat) => {
-                        // The lease is not guaranteed until a keep-alive commits, so send one now.
-                        let until = Duration::ZERO;
-                        let cell = LeaseCell::new(stat.lease, stat.ttl, session, until);
-                        Ok(self.keep(cell, self.now))
-                    }
-                    _ => Err(Error::unexpected_response(false)),
-                }));
-            }
+            Waiter::KeptLease(promise, session) => promise.fill(self.lease_found(output, session)),
         }
-    }
-
-    /// Registers a session that a client in another process has attached.
-    pub(crate) fn attach_connection(
-        &mut self,
-        client: ConnectionId,
-        attachment: &Attachment,
-        endpoint: &mut dyn Endpoint,
-    ) {
-        // A client that reattaches has ended its previous attachment itself.
-        self.routes.sessions.release(attachment.session, client);
-        let before = self.routes.sessions.attach(attachment, Owner::Connection(client));
-        self.detached(attachment.session, before, Detach::Moved, endpoint);
-    }
-
-    /// Registers a session that a handle has attached.
-    fn attached(
-        &mut self,
-        attachment: Attachment,
-        secret: Secret,
-        who: Identities,
-        endpoint: &mut dyn Endpoint,
-    ) -> Session {
-        let secret = endpoint.session_secret(attachment.session).unwrap_or(secret);
-        let key = SessionKey::new(attachment.session, secret, attachment.epoch);
-        let cell = Arc::new(SessionCell::new(key, attachment.ttl, attachment.until));
-        let before = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
-        self.detached(attachment.session, before, Detach::Moved, endpoint);
-        Session::new(cell, Client::new(Arc::clone(&self.shared), who))
-    }
-
-    /// Notifies the local owner, if any, that its attachment has ended.
-    fn detached(
-        &mut self,
-        session: SessionId,
-        owner: Option<Owner>,
-        cause: Detach,
-        endpoint: &mut dyn Endpoint,
-    ) {
-        match owner {
-            Some(Owner::Handle(handle)) => {
-                handle.cell.end(cause);
-                self.recipes.session_over(session, endpoint, &mut self.routes);
-            }
-            Some(Owner::Connection(client)) => {
-                self.routes.route(client, Routed::Detached { session, cause });
-            }
-            None => {}
-        }
-    }
-
-    /// Creates a handle for a lease that was granted earlier.
-    fn keep_lease(
-        &mut self,
-        session: Session,
-        lease: LeaseId,
-        promise: Promise<Lease>,
-        endpoint: &mut dyn Endpoint,
-    ) {
-        if let Some(cell) = self.routes.sessions.lease(session.id(), lease) {
-            return promise.fill(Ok(Lease::new(cell)));
-        }
-        let caller = Caller::Session(session.id());
-        let read = Read { caller, op: ReadOp::Lease(lease), consistency: Consistency::Local };
-        self.routes.read(read, promise, |promise| Waiter::KeptLease(promise, session), endpoint);
-    }
-
-    /// Sends keep-alives for a lease from `first` on, while the handle or a clone of it exists.
-    fn keep(&mut self, cell: LeaseCell, first: Duration) -> Lease {
-        let cell = Arc::new(cell);
-        let lease = Lease::new(Arc::clone(&cell));
-        self.routes.sessions.keep_lease(&cell, lease.session().id(), first);
-        lease
     }
 }

@@ -13,12 +13,14 @@ use crate::{
         ids::Protocol,
         routes::{Routed, Waiter, Watching},
     },
+    id::Zxid,
     namespace::View,
     op::EventList,
     request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
 };
 
 impl Dispatcher {
+    /// Arms the watch of a handle, and completes `promise` once that has happened.
     pub(super) fn watch(
         &mut self,
         watch: Watch,
@@ -27,14 +29,17 @@ impl Dispatcher {
     ) {
         let buffer = watch.credit;
         match endpoint.arm(watch.clone(), false) {
+            // The member has not applied the starting zxid yet. Wait for that with a read, and then
+            // try again.
             Err(SubmitError::Behind { from, .. }) => {
                 let caller = watch.caller.clone();
                 let read =
                     Read { caller, op: ReadOp::Barrier, consistency: Consistency::AtLeast(from) };
-                let waiter = |promise| Waiter::Watch(Box::new(watch), promise);
-                self.routes.read(read, promise, waiter, endpoint);
+                let watch = Box::new(watch);
+                self.routes.read(read, promise, |promise| Waiter::Watch(watch, promise), endpoint);
             }
             Err(error) => promise.fill(Err(error.into())),
+            // A remote client learns later that its member has armed the watch.
             Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),
             Ok((id, Some(view))) => self.watcher(id, view, promise, buffer),
         }
@@ -54,49 +59,75 @@ impl Dispatcher {
         promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
     }
 
+    /// Passes the events of one transaction on to the owner of their watch.
     pub(super) fn events(
         &mut self,
         watch: WatchId,
         changes: Delivery,
         endpoint: &mut dyn Endpoint,
     ) {
+        // The events of a connection do not count as load of this process.
         if !matches!(self.routes.watching(watch), None | Some(Watching::Connection(..))) {
             self.routes.local_load.events += changes.events.len() as u64;
         }
         let Some(watching) = self.routes.watching(watch) else {
             return;
         };
-        let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
+
+        let event_count = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
         let is_shared = matches!(changes.events, EventList::Shared(_));
         match *watching {
             // The reader of the stream returns the credit.
             Watching::Handle(ref stream, ref owed) => {
-                owed.set(owed.get() + u64::from(taken.max(1)));
+                // A progress notification has no events, but costs one credit.
+                owed.set(owed.get() + u64::from(event_count.max(1)));
                 stream.push(changes);
             }
             Watching::Recipe(id) => {
-                endpoint.credit(watch, taken);
+                endpoint.credit(watch, event_count);
                 self.recipes.events(id, changes.events.into_vec());
             }
-            // A view takes no time to make, and each reader walks its own.
-            Watching::Follower(group) if is_shared && self.followed_events >= FOLLOWED_MAX => {
+            // Copying more events would make this turn too long, so the group is loaded again
+            // instead. That takes only a view of the tree, which each reader walks on its own
+            // thread.
+            Watching::Follower(group)
+                if is_shared && self.followed_events >= FOLLOWED_EVENTS_MAX =>
+            {
                 self.routes.unwatch(watch, endpoint);
                 self.follows.watch_ended(group, endpoint, &mut self.routes);
             }
             Watching::Follower(group) => {
-                self.followed_events += if is_shared { changes.events.len() } else { 0 };
-                endpoint.credit(watch, taken);
+                if is_shared {
+                    self.followed_events += changes.events.len();
+                }
+                endpoint.credit(watch, event_count);
                 self.follows.record(group, changes, endpoint, &mut self.routes);
             }
             Watching::Connection(client, number) => {
                 // A remote client returns the credit itself.
                 if client.protocol == Protocol::Gateway {
-                    endpoint.credit(watch, taken);
+                    endpoint.credit(watch, event_count);
                 }
                 self.routes.route(client, Routed::Changes(number, changes));
             }
             // No events are delivered before the watch is armed.
             Watching::Arming(..) => {}
+        }
+    }
+
+    /// Tells the owner of a watch that it has had all events up to `zxid`.
+    pub(super) fn progress(&mut self, watch: WatchId, zxid: Zxid, endpoint: &mut dyn Endpoint) {
+        match self.routes.watching(watch) {
+            Some(Watching::Handle(..)) => {
+                self.events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
+            }
+            Some(&Watching::Follower(group)) => self.follows.set_loaded(group),
+            // Without credit, a waiter would not learn that its predecessor has left.
+            Some(Watching::Recipe(_)) => endpoint.credit(watch, 1),
+            Some(&Watching::Connection(client, number)) => {
+                self.routes.route(client, Routed::Progress(number, zxid));
+            }
+            Some(Watching::Arming(..)) | None => {}
         }
     }
 
@@ -109,6 +140,7 @@ impl Dispatcher {
         endpoint.credit(watch, events);
     }
 
+    /// Tells the owner of a watch that the endpoint has ended it.
     pub(super) fn watch_ended(
         &mut self,
         watch: WatchId,
@@ -137,5 +169,6 @@ impl Dispatcher {
     }
 }
 
-/// The shared events that followers copy in one turn. Further followers are loaded again instead.
-const FOLLOWED_MAX: usize = 1 << 16;
+/// The most shared events that followers copy in one turn. Further followers are loaded again
+/// instead.
+const FOLLOWED_EVENTS_MAX: usize = 1 << 16;

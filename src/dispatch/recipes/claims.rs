@@ -1,4 +1,8 @@
-//! The tracking of each contender's own znode by the endpoint (docs/design/claims.md).
+//! Lets the endpoint track each contender's own znode, so that the holder learns of its removal
+//! before any later renewal (docs/design/claims.md).
+//!
+//! A contender asks for an ordinary watch on its znode. This file turns that request into a tracked
+//! claim, whose status arrives under a [`WatchId`] too.
 
 use super::{ArmedWatch, Recipe, Recipes, refusals::Refusal};
 use crate::{
@@ -19,7 +23,7 @@ impl Recipes {
     ) {
         if let Some(recipe) = self.running.get_mut(&id) {
             recipe.claim_updated(watch, status);
-            self.touched.insert(id);
+            self.dirty.insert(id);
         }
     }
 }
@@ -49,6 +53,7 @@ impl Recipe {
         };
         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
         routes.watch(id, Watching::Recipe(self.id));
+        // A node knows the status at once. A remote client receives it later.
         if let Some(status) = status {
             self.claim_updated(id, status);
         }
@@ -60,6 +65,7 @@ impl Recipe {
         self.watches.iter().any(|watch| watch.is_present_claim)
     }
 
+    /// Records the status of the claim that is tracked as `id`, and publishes its removal at once.
     fn claim_updated(&mut self, id: WatchId, status: ClaimStatus) {
         let Some(watch) = self.watches.iter_mut().find(|watch| watch.id == id) else { return };
         watch.is_present_claim = status == ClaimStatus::Present;

@@ -15,11 +15,13 @@ use crate::{
     request::RequestError,
 };
 
+/// A contender, with the session and the calls that it belongs to.
 #[derive(Debug)]
 pub(super) struct Contention {
     pub(super) contender: Contender,
     /// Keeps the session open until the place is given up.
     pub(super) session: Session,
+    /// The record from which guards and terms read the contender's position.
     pub(super) ownership: Arc<Ownership>,
     /// The call that waits to become the holder.
     pub(super) grant: Option<Promise<()>>,
@@ -38,12 +40,14 @@ impl Contention {
     ///
     /// `has_present_claim` says whether the endpoint has found the contender's znode.
     pub(super) fn settle(&mut self, has_present_claim: bool) -> RecipeStatus {
-        self.ownership.publish(match self.contender.phase() {
+        let standing = match self.contender.phase() {
             Phase::Held => Standing::First,
             Phase::Lost | Phase::Failed(_) => Standing::Lost,
             _ if !self.contender.contends() => Standing::Lost,
             _ => Standing::Waiting(self.contender.ahead()),
-        });
+        };
+        self.ownership.publish(standing);
+
         match self.contender.phase() {
             Phase::Held if has_present_claim => self.grant(),
             // The response that showed the znode may be older than the session's last renewal, and
@@ -70,19 +74,25 @@ impl Contention {
         }
     }
 
+    /// Completes the call that waits for the lock, unless that has already happened.
     fn grant(&mut self) -> RecipeStatus {
-        let Some(znode) = self.contender.held().filter(|_| self.grant.is_some()) else {
+        if self.grant.is_none() {
             return RecipeStatus::Running;
-        };
+        }
+        let Some(znode) = self.contender.held() else { return RecipeStatus::Running };
         // A guard must report `Held` when it is handed out.
         if !matches!(self.session.state(), LeaseState::Held { .. }) {
             return RecipeStatus::Suspended;
         }
         self.ownership.grant(znode.clone());
-        self.grant.take().into_iter().for_each(|grant| grant.fill(Ok(())));
+        if let Some(grant) = self.grant.take() {
+            grant.fill(Ok(()));
+        }
         RecipeStatus::Running
     }
 
+    /// Fails the call that waits for the lock with `error`, and completes a pending release with
+    /// `released`.
     fn fail(&mut self, error: Error, released: Result<(), Error>) -> RecipeStatus {
         if let Some(grant) = self.grant.take() {
             grant.fill(Err(error));
@@ -96,7 +106,8 @@ impl Contention {
         self.grant.is_none() && self.contender.contends()
     }
 
-    /// Completes the pending acquire and releases, because the place is lost.
+    /// Reports that the place is lost: a pending acquire fails with `lost`, and a pending release
+    /// gets `released`. Returns the contender, whose znode may still exist.
     pub(super) fn end(mut self, lost: &Error, released: Result<(), Error>) -> Contender {
         self.ownership.publish(Standing::Lost);
         self.fail(lost.clone(), released);

@@ -1,5 +1,9 @@
 //! Runs the recipes of handles: feeds them responses and events, and performs their actions.
 //!
+//! A recipe here is one of the sans-IO state machines of `crate::recipes`, such as the contender
+//! for a lock. An input only marks its recipe as dirty. [`Recipes::pump`] then takes the recipe's
+//! actions, submits them to the endpoint, and publishes the new state to the recipe's handles.
+//!
 //! A refusal by the endpoint is handled at the next tick, so that no recipe spins.
 
 mod claims;
@@ -24,7 +28,7 @@ use crate::{
     dispatch::{
         ids::RecipeRequest,
         routes::{Routes, Waiter, Watching},
-        sessions::over,
+        sessions::session_over_error,
     },
     id::{SessionId, Zxid},
     op::{Event, EventKind, Filter, Identities, List, OpError},
@@ -37,6 +41,7 @@ use crate::{
     },
 };
 
+/// All recipes of one host, by their ids.
 #[derive(Debug, Default)]
 pub(super) struct Recipes {
     running: BTreeMap<u64, Recipe>,
@@ -44,9 +49,9 @@ pub(super) struct Recipes {
     by_session: BTreeSet<(SessionId, u64)>,
     queues: Queues,
     sweep: Sweep,
-    /// The recipes that may have work to do.
-    touched: BTreeSet<u64>,
-    /// The recipes of sessions that have a request in flight.
+    /// The recipes that have had an input, and that the next [`pump`](Self::pump) visits.
+    dirty: BTreeSet<u64>,
+    /// The contenders and orphans that have a request in flight.
     in_flight: BTreeSet<u64>,
     /// The requests that wait for room in `in_flight`, oldest first.
     backlog: VecDeque<(u64, Action)>,
@@ -58,6 +63,7 @@ pub(super) struct Recipes {
     releasing: VecDeque<(Duration, u64)>,
 }
 
+/// One state machine, with the watches that it has on the endpoint.
 #[derive(Debug)]
 struct Recipe {
     id: u64,
@@ -69,6 +75,7 @@ struct Recipe {
     at_next_sweep: Vec<Input>,
 }
 
+/// A watch or a tracked claim that the endpoint has accepted.
 #[derive(Debug)]
 struct ArmedWatch {
     id: WatchId,
@@ -78,11 +85,14 @@ struct ArmedWatch {
     is_present_claim: bool,
 }
 
+/// The kinds of recipe.
 #[derive(Debug)]
 enum Machine {
+    /// A place in the queue of a lock or an election.
     Contender(Box<Contention>),
     /// An election observer, with the identities of its client.
     Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
+    /// The copy of a queue that several contenders share, with their identities.
     Queue(Box<SharedQueue>, Identities),
     /// A contender whose znode could not be deleted. It does not keep its session open.
     Orphan(Box<Contender>, SessionId),
@@ -91,10 +101,12 @@ enum Machine {
 /// The state of a recipe after it has handled all inputs.
 enum RecipeStatus {
     Running,
-    /// It is first in the queue, but its session is waiting for a renewal.
+    /// The contender is first in its queue, but the lock is not granted until the session is
+    /// renewed.
     Suspended,
-    /// Its handles are done with it, but its znode remains.
+    /// The contender's handles are done with it, but its znode remains.
     Orphaned,
+    /// The recipe has ended, and can be removed.
     Over,
 }
 
@@ -128,17 +140,18 @@ impl Recipes {
         &mut self,
         id: u64,
         observer: Observer,
-        who: Identities,
+        identities: Identities,
         stream: Arc<Stream<Leadership>>,
     ) {
-        self.run(id, Machine::Observer(Box::new(observer), who, stream));
+        self.run(id, Machine::Observer(Box::new(observer), identities, stream));
     }
 
     /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
     pub(super) fn release(&mut self, id: u64, promise: Promise<()>, now: Duration) {
         let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) else {
             // The contender and its znode are already gone.
-            return promise.fill(Ok(()));
+            promise.fill(Ok(()));
+            return;
         };
         contention.grant = None;
         if promise.has_completion() {
@@ -147,12 +160,15 @@ impl Recipes {
             self.releasing.push_back((now, id));
         }
         contention.contender.leave();
-        self.touched.insert(id);
+        self.dirty.insert(id);
     }
 
-    /// Times out the releases that started before `late`. The znodes are still deleted.
-    pub(super) fn give_up(&mut self, late: Duration) {
-        while let Some(&(_, id)) = self.releasing.front().filter(|(started, _)| *started < late) {
+    /// Times out the releases that started before `cutoff`. The znodes are still deleted.
+    pub(super) fn give_up(&mut self, cutoff: Duration) {
+        while let Some(&(started, id)) = self.releasing.front() {
+            if started >= cutoff {
+                break;
+            }
             self.releasing.pop_front();
             if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
                 mem::take(&mut contention.released).fill(Err(Error::timed_out()));
@@ -161,30 +177,34 @@ impl Recipes {
     }
 
     /// Returns whether a release is in progress.
-    pub(super) fn gives_back(&self) -> bool {
+    pub(super) fn is_releasing(&self) -> bool {
         self.running.values().any(|recipe| match &recipe.machine {
             Machine::Contender(contention) => !contention.contender.contends(),
             _ => false,
         })
     }
 
+    /// Ends the recipe `id`, and cancels its watches.
     pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.take(id, endpoint, routes);
     }
 
     /// Feeds a recipe the response to its request.
     pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
+        // This is the check of a sweep, which the state machine has not asked for.
         if let RecipeRequest::Exists(watch) = recipe_request {
             self.predecessor_checked(id, watch, &output);
             return;
         }
         self.in_flight.remove(&id);
+        // The member leaves most names out of a contender's listing, and counts those that are
+        // ahead (docs/design/service.md, "Long queues").
         if let Output::Read { result: Ok(ReadOutcome::Listed(page)), .. } = &output {
             if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
                 contention.contender.handle_omitted(page.count.unwrap_or(0));
             }
         }
-        if let Some(input) = input(recipe_request, output) {
+        if let Some(input) = to_input(recipe_request, output) {
             self.feed(id, input);
         }
     }
@@ -206,9 +226,10 @@ impl Recipes {
 
     /// Handles the end of a recipe's watch.
     pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId, cause: WatchEnd) {
-        let armed = self.running.get_mut(&id).and_then(|recipe| recipe.take_watch(watch));
+        let Some(recipe) = self.running.get_mut(&id) else { return };
+        let Some(ArmedWatch { filter, .. }) = recipe.take_watch(watch) else { return };
         // A watch that has fired has missed nothing.
-        if let Some(ArmedWatch { filter, .. }) = armed.filter(|_| cause != WatchEnd::Fired) {
+        if cause != WatchEnd::Fired {
             self.feed(id, Input::WatchEnded(filter));
         }
     }
@@ -219,7 +240,9 @@ impl Recipes {
         let Some(ArmedWatch { filter, from, .. }) = recipe.take_watch(watch) else { return };
         match recipe.watch_refused(filter, from, error) {
             Some(refusal) => self.deferred.push((id, refusal)),
-            None => drop(self.suspended.insert(id)),
+            None => {
+                self.suspended.insert(id);
+            }
         }
     }
 
@@ -231,14 +254,18 @@ impl Recipes {
         routes: &mut Routes,
     ) {
         let keys = self.by_session.range((session, 0)..=(session, u64::MAX));
-        for id in keys.map(|&(_, id)| id).collect::<Vec<_>>() {
+        let ids: Vec<u64> = keys.map(|&(_, id)| id).collect();
+        for id in ids {
             if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
-                let error = over(contention.session.cell());
+                let error = session_over_error(contention.session.cell());
+                // A pending release counts as done, because the znode is ephemeral and ends with
+                // its session.
                 contention.end(&error, Ok(()));
             }
         }
     }
 
+    /// Returns whether any recipe has work for the next tick.
     pub(super) fn waits_for_a_tick(&self) -> bool {
         !(self.deferred.is_empty() && self.suspended.is_empty()) || self.queues.has_waiting()
     }
@@ -246,7 +273,7 @@ impl Recipes {
     /// Runs the periodic checks, and handles the deferred refusals.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.sweep(endpoint, routes);
-        self.touched.append(&mut self.suspended);
+        self.dirty.append(&mut self.suspended);
         self.bypass_stalled_queues();
         for (id, refusal) in mem::take(&mut self.deferred) {
             self.handle_refusal(id, refusal, endpoint, routes);
@@ -256,46 +283,82 @@ impl Recipes {
     /// Performs the actions of the recipes. Returns whether any request was submitted.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let mut requested_any = false;
-        while let Some(id) = self.touched.pop_first() {
-            while let Some(action) =
-                self.running.get_mut(&id).and_then(|recipe| recipe.machine.action())
-            {
-                if self.query_shared_queue(id, &action) {
-                    continue;
-                }
-                let Some(recipe) = self.running.get_mut(&id) else { break };
-                let has_answer = action.has_answer();
-                if has_answer && recipe.machine.session().is_some() {
-                    self.backlog.push_back((id, action));
-                    continue;
-                }
-                let refusal = recipe.perform(action, endpoint, routes);
-                requested_any |= has_answer && refusal.is_none();
-                self.deferred.extend(refusal.map(|refusal| (id, refusal)));
-            }
+        while let Some(id) = self.dirty.pop_first() {
+            requested_any |= self.perform_actions(id, endpoint, routes);
             self.answer_from_queue(id);
-            let Some(recipe) = self.running.get_mut(&id) else { continue };
-            for (filter, from) in mem::take(&mut recipe.unarmed) {
-                let refusal = recipe.perform(Action::Watch { filter, from }, endpoint, routes);
-                self.deferred.extend(refusal.map(|refusal| (id, refusal)));
+            self.retry_unarmed_watches(id, endpoint, routes);
+            self.settle(id, endpoint, routes);
+        }
+        let sent_backlog = self.send_backlog(endpoint, routes);
+        requested_any || sent_backlog
+    }
+
+    /// Performs or queues all pending actions of one recipe. Returns whether any request was
+    /// submitted.
+    fn perform_actions(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) -> bool {
+        let mut requested_any = false;
+        while let Some(action) =
+            self.running.get_mut(&id).and_then(|recipe| recipe.machine.action())
+        {
+            if self.query_shared_queue(id, &action) {
+                continue;
             }
-            if !recipe.unarmed.is_empty() {
-                self.suspended.insert(id);
+            let Some(recipe) = self.running.get_mut(&id) else { break };
+
+            // Requests in a session pass through the backlog, so that a burst of contenders cannot
+            // fill the session's window.
+            let has_answer = action.has_answer();
+            if has_answer && recipe.machine.session().is_some() {
+                self.backlog.push_back((id, action));
+                continue;
             }
-            self.sweep.update(id, &recipe.machine);
-            match recipe.settle() {
-                RecipeStatus::Over => self.remove(id, endpoint, routes),
-                RecipeStatus::Orphaned => {
-                    if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
-                        let Contention { contender, session, .. } = *contention;
-                        self.run(id, Machine::Orphan(Box::new(contender), session.id()));
-                    }
-                }
-                RecipeStatus::Suspended => drop(self.suspended.insert(id)),
-                RecipeStatus::Running => {}
+
+            match recipe.perform(action, endpoint, routes) {
+                Some(refusal) => self.deferred.push((id, refusal)),
+                None => requested_any |= has_answer,
             }
         }
-        self.send_backlog(endpoint, routes) || requested_any
+        requested_any
+    }
+
+    /// Asks again for the watches of one recipe that the rate limit has refused. Those that it
+    /// refuses again wait for the next tick.
+    fn retry_unarmed_watches(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        let Some(recipe) = self.running.get_mut(&id) else { return };
+        for (filter, from) in mem::take(&mut recipe.unarmed) {
+            if let Some(refusal) = recipe.perform(Action::Watch { filter, from }, endpoint, routes)
+            {
+                self.deferred.push((id, refusal));
+            }
+        }
+        if !recipe.unarmed.is_empty() {
+            self.suspended.insert(id);
+        }
+    }
+
+    /// Publishes the state of one recipe to its handles, and removes the recipe if it has ended.
+    fn settle(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        let Some(recipe) = self.running.get_mut(&id) else { return };
+        self.sweep.update(id, &recipe.machine);
+        match recipe.settle() {
+            RecipeStatus::Over => self.remove(id, endpoint, routes),
+            // The znode blocks all later contenders, so each sweep tries to delete it again.
+            RecipeStatus::Orphaned => {
+                if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
+                    let Contention { contender, session, .. } = *contention;
+                    self.run(id, Machine::Orphan(Box::new(contender), session.id()));
+                }
+            }
+            RecipeStatus::Suspended => {
+                self.suspended.insert(id);
+            }
+            RecipeStatus::Running => {}
+        }
     }
 
     /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.
@@ -306,7 +369,9 @@ impl Recipes {
             let Some(recipe) = self.running.get_mut(&id) else { continue };
             match recipe.perform(action, endpoint, routes) {
                 Some(refusal) => self.deferred.push((id, refusal)),
-                None => drop(self.in_flight.insert(id)),
+                None => {
+                    self.in_flight.insert(id);
+                }
             }
         }
         debug_assert!(self.in_flight.len() <= self.running.len(), "an ended recipe holds a slot");
@@ -317,12 +382,13 @@ impl Recipes {
     /// Fails all recipes, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.deferred.clear();
-        self.touched.clear();
+        self.dirty.clear();
         self.in_flight.clear();
         self.backlog.clear();
         self.by_session.clear();
         self.sweep.recipes.clear();
         self.queues = Queues::default();
+
         for (_, recipe) in mem::take(&mut self.running) {
             let error = gone.error(true);
             match recipe.machine {
@@ -335,8 +401,11 @@ impl Recipes {
         }
     }
 
+    /// Adds a recipe, whose first actions the next [`pump`](Self::pump) performs.
     fn run(&mut self, id: u64, machine: Machine) {
-        self.by_session.extend(machine.session().map(|session| (session, id)));
+        if let Some(session) = machine.session() {
+            self.by_session.insert((session, id));
+        }
         let recipe = Recipe {
             id,
             machine,
@@ -345,9 +414,10 @@ impl Recipes {
             at_next_sweep: Vec::new(),
         };
         self.running.insert(id, recipe);
-        self.touched.insert(id);
+        self.dirty.insert(id);
     }
 
+    /// Removes a recipe and cancels its watches. Returns its state machine.
     fn take(
         &mut self,
         id: u64,
@@ -361,6 +431,8 @@ impl Recipes {
         if let Some(session) = recipe.machine.session() {
             self.by_session.remove(&(session, id));
         }
+
+        // A shared queue ends with its last contender.
         if let Machine::Contender(contention) = &recipe.machine {
             if contention.shares_queue {
                 if let Some(unused) = self.queues.leave(contention.contender.path()) {
@@ -371,6 +443,7 @@ impl Recipes {
         Some(recipe.machine)
     }
 
+    /// Passes an input to a recipe, unless that has ended.
     fn feed(&mut self, id: u64, input: Input) {
         let Some(recipe) = self.running.get_mut(&id) else {
             return;
@@ -389,11 +462,12 @@ impl Recipes {
                 }
             }
         }
-        self.touched.insert(id);
+        self.dirty.insert(id);
     }
 }
 
 impl Machine {
+    /// Returns the watch that this kind of recipe needs for `filter`.
     fn watch(&self, filter: Filter, from: Zxid) -> Watch {
         let watch = Watch { caller: self.caller(), from: Some(from), ..Watch::of(filter, CREDIT) };
         match self {
@@ -425,7 +499,9 @@ impl Machine {
             // Use the session, so that a read is ordered after its earlier writes.
             Self::Contender(contention) => Caller::Session(contention.session.id()),
             Self::Orphan(_, session) => Caller::Session(*session),
-            Self::Observer(_, who, _) | Self::Queue(_, who) => Caller::Plain(who.clone()),
+            Self::Observer(_, identities, _) | Self::Queue(_, identities) => {
+                Caller::Plain(identities.clone())
+            }
         }
     }
 
@@ -460,8 +536,10 @@ impl Recipe {
         match action {
             Action::Submit(txn) => {
                 let session = self.machine.session().expect("only contenders write");
-                let request = |seq| Request::SessionTxn { seq, txn };
-                match routes.sessions.submit(endpoint, session, request) {
+                let submitted = routes
+                    .sessions
+                    .submit(endpoint, session, |seq| Request::SessionTxn { seq, txn });
+                match submitted {
                     Ok((ticket, write)) => {
                         let waiter = Waiter::Recipe(self.id, RecipeRequest::Submit);
                         routes.expect(ticket, Some(write), waiter);
@@ -472,9 +550,9 @@ impl Recipe {
             }
             Action::List { path, after, at_least } => {
                 let mut list = List { after, ..List::of(path) };
-                let contention = self.contention();
-                if let Some(own) = contention.and_then(|contention| contention.contender.seeking())
-                {
+                // A contender needs only its own name and its predecessor's from a long queue.
+                let own = self.contention().and_then(|contention| contention.contender.seeking());
+                if let Some(own) = own {
                     list = list.for_contender(own.path.name());
                 }
                 self.read(ReadOp::List(list), at_least, RecipeRequest::List, endpoint, routes)
@@ -497,13 +575,16 @@ impl Recipe {
             }
             Action::Unwatch(filter) => {
                 self.unarmed.retain(|(unarmed, _)| *unarmed != filter);
-                let at = self.watches.iter().position(|watch| watch.filter == filter)?;
-                routes.unwatch(self.watches.swap_remove(at).id, endpoint);
+                if let Some(index) = self.watches.iter().position(|watch| watch.filter == filter) {
+                    routes.unwatch(self.watches.swap_remove(index).id, endpoint);
+                }
                 None
             }
         }
     }
 
+    /// Submits a read that sees at least the zxid `at_least`, and returns the refusal if there is
+    /// one.
     fn read(
         &self,
         op: ReadOp,
@@ -535,7 +616,8 @@ impl Recipe {
 
     /// Returns the refusal of a watch, unless the watch is armed again at the next tick.
     fn watch_refused(&mut self, filter: Filter, from: Zxid, error: SubmitError) -> Option<Refusal> {
-        // An ended watch causes a read first, which would use up the next permit.
+        // A recipe whose watch has ended reads again first. That read would use up the next request
+        // that the rate limit allows, and the watch would be refused again.
         if matches!(error, SubmitError::RateLimited { .. }) {
             self.unarmed.push((filter, from));
             return None;
@@ -563,7 +645,7 @@ impl Recipe {
 }
 
 /// Converts a response to the input for the recipe that made the request.
-fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
+fn to_input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
     Some(match (recipe_request, output) {
         (_, Output::Reply { zxid, result, .. }) => Input::Replied {
             zxid,

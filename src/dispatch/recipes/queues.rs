@@ -16,23 +16,27 @@ use crate::{
     recipes::{Action, Failure, Input, queue::SharedQueue},
 };
 
+/// The contenders of one host, grouped by the path of their lock or election.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     groups: BTreeMap<Path, Group>,
-    /// The groups that had unanswered requests, each with its queue's zxid at the last tick.
+    /// The groups that have had unanswered requests. Each has the zxid of its shared queue at the
+    /// last tick, which shows whether the queue has stalled.
     waiting: BTreeMap<Path, Option<Zxid>>,
 }
 
 /// The contenders for one path that have the same identities.
 #[derive(Debug)]
 struct Group {
-    who: Identities,
+    identities: Identities,
     contenders: usize,
     /// The recipe id of the shared queue.
     queue: Option<u64>,
+    /// The requests that wait for the shared queue to catch up, lowest zxid first.
     requests: BTreeSet<PositionRequest>,
 }
 
+/// A contender's request for its position, as of the zxid `at_least` or later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct PositionRequest {
     at_least: Zxid,
@@ -40,17 +44,20 @@ struct PositionRequest {
 }
 
 impl Queues {
-    /// Adds a contender to its path's group. Returns `false` if that has other identities.
-    pub(super) fn join(&mut self, path: &Path, who: &Identities) -> bool {
+    /// Adds a contender to the group of its path. Returns `false` if the group has other
+    /// identities, which may be allowed to see other znodes.
+    pub(super) fn join(&mut self, path: &Path, identities: &Identities) -> bool {
         let group = self.groups.entry(path.clone()).or_insert_with(|| Group {
-            who: who.clone(),
+            identities: identities.clone(),
             contenders: 0,
             queue: None,
             requests: BTreeSet::new(),
         });
-        let joins = group.who == *who;
-        group.contenders += usize::from(joins);
-        joins
+        if group.identities != *identities {
+            return false;
+        }
+        group.contenders += 1;
+        true
     }
 
     /// Removes a contender. Returns the id of the shared queue if that is now unused.
@@ -75,7 +82,8 @@ impl Queues {
 }
 
 impl Recipes {
-    /// Passes a contender's listing to the shared queue. Returns `false` if it must be performed.
+    /// Passes `action` to the shared queue if it is a listing that the queue can answer. Returns
+    /// `false` if the caller must perform the action itself.
     pub(super) fn query_shared_queue(&mut self, id: u64, action: &Action) -> bool {
         let Action::List { path, after: None, at_least } = action else { return false };
         let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) else {
@@ -85,16 +93,20 @@ impl Recipes {
         if lists_itself || contention.contender.seeking().is_none() {
             return false;
         }
-        let group = self.queues.groups.get_mut(path);
-        let Some(group) = group.filter(|group| group.contenders > 1) else { return false };
+        let Some(group) = self.queues.groups.get_mut(path) else { return false };
+        // A lone contender has no other with which to share the copy of the queue.
+        if group.contenders <= 1 {
+            return false;
+        }
+
         group.requests.insert(PositionRequest { at_least: *at_least, contender: id });
         self.queues.waiting.entry(path.clone()).or_default();
         if let Some(queue) = group.queue {
-            self.touched.insert(queue);
+            self.dirty.insert(queue);
         } else {
             let queue_id = *group.queue.insert(contention.session.client().next_id());
             let queue = Box::new(SharedQueue::new(path.clone(), *at_least));
-            let machine = Machine::Queue(queue, group.who.clone());
+            let machine = Machine::Queue(queue, group.identities.clone());
             self.run(queue_id, machine);
         }
         true
@@ -104,6 +116,8 @@ impl Recipes {
     pub(super) fn answer_from_queue(&mut self, id: u64) {
         while let Some(queue) = self.running.get(&id).and_then(Recipe::queue) {
             let Some(group) = self.queues.groups.get_mut(queue.path()) else { return };
+            // The next request starts a new shared queue. The pending ones are still resolved
+            // below.
             if queue.has_failed() {
                 group.queue = None;
             }
@@ -114,9 +128,10 @@ impl Recipes {
             if queue.zxid() < Some(request.at_least) && !queue.has_failed() {
                 return;
             }
+
             group.requests.remove(&request);
-            let position = match self.running.get(&request.contender).map(|recipe| &recipe.machine)
-            {
+            let machine = self.running.get(&request.contender).map(|recipe| &recipe.machine);
+            let position = match machine {
                 Some(Machine::Contender(contention)) => {
                     contention.contender.seeking().and_then(|own| queue.position(own.path.name()))
                 }
@@ -126,7 +141,7 @@ impl Recipes {
             match (contention, position) {
                 (Some(contention), Some(position)) => {
                     contention.contender.handle_position(position);
-                    self.touched.insert(request.contender);
+                    self.dirty.insert(request.contender);
                 }
                 _ => self.bypass_queue(request.contender),
             }
@@ -139,7 +154,8 @@ impl Recipes {
         self.queues.waiting.retain(|path, last_zxid| {
             let Some(group) = self.queues.groups.get_mut(path) else { return false };
             let zxid = group.queue.and_then(|id| self.running.get(&id)?.queue()?.zxid());
-            if mem::replace(last_zxid, zxid) == zxid && zxid.is_some() {
+            let previous = mem::replace(last_zxid, zxid);
+            if zxid.is_some() && zxid == previous {
                 stalled.extend(mem::take(&mut group.requests));
             }
             !group.requests.is_empty()
@@ -149,6 +165,8 @@ impl Recipes {
         }
     }
 
+    /// Makes the contender `id` list the queue itself, by failing the listing that it has asked
+    /// for.
     fn bypass_queue(&mut self, id: u64) {
         if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
             contention.lists_next = true;

@@ -62,16 +62,20 @@ impl Recipes {
         routes: &mut Routes,
     ) {
         let Some(recipe) = self.running.get_mut(&id) else { return };
-        let error = reported(error);
+        let error = caller_error(error);
         if !is_fatal {
+            // The call sees no error, so keep this one for the warning about a job that cannot run.
             if let Machine::Contender(contention) = &recipe.machine {
                 contention.session.client().shared().retried.record(error, routes.now);
             }
-            return self.feed(id, retry);
+            self.feed(id, retry);
+            return;
         }
         match &recipe.machine {
             // Giving up would hand the lock over under a running job.
             Machine::Contender(contention) if contention.is_granted() => self.feed(id, retry),
+            // The call fails. The contender may already have a znode, which it deletes as an
+            // orphan.
             Machine::Contender(_) => {
                 if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                     let session = contention.session.id();
@@ -82,8 +86,10 @@ impl Recipes {
                 }
             }
             Machine::Observer(..) => self.end_observer(id, error, endpoint, routes),
-            // It fails on any refusal, and its contenders then list the queue themselves.
+            // A shared queue fails on any refusal, and its contenders then list the queue
+            // themselves.
             Machine::Queue(..) => self.feed(id, retry),
+            // The same request would be refused again at once, so wait for the next sweep.
             Machine::Orphan(..) => recipe.at_next_sweep.push(retry),
         }
     }
@@ -104,8 +110,9 @@ impl Recipes {
     }
 }
 
-/// Returns the error for the caller. A limit is reported as it is when the cluster enforces it.
-fn reported(error: SubmitError) -> Error {
+/// Returns the error for the caller. An exceeded limit gives the same error whether the member or
+/// the state machine has enforced it.
+fn caller_error(error: SubmitError) -> Error {
     if let SubmitError::Limit { limit, value, max } = error {
         return RequestError::Op(OpError::Limit { limit, value, max }).into();
     }

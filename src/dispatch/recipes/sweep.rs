@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{Machine, Recipes};
+use super::{ArmedWatch, Machine, Recipes, contention::Contention};
 use crate::{
     cost::{self, Unit},
     dispatch::{
@@ -16,6 +16,8 @@ use crate::{
     request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
 };
 
+/// The progress of the periodic pass over all recipes that need a check. One pass can take several
+/// ticks.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     next_start: Duration,
@@ -49,6 +51,7 @@ impl Recipes {
             self.sweep.cursor = Some(0);
         }
         let Some(first) = self.sweep.cursor.take() else { return };
+
         let mut requests = 0;
         for &id in self.sweep.recipes.range(first..) {
             cost::count(Unit::Visit, 1);
@@ -59,33 +62,16 @@ impl Recipes {
             }
             match &mut recipe.machine {
                 Machine::Contender(contention) => {
-                    let Some(predecessor) = contention.contender.predecessor() else { continue };
-                    let watch = recipe.watches.iter().find(|watch| watch.filter == *predecessor);
-                    let Some(watch) = watch.map(|watch| watch.id) else { continue };
-                    // In a long queue that moves, the checks would cost more than the handovers.
-                    let skips = contention.contender.ahead().unwrap_or(0) / PLACES_PER_SKIP;
-                    if contention.skipped_sweeps < skips.min(SKIPS_MAX) {
-                        contention.skipped_sweeps += 1;
+                    if !check_predecessor(id, contention, &recipe.watches, endpoint, routes) {
                         continue;
-                    }
-                    let read = Read {
-                        caller: Caller::Plain(contention.session.client().identities().clone()),
-                        op: ReadOp::Exists(predecessor.path().clone()),
-                        consistency: Consistency::Local,
-                    };
-                    // If this is refused, the next sweep asks again.
-                    if let Ok(ticket) = endpoint.read(read) {
-                        routes.expect(
-                            ticket,
-                            None,
-                            Waiter::Recipe(id, RecipeRequest::Exists(watch)),
-                        );
                     }
                 }
                 Machine::Orphan(contender, _) => {
-                    recipe.at_next_sweep.drain(..).for_each(|input| contender.handle(input));
+                    for input in recipe.at_next_sweep.drain(..) {
+                        contender.handle(input);
+                    }
                     contender.leave();
-                    self.touched.insert(id);
+                    self.dirty.insert(id);
                 }
                 Machine::Observer(..) | Machine::Queue(..) => continue,
             }
@@ -110,8 +96,43 @@ impl Recipes {
     }
 }
 
+/// Asks whether the predecessor of the contender `id` still exists. Returns `false` if the
+/// contender needs no check in this sweep.
+fn check_predecessor(
+    id: u64,
+    contention: &mut Contention,
+    watches: &[ArmedWatch],
+    endpoint: &mut dyn Endpoint,
+    routes: &mut Routes,
+) -> bool {
+    let Some(predecessor) = contention.contender.predecessor() else { return false };
+    let Some(watch) = watches.iter().find(|watch| watch.filter == *predecessor) else {
+        return false;
+    };
+
+    // In a long queue that moves, the checks would cost more than the handovers.
+    let skips = contention.contender.ahead().unwrap_or(0) / PLACES_PER_SKIP;
+    if contention.skipped_sweeps < skips.min(SKIPS_MAX) {
+        contention.skipped_sweeps += 1;
+        return false;
+    }
+
+    let read = Read {
+        caller: Caller::Plain(contention.session.client().identities().clone()),
+        op: ReadOp::Exists(predecessor.path().clone()),
+        consistency: Consistency::Local,
+    };
+    // If this is refused, the next sweep asks again.
+    if let Ok(ticket) = endpoint.read(read) {
+        routes.expect(ticket, None, Waiter::Recipe(id, RecipeRequest::Exists(watch.id)));
+    }
+    true
+}
+
+/// The time from the start of one sweep to the start of the next.
 const INTERVAL: Duration = Duration::from_secs(5);
 const REQUESTS_PER_TICK: usize = 64;
 /// The number of contenders ahead for which a waiter's first check comes one sweep later.
 const PLACES_PER_SKIP: usize = 32;
+/// The most sweeps that a waiter skips, so that its first check comes within a minute.
 const SKIPS_MAX: usize = 11;

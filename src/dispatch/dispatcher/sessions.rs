@@ -1,0 +1,301 @@
+//! The dispatcher's handling of sessions and their additional leases: the calls that open and end
+//! them, and the outputs that report their renewal or their end.
+//!
+//! An attached session belongs either to a handle in this process, whose cell is updated here, or
+//! to a connection, to which the output is routed. `dispatch/sessions.rs` has the table of owners.
+
+use std::{sync::Arc, time::Duration};
+
+use super::Dispatcher;
+use crate::{
+    client::{
+        Client, Error, Lease, Session, SessionKey,
+        answer::{found, written},
+        completion::Promise,
+        lease::LeaseCell,
+        state::{gate::Seen, session::SessionCell},
+    },
+    dispatch::{
+        ids::ConnectionId,
+        routes::{Routed, Waiter},
+        sessions::{Owner, first_keep_alive},
+    },
+    id::{LeaseId, Secret, SessionId},
+    op::{Identities, Op, Outcome, Txn},
+    request::{
+        Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
+        Request,
+    },
+};
+
+impl Dispatcher {
+    /// Asks for a new session, with the caller's `secret` or a random one.
+    pub(super) fn open_session(
+        &mut self,
+        secret: Option<Secret>,
+        is_reopening: bool,
+        ttl: Duration,
+        identities: Identities,
+        promise: Promise<Session>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let is_generated = secret.is_none();
+        let secret = match secret {
+            Some(secret) => secret,
+            None => match self.entropy.random_bytes() {
+                Ok(bytes) => Secret::from_bytes(bytes),
+                Err(error) => {
+                    promise.fill(Err(error));
+                    return;
+                }
+            },
+        };
+
+        let request = Request::OpenSession { secret, ttl, identities: identities.clone() };
+        let submitted =
+            if is_reopening { endpoint.reopen_session(request) } else { endpoint.submit(request) };
+        let ticket = self.expect_response(submitted, promise, |promise| {
+            Waiter::Session(promise, secret, identities)
+        });
+
+        // A retry may replace a generated secret, but not one that the caller has chosen.
+        if is_generated {
+            if let Some(ticket) = ticket {
+                endpoint.may_draw_again(ticket);
+            }
+        }
+    }
+
+    /// Asks to attach an existing session to this host.
+    pub(super) fn attach_session(
+        &mut self,
+        key: SessionKey,
+        identities: Identities,
+        promise: Promise<Session>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let SessionKey { session, secret, epoch } = key;
+        let request = Request::Attach { session, secret, epoch, identities: identities.clone() };
+        self.submit(
+            request,
+            promise,
+            |promise| Waiter::Session(promise, secret, identities),
+            endpoint,
+        );
+    }
+
+    /// Asks to close the session of a handle.
+    pub(super) fn close_session(
+        &mut self,
+        session: &Arc<SessionCell>,
+        mut promise: Promise<()>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match self.routes.sessions.close(endpoint, session) {
+            Ok((ticket, write)) => {
+                promise.submitted();
+                self.routes.expect(ticket, Some(write), Waiter::Closed(promise));
+            }
+            Err(error) => promise.fill(Err(error)),
+        }
+    }
+
+    /// Stops serving the session of a handle without closing it. The session then expires, unless
+    /// it is attached again.
+    pub(super) fn leave_session(&mut self, cell: &Arc<SessionCell>, endpoint: &mut dyn Endpoint) {
+        cell.end(Detach::Moved);
+        // If another owner has attached the session since, that attachment must stay.
+        if self.routes.sessions.is_owned_by(cell) {
+            let owner = self.routes.sessions.remove(cell.id);
+            endpoint.leave_session(cell.id);
+            self.detached(cell.id, owner, Detach::Moved, endpoint);
+        }
+    }
+
+    /// Handles the response to a call that opens or attaches a session, and returns its handle.
+    pub(super) fn session_attached(
+        &mut self,
+        response: Output,
+        secret: Secret,
+        identities: Identities,
+        endpoint: &mut dyn Endpoint,
+    ) -> Result<Session, Error> {
+        let attachment = match response {
+            Output::Session { result, .. } => result?,
+            _ => return Err(Error::session_ended()),
+        };
+
+        // A retry may have opened the session with another secret.
+        let secret = endpoint.session_secret(attachment.session).unwrap_or(secret);
+        let key = SessionKey::new(attachment.session, secret, attachment.epoch);
+        let cell = Arc::new(SessionCell::new(key, attachment.ttl, attachment.until));
+        let before = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
+        self.detached(attachment.session, before, Detach::Moved, endpoint);
+        Ok(Session::new(cell, Client::new(Arc::clone(&self.shared), identities)))
+    }
+
+    /// Registers a session that a client in another process has attached.
+    pub(crate) fn attach_connection(
+        &mut self,
+        client: ConnectionId,
+        attachment: &Attachment,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        // A client that reattaches has ended its previous attachment itself.
+        self.routes.sessions.release(attachment.session, client);
+        let before = self.routes.sessions.attach(attachment, Owner::Connection(client));
+        self.detached(attachment.session, before, Detach::Moved, endpoint);
+    }
+
+    /// Tells the owner of a session that its lease now lasts `until`.
+    pub(super) fn session_renewed(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        until: Duration,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match self.routes.sessions.owner(session, epoch) {
+            Some(Owner::Handle(handle)) => {
+                handle.cell.expiry.renew(until, &self.shared.clock);
+                self.routes.sessions.renewed(endpoint, session, self.now, || self.shared.logger());
+            }
+            Some(&Owner::Connection(client)) => {
+                // A session that has ended since is about to be detached.
+                let Some(ttl) = endpoint.session_ttl(session) else { return };
+                let asked = until.saturating_sub(endpoint.earliest_end(Duration::ZERO, ttl));
+                self.routes.route(client, Routed::Renewed { session, until, asked, ttl });
+            }
+            None => {}
+        }
+    }
+
+    /// Notifies the local owner, if any, that its attachment has ended.
+    pub(super) fn detached(
+        &mut self,
+        session: SessionId,
+        owner: Option<Owner>,
+        cause: Detach,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match owner {
+            Some(Owner::Handle(handle)) => {
+                handle.cell.end(cause);
+                self.recipes.session_over(session, endpoint, &mut self.routes);
+            }
+            Some(Owner::Connection(client)) => {
+                self.routes.route(client, Routed::Detached { session, cause });
+            }
+            None => {}
+        }
+    }
+
+    /// Asks for a new lease in `session`.
+    pub(super) fn grant_lease(
+        &mut self,
+        session: Session,
+        seen: Seen,
+        ttl: Duration,
+        promise: Promise<Lease>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let cell = Arc::clone(session.cell());
+        let now = self.now;
+        let txn = Txn::new(Op::Grant { ttl });
+        self.write(
+            &cell,
+            seen,
+            txn,
+            promise,
+            |promise| Waiter::Granted(promise, session, now),
+            endpoint,
+        );
+    }
+
+    /// Handles the response to [`grant_lease`](Self::grant_lease), and returns the lease's handle.
+    pub(super) fn lease_granted(
+        &mut self,
+        response: Output,
+        session: Session,
+        requested_at: Duration,
+        endpoint: &dyn Endpoint,
+    ) -> Result<Lease, Error> {
+        let Outcome::Granted { lease, ttl } = written(Ok(response))?.outcome else {
+            return Err(Error::unexpected_response(true));
+        };
+        let until = endpoint.earliest_end(requested_at, ttl);
+        let cell = LeaseCell::new(lease, ttl, session, until);
+        Ok(self.start_keep_alives(cell, first_keep_alive(until, ttl)))
+    }
+
+    /// Creates a handle for a lease that was granted earlier. Unless the lease already has a handle
+    /// here, that takes a read of its TTL.
+    pub(super) fn keep_lease(
+        &mut self,
+        session: Session,
+        lease: LeaseId,
+        promise: Promise<Lease>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        if let Some(cell) = self.routes.sessions.lease(session.id(), lease) {
+            promise.fill(Ok(Lease::new(cell)));
+            return;
+        }
+        let caller = Caller::Session(session.id());
+        let read = Read { caller, op: ReadOp::Lease(lease), consistency: Consistency::Local };
+        self.routes.read(read, promise, |promise| Waiter::KeptLease(promise, session), endpoint);
+    }
+
+    /// Handles the response to [`keep_lease`](Self::keep_lease), and returns the lease's handle.
+    pub(super) fn lease_found(
+        &mut self,
+        response: Output,
+        session: Session,
+    ) -> Result<Lease, Error> {
+        let ReadOutcome::Lease(stat) = found(Ok(response))?.outcome else {
+            return Err(Error::unexpected_response(false));
+        };
+        // The lease is not guaranteed until a keep-alive commits, so send one now.
+        let until = Duration::ZERO;
+        let cell = LeaseCell::new(stat.lease, stat.ttl, session, until);
+        Ok(self.start_keep_alives(cell, self.now))
+    }
+
+    /// Tells the owner of a session that one of its additional leases now lasts `until`.
+    pub(super) fn lease_renewed(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        lease: LeaseId,
+        until: Duration,
+    ) {
+        match self.routes.sessions.owner(session, epoch) {
+            Some(Owner::Handle(_)) => {
+                if let Some(cell) = self.routes.sessions.lease(session, lease) {
+                    cell.expiry.renew(until, &self.shared.clock);
+                }
+            }
+            Some(&Owner::Connection(client)) => {
+                self.routes.route(client, Routed::LeaseRenewed { session, lease, until });
+            }
+            None => {}
+        }
+    }
+
+    /// Tells the owner of a session that one of its additional leases has ended.
+    pub(super) fn lease_ended(&mut self, session: SessionId, epoch: u64, lease: LeaseId) {
+        if let Some(&Owner::Connection(client)) = self.routes.sessions.owner(session, epoch) {
+            self.routes.route(client, Routed::LeaseEnded { session, lease });
+        }
+        self.routes.sessions.lease_ended(session, epoch, lease);
+    }
+
+    /// Returns the handle of a lease. Its keep-alives are sent from the time `first` on, for as
+    /// long as the handle or a clone of it exists.
+    fn start_keep_alives(&mut self, cell: LeaseCell, first: Duration) -> Lease {
+        let cell = Arc::new(cell);
+        let lease = Lease::new(Arc::clone(&cell));
+        self.routes.sessions.keep_lease(&cell, lease.session().id(), first);
+        lease
+    }
+}
