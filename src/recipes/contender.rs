@@ -1,5 +1,10 @@
 //! The state machine of one contender in the queue of a lock or election.
 //!
+//! A contender creates an ephemeral sequential znode, lists the queue, and watches its predecessor.
+//! When the predecessor is deleted, the contender lists the queue again, until no znode is ahead of
+//! its own. [`Lock`](super::Lock), [`Election`](super::Election) and the dispatcher all use this
+//! state machine.
+//!
 //! The first listing is at least as new as the contender's own znode. After that, contenders with a
 //! lower number only disappear, so a stale listing shows too many of them and never too few.
 
@@ -21,26 +26,30 @@ use crate::{
     },
 };
 
+/// One participant in a queue of sequential znodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Contender {
+    /// The path of the lock or election, which is the parent of the queue's znodes.
     path: Path,
+    /// The name of the contender's znode without its sequence number. It contains a random id.
     prefix: String,
     data: Bytes,
     phase: Phase,
     /// The contender's znode, as long as it may exist.
     own: Option<OwnZnode>,
-    /// Whether to contend. If not, the contender's znode is deleted.
-    wanted: bool,
+    /// Whether the current attempt should go on. If not, the contender's znode is deleted.
+    is_wanted: bool,
     /// The name prefix and data of the next attempt, which starts once the old znode is deleted.
-    next: Option<(String, Bytes)>,
+    next_attempt: Option<(String, Bytes)>,
     /// Whether an action that expects a response is in flight.
     awaits_response: bool,
     /// Whether a write has timed out, and no later one has had a result yet.
     timed_out: bool,
     /// Whether the contender's znode must be read again because the watch on it has ended.
     recheck_own: bool,
-    /// Whether the session moved while the outcome of creating the znode was unknown.
-    orphan: bool,
+    /// Whether the session moved while the outcome of creating the znode was unknown. The contender
+    /// must then search for that znode and delete it, or it would block the queue.
+    may_have_orphan: bool,
     /// Whether a container may have been created that has not had a child yet. The cluster would
     /// never delete it, so the znode is created even if the contender has left meanwhile.
     owes_child: bool,
@@ -50,10 +59,11 @@ pub(crate) struct Contender {
     /// The error to report once the contender's znode is deleted.
     failure: Option<OpError>,
     /// The time before which the session cannot expire.
-    until: Duration,
-    /// The newest zxid that was seen.
-    seen: Zxid,
+    lease_until: Duration,
+    /// The newest zxid in the response to a write.
+    newest_zxid: Zxid,
     watched: Vec<Filter>,
+    /// The actions that are returned before the request of the current phase.
     actions: VecDeque<Action>,
 }
 
@@ -61,12 +71,15 @@ pub(crate) struct Contender {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct OwnZnode {
     pub(crate) path: Path,
+    /// The czxid of the znode, which is the fencing token.
     pub(crate) token: Zxid,
 }
 
+/// The step that a contender is taking. Each phase has at most one request in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Idle,
+    /// Creates the contender's znode.
     Creating,
     /// Creates the ancestor this many levels above the lock's znode, if the cluster has not done
     /// that. Starting from the bottom needs no permission on ancestors that exist.
@@ -79,7 +92,9 @@ pub(crate) enum Phase {
     },
     /// Reads the znode that the search found.
     Adopting(Path, Zxid),
+    /// Lists the queue to find the predecessor.
     Listing(Listing),
+    /// Watches the predecessor.
     Waiting {
         ahead: usize,
     },
@@ -97,17 +112,17 @@ impl Contender {
             data: Bytes::new(),
             phase: Phase::Idle,
             own: None,
-            wanted: false,
-            next: None,
+            is_wanted: false,
+            next_attempt: None,
             awaits_response: false,
             timed_out: false,
             recheck_own: false,
-            orphan: false,
+            may_have_orphan: false,
             owes_child: false,
             deletes_unguarded: false,
             failure: None,
-            until: Duration::ZERO,
-            seen: Zxid::ZERO,
+            lease_until: Duration::ZERO,
+            newest_zxid: Zxid::ZERO,
             watched: Vec::new(),
             actions: VecDeque::new(),
         }
@@ -118,43 +133,48 @@ impl Contender {
     pub(crate) fn holding(own: OwnZnode) -> Self {
         let mut contender = Self::new(own.path.parent().unwrap_or_else(Path::root));
         contender.watch(Filter::Node(own.path.clone()), own.token);
-        Self { phase: Phase::Held, own: Some(own), wanted: true, ..contender }
+        Self { phase: Phase::Held, own: Some(own), is_wanted: true, ..contender }
     }
 
     /// Joins the queue, after deleting any znode left from an earlier attempt.
     pub(crate) fn contend(&mut self, prefix: String, data: Bytes) {
-        if self.wanted && !self.is_over() {
+        if self.is_wanted && !self.is_over() {
             return;
         }
         self.failure = None;
-        self.next = Some((prefix, data));
-        self.settle();
+        self.next_attempt = Some((prefix, data));
+        self.advance();
     }
 
     /// Leaves the queue. Can be called in any phase.
     pub(crate) fn leave(&mut self) {
-        self.next = None;
+        self.next_attempt = None;
         self.failure = None;
-        self.wanted = false;
+        self.is_wanted = false;
         if self.is_over() {
             self.phase = Phase::Idle;
         }
-        self.settle();
+        self.advance();
     }
 
+    /// Processes a response or event. A response that no request is waiting for is ignored.
     pub(crate) fn handle(&mut self, input: Input) {
         match input {
-            Input::Replied { zxid, result } if self.take_response() => self.replied(zxid, result),
-            Input::Listed { zxid, result } if self.take_response() => self.listed(zxid, result),
-            Input::Read { zxid, result } if self.take_response() => self.read(zxid, result),
-            Input::Event(event) => self.event(&event),
+            Input::Replied { zxid, result } if self.take_response() => {
+                self.handle_reply(zxid, result)
+            }
+            Input::Listed { zxid, result } if self.take_response() => {
+                self.handle_page(zxid, result)
+            }
+            Input::Read { zxid, result } if self.take_response() => self.handle_read(zxid, result),
+            Input::Event(event) => self.handle_event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
             Input::SessionOver { moved } => self.session_over(moved),
             // A holder's session is still the same. Otherwise this may be a new, shorter one.
             Input::Renewed(until) if self.phase == Phase::Held => {
-                self.until = self.until.max(until);
+                self.lease_until = self.lease_until.max(until);
             }
-            Input::Renewed(until) => self.until = until,
+            Input::Renewed(until) => self.lease_until = until,
             Input::Replied { .. } | Input::Listed { .. } | Input::Read { .. } => {}
         }
     }
@@ -163,7 +183,7 @@ impl Contender {
     pub(crate) fn own_znode_deleted(&mut self) {
         // The response to the contender's own delete follows, and completes the release.
         if self.phase != Phase::Deleting {
-            self.lost();
+            self.lose_position();
         }
     }
 
@@ -174,7 +194,7 @@ impl Contender {
             if self.seeking().is_some() {
                 self.take_position(position);
             }
-            self.settle();
+            self.advance();
         }
     }
 
@@ -189,13 +209,17 @@ impl Contender {
     /// Returns the contender's znode while its position is being determined.
     #[cfg(feature = "driver")]
     pub(crate) fn seeking(&self) -> Option<&OwnZnode> {
-        self.own.as_ref().filter(|_| matches!(self.phase, Phase::Listing(_)))
+        match self.phase {
+            Phase::Listing(_) => self.own.as_ref(),
+            _ => None,
+        }
     }
 
     /// Returns the watch on the predecessor, while the contender waits for it.
     #[cfg(feature = "driver")]
     pub(crate) fn predecessor(&self) -> Option<&Filter> {
-        let own = self.own.as_ref().filter(|_| matches!(self.phase, Phase::Waiting { .. }))?;
+        let Phase::Waiting { .. } = self.phase else { return None };
+        let own = self.own.as_ref()?;
         self.watched.iter().find(|filter| *filter.path() != own.path)
     }
 
@@ -218,8 +242,8 @@ impl Contender {
 
     pub(super) fn state(&self, now: Duration) -> State {
         match (&self.phase, self.held()) {
-            (_, Some(own)) if now < self.until => {
-                State::Held { token: own.token, until: self.until }
+            (_, Some(own)) if now < self.lease_until => {
+                State::Held { token: own.token, until: self.lease_until }
             }
             (_, Some(own)) => State::Suspended { token: own.token },
             (Phase::Idle | Phase::Deleting, _) if !self.contends() && self.failure.is_none() => {
@@ -231,6 +255,7 @@ impl Contender {
         }
     }
 
+    /// Returns the next action to perform, if any.
     pub(crate) fn action(&mut self) -> Option<Action> {
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
@@ -251,19 +276,22 @@ impl Contender {
     /// Returns whether the contender is in the queue, or will join it once its old znode is
     /// deleted.
     pub(crate) fn contends(&self) -> bool {
-        self.wanted || self.next.is_some()
+        self.is_wanted || self.next_attempt.is_some()
     }
 
     /// Returns the contender's znode if it is the holder.
     pub(crate) fn held(&self) -> Option<&OwnZnode> {
-        self.own.as_ref().filter(|_| self.phase == Phase::Held)
+        match self.phase {
+            Phase::Held => self.own.as_ref(),
+            _ => None,
+        }
     }
 
     /// Returns the number of contenders that were ahead at the last check.
     pub(crate) fn ahead(&self) -> Option<usize> {
         match &self.phase {
             Phase::Waiting { ahead } => Some(*ahead),
-            Phase::Listing(listing) => listing.before,
+            Phase::Listing(listing) => listing.previously_ahead,
             _ => None,
         }
     }
@@ -272,17 +300,13 @@ impl Contender {
         matches!(self.phase, Phase::Idle | Phase::Lost | Phase::Failed(_))
     }
 
+    /// Records the arrival of a response. Returns whether one was expected.
     fn take_response(&mut self) -> bool {
         std::mem::take(&mut self.awaits_response)
     }
 
     /// Returns the request that the current phase needs.
     fn next_request(&self) -> Option<Action> {
-        let list = |after: &Option<String>, at_least: Zxid| Action::List {
-            path: self.path.clone(),
-            after: after.clone(),
-            at_least,
-        };
         Some(match &self.phase {
             Phase::Creating => {
                 let text = format!("{}/{}", self.path.as_str().trim_end_matches('/'), self.prefix);
@@ -302,11 +326,11 @@ impl Contender {
                 mode: CreateMode::Container,
                 acl: None,
             })),
-            Phase::Finding { after, at_least, .. } => list(after, *at_least),
+            Phase::Finding { after, at_least, .. } => self.list_request(after.clone(), *at_least),
             Phase::Adopting(path, at_least) => {
                 Action::Get { path: path.clone(), at_least: *at_least }
             }
-            Phase::Listing(listing) => list(&listing.after, listing.at_least),
+            Phase::Listing(listing) => self.list_request(listing.after.clone(), listing.at_least),
             Phase::Deleting => {
                 let own = self.own.as_ref()?;
                 let delete = Txn::new(Op::Delete { path: own.path.clone(), version: None });
@@ -326,29 +350,31 @@ impl Contender {
         })
     }
 
-    /// Advances towards the requested state. Deferred while a response is outstanding.
-    fn settle(&mut self) {
-        self.owes_child &= matches!(self.phase, Phase::Parents(_) | Phase::Creating);
-        if self.awaits_response || self.owes_child || (self.wanted && self.next.is_none()) {
+    fn list_request(&self, after: Option<String>, at_least: Zxid) -> Action {
+        Action::List { path: self.path.clone(), after, at_least }
+    }
+
+    /// Takes the next step towards leaving the queue, or towards starting the next attempt.
+    ///
+    /// Does nothing while a response is outstanding, so it is called again after each response.
+    fn advance(&mut self) {
+        if !matches!(self.phase, Phase::Parents(_) | Phase::Creating) {
+            self.owes_child = false;
+        }
+        if self.awaits_response || self.owes_child || self.continues_attempt() {
             return;
         }
+
         self.unwatch_all();
         if self.own.is_some() {
             self.phase = Phase::Deleting;
-        } else if self.orphan {
-            self.orphan = false;
-            self.find(self.seen);
+        } else if self.may_have_orphan {
+            self.may_have_orphan = false;
+            self.start_search(self.newest_zxid);
         } else if matches!(self.phase, Phase::Finding { .. } | Phase::Adopting(..)) {
             // The znode may exist, so the search must finish first.
-        } else if let Some((prefix, data)) = self.next.take() {
-            let text = format!("{}/{prefix}", self.path.as_str().trim_end_matches('/'));
-            self.phase = match Path::sequential_prefix(&text) {
-                Ok(_) => Phase::Creating,
-                Err(_) => Phase::Failed(too_long(&text)),
-            };
-            self.wanted = self.phase == Phase::Creating;
-            self.prefix = prefix;
-            self.data = data;
+        } else if let Some((prefix, data)) = self.next_attempt.take() {
+            self.start_attempt(prefix, data);
         } else if let Some(error) = self.failure.take() {
             self.phase = Phase::Failed(error);
         } else if !matches!(self.phase, Phase::Lost | Phase::Failed(_)) {
@@ -356,24 +382,46 @@ impl Contender {
         }
     }
 
-    fn replied(&mut self, zxid: Zxid, result: Result<Outcome, Failure>) {
-        self.seen = self.seen.max(zxid);
+    /// Returns whether the current attempt is neither cancelled nor replaced by another.
+    fn continues_attempt(&self) -> bool {
+        self.is_wanted && self.next_attempt.is_none()
+    }
+
+    fn start_attempt(&mut self, prefix: String, data: Bytes) {
+        let text = format!("{}/{prefix}", self.path.as_str().trim_end_matches('/'));
+        self.phase = match Path::sequential_prefix(&text) {
+            Ok(_) => Phase::Creating,
+            Err(_) => Phase::Failed(too_long(&text)),
+        };
+        self.is_wanted = self.phase == Phase::Creating;
+        self.prefix = prefix;
+        self.data = data;
+    }
+
+    fn handle_reply(&mut self, zxid: Zxid, result: Result<Outcome, Failure>) {
+        self.newest_zxid = self.newest_zxid.max(zxid);
         let Some(result) = self.resolve_timeout(result) else { return };
+
         match (&self.phase, result) {
+            // The phase stays the same, so its request is sent again.
             (_, Err(Failure::NotDone)) => {}
             (_, Err(Failure::Op(OpError::SessionEnded { .. }))) => {
                 return self.session_over(false);
             }
             (_, Err(Failure::Op(OpError::Moved { .. }))) => return self.session_over(true),
-            (Phase::Creating, Ok(Outcome::Created { path, stat })) => self.created(path, &stat),
-            (Phase::Creating, Err(Failure::Unknown)) => self.find(zxid),
+            (Phase::Creating, Ok(Outcome::Created { path, stat })) => self.take_znode(path, &stat),
+            // A second create could leave two znodes in the queue, of which one is never deleted.
+            (Phase::Creating, Err(Failure::Unknown)) => self.start_search(zxid),
             (Phase::Creating, Err(Failure::Op(OpError::NoNode { .. }))) => {
                 self.phase = Phase::Parents(0);
             }
             (Phase::Parents(_), Err(Failure::Unknown)) => {}
             (Phase::Parents(levels), Ok(_) | Err(Failure::Op(OpError::NodeExists { .. }))) => {
                 self.owes_child = true;
-                self.phase = levels.checked_sub(1).map_or(Phase::Creating, Phase::Parents);
+                self.phase = match levels.checked_sub(1) {
+                    Some(levels) => Phase::Parents(levels),
+                    None => Phase::Creating,
+                };
             }
             (Phase::Parents(levels), Err(Failure::Op(OpError::NoNode { .. }))) => {
                 self.phase = Phase::Parents(levels + 1);
@@ -387,8 +435,8 @@ impl Contender {
             }
             (Phase::Deleting, Err(Failure::Op(error @ OpError::NoAuth { .. }))) => {
                 // The znode stays. The next call to `contend` or `leave` tries again.
-                self.next = None;
-                self.wanted = false;
+                self.next_attempt = None;
+                self.is_wanted = false;
                 self.phase = Phase::Failed(self.failure.take().unwrap_or(error));
                 return;
             }
@@ -400,10 +448,14 @@ impl Contender {
             _ => {}
         }
         // A create that had no effect, or has not been sent, needs no cleanup.
-        self.settle();
+        self.advance();
     }
 
-    /// Returns the result of the phase's write, or `None` while that may still be applied.
+    /// Returns the result of the phase's write, or `None` while that write may still be applied.
+    ///
+    /// After a timeout, this submits a transaction without effect. A session's writes are applied
+    /// in order, so its response shows that the earlier write is no longer in flight. The outcome
+    /// of the earlier write is then [`Failure::Unknown`].
     fn resolve_timeout(
         &mut self,
         result: Result<Outcome, Failure>,
@@ -416,6 +468,7 @@ impl Contender {
                 None
             }
             (true, Err(Failure::Op(OpError::Moved { .. }))) => {
+                // The write counts as unanswered, so that a znode that it created is searched for.
                 self.awaits_response = true;
                 self.session_over(true);
                 None
@@ -427,11 +480,12 @@ impl Contender {
         }
     }
 
-    fn created(&mut self, path: Path, stat: &Stat) {
+    /// Records the contender's znode, and starts to list the queue.
+    fn take_znode(&mut self, path: Path, stat: &Stat) {
         let own = OwnZnode { path, token: stat.czxid };
-        self.list(own.token, None);
+        self.start_listing(own.token, None);
         let filter = Filter::Node(own.path.clone());
-        if self.wanted && self.next.is_none() {
+        if self.continues_attempt() {
             self.watch(filter, own.token);
         }
         self.own = Some(own);
@@ -440,51 +494,65 @@ impl Contender {
 
     /// Stops contending because the cluster rejected an operation.
     fn fail(&mut self, error: OpError) {
-        self.failure = self.wanted.then(|| error.clone());
+        self.failure = if self.is_wanted { Some(error.clone()) } else { None };
         self.phase = Phase::Failed(error);
-        self.wanted = false;
+        self.is_wanted = false;
     }
 
-    fn find(&mut self, at_least: Zxid) {
+    fn start_search(&mut self, at_least: Zxid) {
         self.phase = Phase::Finding { after: None, at_least, found: None };
     }
 
-    fn list(&mut self, at_least: Zxid, before: Option<usize>) {
-        self.phase = Phase::Listing(Listing::new(at_least, before));
+    fn start_listing(&mut self, at_least: Zxid, previously_ahead: Option<usize>) {
+        self.phase = Phase::Listing(Listing::new(at_least, previously_ahead));
     }
 
-    fn listed(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
+    fn handle_page(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
         let (names, more) = match result {
             Ok(page) => page,
             // No parent, so no children.
             Err(Failure::Op(OpError::NoNode { .. })) => (Vec::new(), false),
             Err(Failure::Op(error)) => {
                 self.fail(error);
-                return self.settle();
+                return self.advance();
             }
-            Err(_) => return self.settle(),
+            Err(_) => return self.advance(),
         };
-        if let Phase::Finding { after, found, .. } = &mut self.phase {
-            let own = |name: &&String| name.starts_with(&self.prefix) && sequence(name).is_some();
-            if found.is_none() {
-                *found = names.iter().find(own).cloned();
-            }
-            let found = found.clone();
-            if let Some(last) = names.last().filter(|_| more && found.is_none()) {
+
+        if matches!(self.phase, Phase::Finding { .. }) {
+            self.handle_search_page(zxid, &names, more);
+        } else {
+            self.handle_queue_page(zxid, &names, more);
+            self.advance();
+        }
+    }
+
+    /// Looks for the contender's own znode in a page, by the random id in its prefix.
+    fn handle_search_page(&mut self, zxid: Zxid, names: &[String], more: bool) {
+        let Phase::Finding { after, found, .. } = &mut self.phase else { return };
+        if found.is_none() {
+            *found = names
+                .iter()
+                .find(|name| name.starts_with(&self.prefix) && sequence(name).is_some())
+                .cloned();
+        }
+        if more && found.is_none() {
+            if let Some(last) = names.last() {
                 *after = Some(last.clone());
                 return;
             }
-            self.phase = match found.and_then(|name| self.path.join(&name).ok()) {
-                Some(path) => Phase::Adopting(path, zxid),
-                None => Phase::Creating,
-            };
-            return self.settle();
         }
-        self.queue_listed(zxid, &names, more);
-        self.settle();
+
+        self.phase = match found.as_ref().and_then(|name| self.path.join(name).ok()) {
+            Some(path) => Phase::Adopting(path, zxid),
+            // The create was not applied, so it is safe to repeat.
+            None => Phase::Creating,
+        };
+        self.advance();
     }
 
-    fn queue_listed(&mut self, zxid: Zxid, names: &[String], more: bool) {
+    /// Adds a page to the listing of the queue, and takes the position after the last page.
+    fn handle_queue_page(&mut self, zxid: Zxid, names: &[String], more: bool) {
         let Phase::Listing(listing) = &mut self.phase else { return };
         let Some(own) = &self.own else { return };
         listing.add_page(own.path.name(), zxid, names);
@@ -493,10 +561,11 @@ impl Contender {
         }
         match listing.position() {
             Some(position) => self.take_position(position),
-            None => self.lost(),
+            None => self.lose_position(),
         }
     }
 
+    /// Waits for the predecessor, or becomes the holder if there is none.
     fn take_position(&mut self, position: Position) {
         match position.predecessor.and_then(|name| self.path.join(&name).ok()) {
             Some(path) => {
@@ -507,7 +576,7 @@ impl Contender {
         }
     }
 
-    fn read(&mut self, zxid: Zxid, result: Result<Option<(Bytes, Stat)>, Failure>) {
+    fn handle_read(&mut self, zxid: Zxid, result: Result<Option<(Bytes, Stat)>, Failure>) {
         let result = match result {
             Err(Failure::Op(OpError::NoNode { .. })) => Ok(None),
             result => result,
@@ -522,26 +591,29 @@ impl Contender {
             (_, Err(_)) => {}
             (Phase::Adopting(path, _), Ok(Some((_, stat)))) => {
                 let path = path.clone();
-                self.created(path, &stat);
+                self.take_znode(path, &stat);
             }
-            (Phase::Adopting(..), Ok(None)) => self.find(zxid),
-            (_, Ok(node)) => {
-                let Some(own) = self.own.clone().filter(|_| self.recheck_own) else {
-                    return self.settle();
-                };
-                self.recheck_own = false;
-                match node {
-                    Some((_, stat)) if stat.czxid == own.token => {
-                        self.watch(Filter::Node(own.path), zxid);
-                    }
-                    _ => self.lost(),
-                }
-            }
+            (Phase::Adopting(..), Ok(None)) => self.start_search(zxid),
+            (_, Ok(znode)) => self.resume_own_watch(zxid, znode.map(|(_, stat)| stat)),
         }
-        self.settle();
+        self.advance();
     }
 
-    fn event(&mut self, event: &Event) {
+    /// Watches the contender's znode again, if a read at `zxid` shows that it still exists.
+    fn resume_own_watch(&mut self, zxid: Zxid, stat: Option<Stat>) {
+        if !self.recheck_own {
+            return;
+        }
+        let Some(own) = self.own.clone() else { return };
+        self.recheck_own = false;
+        match stat {
+            // A znode with another czxid is a later one with the same path.
+            Some(stat) if stat.czxid == own.token => self.watch(Filter::Node(own.path), zxid),
+            _ => self.lose_position(),
+        }
+    }
+
+    fn handle_event(&mut self, event: &Event) {
         if event.kind != EventKind::Deleted {
             return;
         }
@@ -556,12 +628,13 @@ impl Contender {
         let Some(at) = self.watched.iter().position(|watched| watched == filter) else {
             return;
         };
-        let own = self.own.as_ref();
-        if own.is_some_and(|own| own.path == *filter.path()) {
+        let Some(own) = &self.own else { return };
+        // The watch may have missed a deletion, which only a read can reveal.
+        if own.path == *filter.path() {
             self.watched.swap_remove(at);
             self.recheck_own = true;
-        } else if let Some(token) = own.map(|own| own.token) {
-            self.recheck_position(filter, token);
+        } else {
+            self.recheck_position(filter, own.token);
         }
     }
 
@@ -573,44 +646,50 @@ impl Contender {
         self.watched.swap_remove(at);
         self.actions.push_back(Action::Unwatch(filter.clone()));
         if let Phase::Waiting { ahead } = self.phase {
-            self.list(zxid, Some(ahead));
+            self.start_listing(zxid, Some(ahead));
         }
     }
 
     /// Gives up the position, because the contender's znode is gone.
-    fn lost(&mut self) {
+    fn lose_position(&mut self) {
         self.unwatch_all();
         self.own = None;
         self.recheck_own = false;
-        if self.wanted {
-            self.wanted = false;
+        if self.is_wanted {
+            self.is_wanted = false;
             self.phase = Phase::Lost;
         } else {
             self.phase = Phase::Idle;
         }
     }
 
+    /// Gives up the position, because the session has ended or `moved` to another attachment.
     fn session_over(&mut self, moved: bool) {
-        self.until = Duration::ZERO;
+        self.lease_until = Duration::ZERO;
         let own = self.own.take();
-        let contended = self.wanted;
-        let unsure = match self.phase {
+        let was_wanted = self.is_wanted;
+        let is_create_unresolved = match self.phase {
             Phase::Creating => self.awaits_response,
             Phase::Finding { .. } | Phase::Adopting(..) => true,
             _ => false,
         };
-        self.orphan = moved && (unsure || self.orphan);
+        self.may_have_orphan = moved && (is_create_unresolved || self.may_have_orphan);
+
+        // No response of the old session or attachment will arrive.
         self.awaits_response = false;
         self.timed_out = false;
         self.owes_child = false;
         self.actions.retain(|action| !action.has_answer());
-        self.lost();
-        // A moved session keeps its znodes, so ours must be deleted before the next attempt.
-        self.own = own.filter(|_| moved);
-        if contended || self.next.take().is_some() {
+        self.lose_position();
+
+        if moved {
+            // A moved session keeps its znodes, so ours must be deleted before the next attempt.
+            self.own = own;
+        }
+        if was_wanted || self.next_attempt.take().is_some() {
             self.phase = Phase::Lost;
         } else {
-            self.settle();
+            self.advance();
         }
     }
 
@@ -633,6 +712,7 @@ impl OwnZnode {
     }
 }
 
+/// Returns the error for a path that is too long once it has its sequence number of 10 digits.
 fn too_long(text: &str) -> OpError {
     OpError::Limit {
         limit: LimitName::PathBytes,

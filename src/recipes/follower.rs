@@ -1,9 +1,12 @@
-//! Keeps a copy of a queue current: lists the children of its znode, follows their events, and
-//! detects gaps. Locks and semaphores store the children in their own ways.
+//! The bookkeeping that keeps a local copy of a queue current.
 //!
-//! A copy may contain contenders that have left, but must never miss one. An ACL can hide the
-//! event of a creation. Every child takes the next number of its parent, so that shows as a gap,
-//! and the queue must be listed again.
+//! The owner of a copy lists the children of the queue's znode, and then follows their events. A
+//! [`QueueFollower`] tells it which page to read next, and what each event means for the copy. It
+//! does not store the children, because locks and semaphores do that in their own ways.
+//!
+//! A copy may contain contenders that have left, but must never miss one. An ACL can hide the event
+//! of a creation. Every child takes the next sequence number of its parent, so a hidden creation
+//! shows as a gap in the numbers, and the queue must then be listed again.
 
 use super::layout::sequence;
 use crate::{
@@ -34,11 +37,13 @@ pub(crate) struct PageRequest {
 /// The effect of an event on a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    /// The listing has it already, or it neither adds nor removes a child.
+    /// The listing already reflects the event, or the event neither adds nor removes a child.
     Nothing,
+    /// A child was created.
     Joined,
     /// A child has joined, and an earlier one may have been hidden.
     JoinedAfterGap,
+    /// A child was deleted.
     Left,
     /// The event is about the queue's own znode.
     Parent,
@@ -91,6 +96,8 @@ impl QueueFollower {
         if event.path.parent_str() != Some(self.parent.as_str()) {
             return Change::Unrelated;
         }
+
+        // Even a creation that the listing reflects is counted, to learn the next number.
         let has_gap = event.kind == EventKind::Created && self.take_number(event.path.name());
         if event.zxid <= self.listed_at() {
             return Change::Nothing;
@@ -109,6 +116,7 @@ impl QueueFollower {
     /// Counts a new child, whose name may have no number. Returns whether a number was skipped.
     fn take_number(&mut self, name: &str) -> bool {
         let number = sequence(name);
+        // The first number that is seen also counts as a gap, because nothing rules one out.
         let has_gap = number.is_some() && number != self.next_number;
         self.next_number = number.or(self.next_number).map(|number| number + 1);
         has_gap

@@ -86,7 +86,7 @@ pub(crate) fn sequence(name: &str) -> Option<i128> {
     }
     // ZooKeeper's own counter wraps to negative numbers.
     let head = head.strip_suffix('-')?;
-    MARKS.iter().any(|mark| head.ends_with(mark)).then_some(-number)
+    if MARKS.iter().any(|mark| head.ends_with(mark)) { Some(-number) } else { None }
 }
 
 /// Formats random bytes as a version 4 UUID.
@@ -103,6 +103,7 @@ fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
     text
 }
 
+/// The texts that precede the sequence number in the name of a contender.
 const MARKS: [&str; 6] = ["-lock-", "-latch-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 const DIGITS_MIN: usize = 10;
 const DIGITS_MAX: usize = 20;

@@ -1,4 +1,7 @@
 //! Finds a contender's position in the pages of a listing of its queue.
+//!
+//! Pages are sorted by name, but the queue is ordered by sequence number, so the predecessor can be
+//! on any page. A [`Listing`] keeps only the best candidate so far, and a count.
 
 use crate::{
     id::Zxid,
@@ -10,6 +13,7 @@ use crate::{
 /// A contender's position in its queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
+    /// The number of earlier contenders that this one must wait for.
     pub(crate) ahead: usize,
     /// The name of the contender to wait for, or `None` for the holder.
     pub(crate) predecessor: Option<String>,
@@ -20,27 +24,30 @@ pub(crate) struct Position {
 /// A listing in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Listing {
+    /// The zxid that the member must have applied before it serves a page.
     pub(super) at_least: Zxid,
     /// The name after which the next page starts.
     pub(super) after: Option<String>,
     /// The number of contenders that were ahead in the previous listing.
-    pub(super) before: Option<usize>,
+    pub(super) previously_ahead: Option<usize>,
     /// The zxid of the oldest page. Later changes may be missing.
     as_of: Option<Zxid>,
     pages: usize,
     /// Whether an earlier listing of several pages showed no contender ahead.
     is_confirming: bool,
+    /// Whether a page has contained the contender's own znode.
     own_seen: bool,
     ahead: usize,
+    /// The number and name of the nearest earlier contender so far.
     predecessor: Option<(i128, String)>,
 }
 
 impl Listing {
-    pub(super) fn new(at_least: Zxid, before: Option<usize>) -> Self {
+    pub(super) fn new(at_least: Zxid, previously_ahead: Option<usize>) -> Self {
         Self {
             at_least,
             after: None,
-            before,
+            previously_ahead,
             as_of: None,
             pages: 0,
             is_confirming: false,
@@ -65,22 +72,25 @@ impl Listing {
     }
 
     fn add_names<'a>(&mut self, own: &str, names: impl Iterator<Item = &'a String>) {
-        let shares =
+        // A reader does not wait for other readers.
+        let ignores_readers =
             is_reader(own) || (Mutant::WriterJoinsReaders.active() && is_curator_writer(own));
         let Some(own_number) = sequence(own) else { return };
         for name in names {
             self.own_seen |= name == own;
-            if shares && is_reader(name) {
+            if ignores_readers && is_reader(name) {
                 continue;
             }
-            let is_ahead = |number: &i128| {
-                if Mutant::OrderOfNames.active() {
-                    name.as_str() < own
-                } else {
-                    *number < own_number
-                }
+
+            let Some(number) = sequence(name) else { continue };
+            let is_ahead = if Mutant::OrderOfNames.active() {
+                name.as_str() < own
+            } else {
+                number < own_number
             };
-            let Some(number) = sequence(name).filter(is_ahead) else { continue };
+            if !is_ahead {
+                continue;
+            }
             self.ahead += 1;
             if self.predecessor.as_ref().is_none_or(|(highest, _)| *highest < number) {
                 self.predecessor = Some((number, name.clone()));
@@ -98,14 +108,17 @@ impl Listing {
         let is_unsure = self.pages > 1 && self.ahead == 0 && !self.is_confirming;
         let restarts = is_unsure && is_curator_writer(own);
         if restarts {
-            *self = Self { is_confirming: true, ..Self::new(self.at_least, self.before) };
+            *self = Self { is_confirming: true, ..Self::new(self.at_least, self.previously_ahead) };
         }
         restarts
     }
 
     /// Returns the position after the last page, or `None` if the contender's znode is gone.
     pub(super) fn position(&self) -> Option<Position> {
-        let as_of = self.as_of.filter(|_| self.own_seen)?;
+        if !self.own_seen {
+            return None;
+        }
+        let as_of = self.as_of?;
         let predecessor = self.predecessor.as_ref().map(|(_, name)| name.clone());
         Some(Position { ahead: self.ahead, predecessor, as_of })
     }
@@ -114,17 +127,19 @@ impl Listing {
 /// Reduces a page to the names that decide the position of the contender `own`, and sets its count
 /// to the number of removed contenders that are ahead (docs/design/service.md, "Long queues").
 pub(crate) fn trim_page(page: &mut Page, own: &str) {
-    let summarize = |page: &Page| {
-        let mut listing = Listing::new(Zxid::ZERO, None);
-        listing.add_names(own, page.children.iter().map(|child| &child.name));
-        listing
-    };
-    let whole = summarize(page);
+    let whole = summarize(page, own);
     let predecessor = whole.predecessor.as_ref().map(|(_, name)| name.as_str());
     // A contender asks for the next page after the last name that it has got.
     let needed = [Some(own), predecessor, page.resume.as_deref()];
     page.children.retain(|child| needed.contains(&Some(&child.name)));
-    page.count = Some((whole.ahead - summarize(page).ahead) as u64);
+    page.count = Some((whole.ahead - summarize(page, own).ahead) as u64);
+}
+
+/// Returns the listing that the contender `own` would get from this page alone.
+fn summarize(page: &Page, own: &str) -> Listing {
+    let mut listing = Listing::new(Zxid::ZERO, None);
+    listing.add_names(own, page.children.iter().map(|child| &child.name));
+    listing
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Observation of an election without taking part in it.
+//!
+//! The observer lists the candidates, reads the one with the lowest number, and watches that znode.
+//! If there is no candidate, it watches the children of the election instead.
 
 use std::collections::VecDeque;
 
@@ -53,13 +56,18 @@ pub struct Leadership {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
+    /// Lists the candidates to find the leader.
     Listing {
+        /// The name after which the next page starts.
         after: Option<String>,
-        /// The zxid of the first page, and the lowest number so far.
+        /// The zxid of the first page.
         since: Option<Zxid>,
+        /// The number and name of the earliest candidate so far.
         lowest: Option<(i128, String)>,
     },
+    /// Reads the leader's znode.
     Reading(Path),
+    /// Waits for an event.
     Watching,
     Failed(OpError),
 }
@@ -69,7 +77,7 @@ impl Observer {
     pub fn new(path: Path) -> Self {
         Self {
             path,
-            phase: LIST,
+            phase: NEW_LISTING,
             awaits_response: false,
             watched: None,
             actions: VecDeque::new(),
@@ -84,15 +92,15 @@ impl Observer {
     pub fn handle(&mut self, input: Input) -> Option<Leadership> {
         match input {
             Input::Listed { zxid, result } if std::mem::take(&mut self.awaits_response) => {
-                self.listed(zxid, result);
+                self.handle_page(zxid, result);
             }
             Input::Read { zxid, result } if std::mem::take(&mut self.awaits_response) => {
-                return self.read(zxid, result);
+                return self.handle_read(zxid, result);
             }
-            Input::Event(event) => self.event(&event),
+            Input::Event(event) => self.handle_event(&event),
             Input::WatchEnded(filter) if self.watched.as_ref() == Some(&filter) => {
                 self.watched = None;
-                self.phase = LIST;
+                self.phase = NEW_LISTING;
             }
             _ => {}
         }
@@ -133,12 +141,14 @@ impl Observer {
         }
     }
 
-    fn listed(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
+    fn handle_page(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
         if zxid < self.seen {
-            self.phase = LIST;
+            // An older page could show a leader that has already been replaced.
+            self.phase = NEW_LISTING;
             return;
         }
         self.seen = zxid;
+
         let (names, more) = match result {
             Ok(page) => page,
             Err(Failure::Op(OpError::NoNode { .. })) => (Vec::new(), false),
@@ -146,28 +156,32 @@ impl Observer {
                 self.phase = Phase::Failed(error);
                 return;
             }
+            // The phase stays the same, so the page is requested again.
             Err(_) => return,
         };
+
         let Phase::Listing { after, since, lowest } = &mut self.phase else {
             return;
         };
         if since.is_some_and(|since| since != zxid) {
             // Pages read at different zxids could miss the lowest number.
-            self.phase = LIST;
+            self.phase = NEW_LISTING;
             return;
         }
         *since = Some(zxid);
-        for name in names.iter() {
-            if let Some(number) = sequence(name) {
-                if lowest.as_ref().is_none_or(|(least, _)| number < *least) {
-                    *lowest = Some((number, name.clone()));
-                }
+        for name in &names {
+            let Some(number) = sequence(name) else { continue };
+            if lowest.as_ref().is_none_or(|(least, _)| number < *least) {
+                *lowest = Some((number, name.clone()));
             }
         }
-        if let Some(last) = names.last().filter(|_| more) {
-            *after = Some(last.clone());
-            return;
+        if more {
+            if let Some(last) = names.last() {
+                *after = Some(last.clone());
+                return;
+            }
         }
+
         let lowest = lowest.take();
         match lowest.and_then(|(_, name)| self.path.join(&name).ok()) {
             Some(path) => self.phase = Phase::Reading(path),
@@ -179,7 +193,7 @@ impl Observer {
         }
     }
 
-    fn read(
+    fn handle_read(
         &mut self,
         zxid: Zxid,
         result: Result<Option<(Bytes, Stat)>, Failure>,
@@ -204,16 +218,17 @@ impl Observer {
                     return Some(leadership);
                 }
             }
-            Ok(None) | Err(Failure::Op(OpError::NoNode { .. })) => self.phase = LIST,
+            Ok(None) | Err(Failure::Op(OpError::NoNode { .. })) => self.phase = NEW_LISTING,
             Err(Failure::Op(error)) => self.phase = Phase::Failed(error),
             Err(_) => {}
         }
         None
     }
 
-    fn event(&mut self, event: &Event) {
-        let matches = |filter: &Filter| filter.matches(event);
-        if event.zxid <= self.seen || !self.watched.as_ref().is_some_and(matches) {
+    fn handle_event(&mut self, event: &Event) {
+        if event.zxid <= self.seen
+            || !self.watched.as_ref().is_some_and(|filter| filter.matches(event))
+        {
             return;
         }
         // An outstanding read is retried if its response is older than this event.
@@ -223,10 +238,11 @@ impl Observer {
         }
         self.phase = match event.kind {
             EventKind::DataChanged => Phase::Reading(event.path.clone()),
-            _ => LIST,
+            _ => NEW_LISTING,
         };
     }
 
+    /// Replaces the observer's only watch, unless it already has this filter.
     fn watch(&mut self, filter: Filter, from: Zxid) {
         if self.watched.as_ref() == Some(&filter) {
             return;
@@ -238,4 +254,5 @@ impl Observer {
     }
 }
 
-const LIST: Phase = Phase::Listing { after: None, since: None, lowest: None };
+/// The phase at the start of a listing.
+const NEW_LISTING: Phase = Phase::Listing { after: None, since: None, lowest: None };

@@ -18,6 +18,7 @@ use crate::{
     },
 };
 
+/// The contenders of one lock or election, kept current by one listing and one watch.
 #[derive(Debug)]
 pub(crate) struct SharedQueue {
     follower: QueueFollower,
@@ -66,15 +67,16 @@ impl SharedQueue {
 
     pub(crate) fn handle(&mut self, input: Input) {
         match input {
-            Input::Listed { zxid, result } => self.listed(zxid, result),
-            Input::Event(event) => self.event(event),
+            Input::Listed { zxid, result } => self.handle_page(zxid, result),
+            Input::Event(event) => self.handle_event(event),
             Input::WatchEnded(_) => self.phase = Phase::Failed,
             _ => {}
         }
     }
 
     pub(crate) fn action(&mut self) -> Option<Action> {
-        self.actions.pop_front().filter(|_| !self.has_failed())
+        let action = self.actions.pop_front()?;
+        if self.has_failed() { None } else { Some(action) }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -88,17 +90,23 @@ impl SharedQueue {
 
     /// Returns the zxid that the copy has reached, unless it is loading or has failed.
     pub(crate) fn zxid(&self) -> Option<Zxid> {
-        (self.phase == Phase::Current).then_some(self.follower.complete_to())
+        match self.phase {
+            Phase::Current => Some(self.follower.complete_to()),
+            Phase::Listing | Phase::Failed => None,
+        }
     }
 
     /// Returns the position of a contender that was created at or before [`zxid`](Self::zxid).
+    /// Returns `None` if the copy lacks that contender, or cannot decide its position yet.
     pub(crate) fn position(&self, name: &str) -> Option<Position> {
         let as_of = self.zxid()?;
         let entry = Entry::new(name.to_owned())?;
         self.entries.binary_search(&entry).ok()?;
+
+        // A reader does not wait for other readers.
         let is_writer = is_curator_writer(name);
-        let shares = is_reader(name) || (Mutant::WriterJoinsReaders.active() && is_writer);
-        let rivals = if shares { &self.exclusive } else { &self.entries };
+        let ignores_readers = is_reader(name) || (Mutant::WriterJoinsReaders.active() && is_writer);
+        let rivals = if ignores_readers { &self.exclusive } else { &self.entries };
         let ahead = rivals.partition_point(|other| other.number < entry.number);
         // Pages from before and after a downgrade may show neither of its znodes, and its events
         // may not have arrived yet (docs/design/recipes.md, "Read-write lock").
@@ -109,46 +117,60 @@ impl SharedQueue {
         Some(Position { ahead, predecessor, as_of })
     }
 
+    /// Discards the copy, and starts a new listing.
     fn load(&mut self, at_least: Zxid) {
         self.phase = Phase::Listing;
         self.entries.clear();
         let page = self.follower.start_listing(at_least);
-        self.request(page);
+        self.request_page(page);
     }
 
-    fn request(&mut self, page: PageRequest) {
+    fn request_page(&mut self, page: PageRequest) {
         let PageRequest { after, at_least } = page;
         self.actions.push_back(Action::List { path: self.path().clone(), after, at_least });
     }
 
-    fn listed(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
-        let (Ok((names, has_more)), false) = (result, self.has_failed()) else {
+    fn handle_page(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
+        if self.has_failed() {
+            return;
+        }
+        let Ok((names, has_more)) = result else {
             self.phase = Phase::Failed;
             return;
         };
-        if !mem::replace(&mut self.is_watching, true) {
+
+        if !self.is_watching {
+            // The watch starts at the first page, so no change during the listing is missed.
+            self.is_watching = true;
             let filter = Filter::Children(self.path().clone());
             self.actions.push_back(Action::Watch { filter, from: zxid });
         }
-        let resume = names.last().filter(|_| has_more).cloned();
+
+        let resume = if has_more { names.last().cloned() } else { None };
         self.entries.extend(names.into_iter().filter_map(Entry::new));
-        if let Some(page) = self.follower.listed(zxid, resume) {
-            return self.request(page);
+        match self.follower.listed(zxid, resume) {
+            Some(page) => self.request_page(page),
+            None => self.finish_listing(zxid),
         }
+    }
+
+    /// Sorts the entries after the last page, which was read at `zxid`, and applies the backlog.
+    fn finish_listing(&mut self, zxid: Zxid) {
         self.entries.make_contiguous().sort_unstable();
         let exclusive = self.entries.iter().filter(|entry| !is_reader(&entry.name));
         self.exclusive = exclusive.cloned().collect();
         self.listed_until = zxid;
         self.phase = Phase::Current;
         for event in mem::take(&mut self.backlog) {
-            self.event(event);
+            self.handle_event(event);
         }
     }
 
     /// Applies an event. That is harmless if the listing already reflects it.
-    fn event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         if self.phase != Phase::Current {
-            return self.backlog.push(event);
+            self.backlog.push(event);
+            return;
         }
         match (self.follower.follow(&event), Entry::new(event.path.name().to_owned())) {
             (Change::Parent, _) => self.phase = Phase::Failed,
