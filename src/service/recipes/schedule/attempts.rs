@@ -1,4 +1,7 @@
-//! The attempts at a due time under a failure policy (docs/design/schedules.md).
+//! The attempts at a due time under a failure policy (docs/design/schedules.md, "Attempts").
+//!
+//! This file has the stored count of the attempts, the report of one that fails, and its timeout.
+//! `leader/retries.rs` decides when the count is written.
 
 use std::{str, sync::Arc, time::Duration};
 
@@ -33,24 +36,29 @@ pub(super) struct Attempt {
 }
 
 impl Count {
-    /// Reads the znode of the count. Its data leaves out the latest attempt, which is its child.
-    /// A member with a full disk can thus take that back. Other data stands for no attempts.
+    /// Parses the znode of the count. Invalid data stands for no attempts.
+    ///
+    /// The data leaves out the latest attempt, which is stored as the child `latest`. Taking that
+    /// attempt back is then a deletion, which even a member with a full disk can submit.
     pub(super) fn parse(data: &[u8], has_latest: bool) -> Self {
-        let parse = || {
-            let (due, started) =
-                str::from_utf8(data).ok()?.strip_prefix(MARKER)?.split_once(' ')?;
-            let started = started.parse::<u32>().ok()?.saturating_add(has_latest.into());
-            Some(Self { due: due.parse().ok()?, started })
-        };
-        parse().unwrap_or_default()
+        let Some(mut count) = Self::parse_data(data) else { return Self::default() };
+        if has_latest {
+            count.started = count.started.saturating_add(1);
+        }
+        count
     }
 
-    /// Returns the data for a znode that has its child.
+    fn parse_data(data: &[u8]) -> Option<Self> {
+        let (due, started) = str::from_utf8(data).ok()?.strip_prefix(MARKER)?.split_once(' ')?;
+        Some(Self { due: due.parse().ok()?, started: started.parse().ok()? })
+    }
+
+    /// Returns the data to store. It leaves out one attempt, for which the child `latest` stands.
     pub(super) fn encode(self) -> Bytes {
         format!("{MARKER}{} {}", self.due, self.started.saturating_sub(1)).into()
     }
 
-    /// Returns the count of `due`.
+    /// Returns the attempts at `due`, which are none if this count is for another time.
     pub(super) fn of(self, due: u64) -> Self {
         if self.due == due { self } else { Self { due, started: 0 } }
     }
@@ -62,8 +70,8 @@ impl Attempt {
         self.is_at_most_once || self.count.started >= self.supervisor.policy.run_attempts
     }
 
-    /// Reports a failure after which the next attempt waits for at least `least_delay`. Returns
-    /// that wait.
+    /// Reports the failure of this attempt. Returns the delay before the next attempt, which is at
+    /// least `least_delay`, or zero if no attempt follows.
     pub(super) fn report(&self, cause: FailureCause, least_delay: Duration) -> Duration {
         let Count { due, started } = self.count;
         let delay = self.supervisor.policy.delay(started).max(least_delay);
@@ -92,34 +100,45 @@ impl Attempt {
         Some(client.spawn_cancellable(async move {
             timeout.await;
             let Some(leadership) = leadership.upgrade() else { return };
-            let Some(cause) = (!host.is_stopped()).then(|| run.time_out()).flatten() else {
+            // The sleep also ends when the host stops, which is no timeout.
+            if host.is_stopped() {
                 return;
-            };
+            }
+            let Some(cause) = run.time_out() else { return };
             if let Some(report) = report.upgrade() {
                 report.fail(cause.clone());
             }
-            // The term has ended, so the job cannot learn of a later deadline.
+
+            // The job may rely on the claim until the deadline that it was last promised. Its term
+            // has ended, so it cannot learn of a later deadline.
             let promised = match leadership.term().ownership().lease_state() {
                 LeaseState::Held { until } if !Mutant::TimeoutBreaksLease.active() => until,
                 _ => Duration::ZERO,
             };
             let remaining = promised.saturating_sub(host.now());
             attempt.report(cause, remaining);
-            // The next leader waits for the rest of the policy's delay, and can be paused then.
+
+            // The claim is kept only until that deadline. The next leader waits for the rest of the
+            // policy's delay, and can be paused meanwhile.
             let delay = host.sleep(remaining);
             // The guard keeps the claim, even if the call is dropped or its service is closed.
             host.spawn(async move {
                 delay.await;
-                let term = leadership.term().clone();
-                // The last owner of the guard releases the claim, but a blocked call never does.
-                if Arc::into_inner(leadership).is_none() {
-                    term.expect_deletion();
-                    // Unlike a write of the term, a release outlasts a suspended lease. The host
-                    // warns if the cluster refuses it.
-                    service.after_writes(move || term.ownership().leave(Promise::default()));
-                }
+                release(&service, leadership);
             });
         }))
+    }
+}
+
+/// Releases the claim of `leadership`, even if a blocked call still has a reference to that guard.
+fn release(service: &Arc<Inner>, leadership: Arc<JobGuard>) {
+    let term = leadership.term().clone();
+    // The last owner of the guard releases the claim, but a blocked call never does.
+    if Arc::into_inner(leadership).is_none() {
+        term.expect_deletion();
+        // Unlike a write of the term, a release outlasts a suspended lease. The host warns if the
+        // cluster refuses it.
+        service.after_writes(move || term.ownership().leave(Promise::default()));
     }
 }
 

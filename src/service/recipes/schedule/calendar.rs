@@ -206,8 +206,8 @@ impl Schedule {
         Ok(shifted.filter(|due| *due <= TIME_MAX))
     }
 
-    /// Like [`next`](Self::next), for a time that is not about to run. A function with a last time
-    /// may fail or panic after it, which must not prevent that run.
+    /// Like [`next`](Self::next), but treats an error or a panic as the end of the times. Use it to
+    /// look ahead: a function may fail after its last time, which must not prevent that last run.
     pub(super) fn peek(&self, after: u64) -> Option<u64> {
         let mut due = None;
         guarded(|| due = self.next(after).ok().flatten());
@@ -247,7 +247,8 @@ fn ask_for_later_time(
     next: &dyn Fn(SystemTime) -> Option<SystemTime>,
     after: u64,
 ) -> Result<Option<u64>, Error> {
-    // The second argument is for a function that returns its argument if that is a due time.
+    // A distance of 1 ms is for a function that returns its argument if that is a due time. The
+    // minutes are for one that returns past times during the hour that occurs twice in autumn.
     let distances = [0, 1].into_iter().chain((1..=REPEATED_MINUTES_MAX).map(|n| n * 60_000));
     let mut first_answer = None;
     for distance in distances {

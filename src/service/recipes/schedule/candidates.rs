@@ -1,5 +1,9 @@
 //! The candidates for a schedule, which tell its leader the time (docs/design/schedules.md).
 //!
+//! The leader compares its clock with those of the next few candidates, its *witnesses*. It also
+//! asks the first of them before a handover. The questions and answers travel in the candidates'
+//! own znodes, which all candidates follow.
+//!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
 //! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
 //! On a member, `<id>` ends with `@<member>`, so that its clock is asked only once. From release
@@ -27,10 +31,12 @@ pub(super) struct Candidates {
     znodes: Followed<Znodes>,
 }
 
-/// The data of a candidate's znode.
-struct Note<'a> {
+/// The parsed data of a candidate's znode.
+struct CandidateData<'a> {
     id: &'a str,
+    /// The unique id of the question that this candidate asks or answers.
     question: Option<&'a str>,
+    /// The time on this candidate's clock. Only an answer has one.
     time: Option<u64>,
     /// The first due time after `time`. Release 0.4 does not name it.
     next_due: Option<u64>,
@@ -62,24 +68,31 @@ impl Candidates {
         while let Ok(znodes) = self.znodes.changed().await {
             let queue = queue(&znodes);
             let Some((_, Some(leader))) = queue.first() else { continue };
-            let question = leader.question.filter(|_| leader.time.is_none());
-            let Some(question) = question.filter(|question| **question != answered) else {
+            let Some(question) = leader.question else { continue };
+            // Data with a time is an answer that the leader gave while it was still waiting.
+            if leader.time.is_some() || question == answered {
                 continue;
-            };
-            let own = witnesses(&znodes).into_iter().rfind(|(_, note)| note.id == self.id);
+            }
+
+            let own = witnesses(&znodes).into_iter().rfind(|(_, data)| data.id == self.id);
             if let Some((path, _)) = own {
-                let time = unix_ms(self.service.system_time());
-                let next_due = schedule.peek(time).unwrap_or(0);
-                let data = format!("{MARKER}{} {question} {time} {next_due}", self.id).into();
-                let set = Op::Set { path: path.clone(), data, version: None };
-                // The leader does without an answer that fails.
-                drop(self.service.inner.txn(Origin::Service, set.into()));
+                self.write_answer(path, question, schedule);
                 question.clone_into(&mut answered);
             }
         }
     }
 
-    /// Waits for a change that [`answers`](Self::answers) has not seen.
+    /// Writes this instance's time and next due time to its znode at `path`.
+    fn write_answer(&self, path: &Path, question: &str, schedule: &Schedule) {
+        let time = unix_ms(self.service.system_time());
+        let next_due = schedule.peek(time).unwrap_or(0);
+        let data = format!("{MARKER}{} {question} {time} {next_due}", self.id).into();
+        let set = Op::Set { path: path.clone(), data, version: None };
+        // If this write fails, the leader goes on without the answer.
+        drop(self.service.inner.txn(Origin::Service, set.into()));
+    }
+
+    /// Waits for a change of the candidates since the last call that returned witnesses or answers.
     pub(super) async fn changed(&self) -> Result<(), Error> {
         self.znodes.changed().await.map(drop)
     }
@@ -96,19 +109,25 @@ impl Candidates {
         (question, data)
     }
 
-    /// Returns the znode of each candidate that is asked, with its answer if it has given one.
+    /// Returns the znodes of the candidates that a question would go to.
+    pub(super) fn witness_paths(&self) -> Vec<Path> {
+        let znodes = self.znodes.get();
+        witnesses(&znodes).into_iter().map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Returns the znode of each witness, with its time if it has answered `question`.
     pub(super) fn answers(&self, question: &str) -> Vec<(Path, Option<u64>)> {
         let znodes = self.znodes.get();
-        let answer = |note: Note<'_>| note.time.filter(|_| note.question == Some(question));
-        witnesses(&znodes).into_iter().map(|(path, note)| (path.clone(), answer(note))).collect()
+        let witnesses = witnesses(&znodes).into_iter();
+        witnesses.map(|(path, data)| (path.clone(), data.answer_to(question))).collect()
     }
 
     /// Returns the answer of the first candidate that is asked, once it has given one.
     pub(super) fn successor(&self, question: &str) -> Option<Successor> {
         let znodes = self.znodes.get();
-        let (_, note) = witnesses(&znodes).into_iter().next()?;
-        let time = note.time.filter(|_| note.question == Some(question))?;
-        Some(Successor { time, next_due: note.next_due })
+        let (_, data) = witnesses(&znodes).into_iter().next()?;
+        let time = data.answer_to(question)?;
+        Some(Successor { time, next_due: data.next_due })
     }
 
     /// Returns the number of candidates, including the leader.
@@ -121,12 +140,12 @@ impl Candidates {
     }
 
     /// Returns whether a candidate runs release 0.3, whose token is the czxid of its znode.
-    pub(super) fn has_old_release(&self) -> bool {
-        queue(&self.znodes.latest()).iter().any(|(_, note)| note.is_none())
+    pub(super) fn has_release_0_3(&self) -> bool {
+        queue(&self.znodes.latest()).iter().any(|(_, data)| data.is_none())
     }
 }
 
-impl<'a> Note<'a> {
+impl<'a> CandidateData<'a> {
     fn parse(data: &'a [u8]) -> Option<Self> {
         let mut words = str::from_utf8(data).ok()?.strip_prefix(MARKER)?.split(' ');
         Some(Self {
@@ -136,33 +155,43 @@ impl<'a> Note<'a> {
             next_due: words.next().and_then(|time| time.parse().ok()),
         })
     }
+
+    /// Returns the candidate's time, if this data answers `question` and not an earlier one.
+    fn answer_to(&self, question: &str) -> Option<u64> {
+        if self.question == Some(question) { self.time } else { None }
+    }
 }
 
 /// Returns whether the znode with this `name` and `data` is a candidate of a release that does not
 /// know the request for a run of a given time.
 pub(super) fn ignores_reruns(name: &str, data: &[u8]) -> bool {
     let is_candidate = sequence(name).is_some() && !is_placeholder_name(name);
-    is_candidate && Note::parse(data).is_none_or(|note| !note.id.starts_with(ID_PREFIX))
+    is_candidate && CandidateData::parse(data).is_none_or(|data| !data.id.starts_with(ID_PREFIX))
 }
 
-/// Returns the candidates in the order in which they lead.
-fn queue(znodes: &Znodes) -> Vec<(&Path, Option<Note<'_>>)> {
+/// Returns the candidates in the order in which they lead. Those of release 0.3 have no data that
+/// can be parsed.
+fn queue(znodes: &Znodes) -> Vec<(&Path, Option<CandidateData<'_>>)> {
     let candidates = znodes.iter().filter(|(path, _)| sequence(path.name()).is_some());
-    let mut queue: Vec<_> = candidates.map(|(path, data)| (path, Note::parse(data))).collect();
+    let mut queue: Vec<_> =
+        candidates.map(|(path, data)| (path, CandidateData::parse(data))).collect();
     queue.sort_by_cached_key(|(path, _)| sequence(path.name()));
     queue
 }
 
 /// Returns the candidates that the leader asks: the next few that have a clock of their own.
-fn witnesses(znodes: &Znodes) -> Vec<(&Path, Note<'_>)> {
+fn witnesses(znodes: &Znodes) -> Vec<(&Path, CandidateData<'_>)> {
     let mut members = BTreeSet::new();
     let mut candidates = queue(znodes);
-    candidates.retain(|(_, note)| {
-        let parts = note.as_ref().and_then(|note| note.id.split_once('@'));
+    // The candidates on one member share its clock, so only the first of them counts.
+    candidates.retain(|(_, data)| {
+        let parts = data.as_ref().and_then(|data| data.id.split_once('@'));
         parts.is_none_or(|(_, member)| members.insert(member))
     });
+
+    // The first candidate is the leader.
     let waiting = candidates.into_iter().skip(1);
-    waiting.filter_map(|(path, note)| Some((path, note?))).take(WITNESSES_MAX).collect()
+    waiting.filter_map(|(path, data)| Some((path, data?))).take(WITNESSES_MAX).collect()
 }
 
 const MARKER: &str = "quorate:scheduler ";

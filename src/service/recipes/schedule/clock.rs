@@ -1,5 +1,9 @@
 //! The time by which a schedule runs (docs/design/schedules.md).
 //!
+//! A clock that is ahead would run times early, and one that is behind would stall the schedule.
+//! The leader therefore collects [`Readings`] of several clocks, chooses a [`Verdict`] among them,
+//! and runs by that.
+//!
 //! Clocks are compared by their *offset*: the wall-clock time minus this instance's monotonic time,
 //! in milliseconds. It stays the same while a clock runs normally.
 
@@ -12,19 +16,22 @@ pub(super) struct Clock {
     verdict: Verdict,
     /// The offset of this machine's clock when it was last compared or read.
     own: i128,
-    /// Whether this call was the first to lead the schedule.
+    /// Whether this call was the first to lead the schedule, whose record thus began on this clock.
     pub(super) has_begun_record: bool,
 }
 
 /// The offsets of the clocks that a leader has asked.
 pub(super) struct Readings {
+    /// The offset of this machine's clock.
     pub(super) own: i128,
-    /// Those of other candidates.
+    /// The offsets of the other candidates that have answered.
     pub(super) witnesses: Vec<i128>,
-    /// That of the Raft leader, unless it is this machine. It may be that of a witness.
+    /// The offset of the Raft leader's clock, unless that is this machine. It gets no vote, because
+    /// it may be the clock of a witness.
     pub(super) cluster: Option<i128>,
 }
 
+/// The clock that a leader has chosen to run by.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub(super) offset: i128,
@@ -32,10 +39,10 @@ pub(super) struct Verdict {
     pub(super) is_confirmed: bool,
 }
 
-/// The move from one verdict to the next.
+/// The change of the schedule's time from one verdict to the next.
 #[derive(Clone, Copy)]
 pub(super) struct Step {
-    /// The distance forward, or 0.
+    /// The distance by which the time has moved forward, or 0 if it has moved back.
     pub(super) ms: u64,
     /// Whether other machines have outvoted a time that none had confirmed.
     pub(super) is_refutation: bool,
@@ -50,7 +57,7 @@ impl Clock {
         Self { service: service.clone(), verdict, own, has_begun_record: false }
     }
 
-    /// Follows the verdict on `readings`.
+    /// Runs by `verdict` from now on, which was reached from `readings`. Returns the change.
     pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> Step {
         let ms = u64::try_from(verdict.offset - self.verdict.offset).unwrap_or(0);
         let is_outvoted = verdict.is_confirmed && verdict.offset != readings.own;
@@ -92,11 +99,16 @@ impl Readings {
     /// two, and more than agree on another.
     pub(super) fn majority(&self) -> Option<(i128, usize)> {
         let offsets: Vec<i128> = [self.own].into_iter().chain(self.witnesses.clone()).collect();
-        let votes = |offset: i128| offsets.iter().filter(|other| agree(**other, offset)).count();
-        let most = offsets.iter().copied().map(votes).max().filter(|most| *most > 1)?;
-        let mut winners = offsets.iter().copied().filter(|offset| votes(*offset) == most);
+        let most = offsets.iter().map(|offset| votes_for(*offset, &offsets)).max()?;
+        if most < 2 {
+            return None;
+        }
+
+        // Several offsets can have the most votes. They must be readings of the same time.
+        let mut winners =
+            offsets.iter().copied().filter(|offset| votes_for(*offset, &offsets) == most);
         let first = winners.next()?;
-        winners.all(|other| agree(other, first)).then_some((first, most))
+        if winners.all(|other| agree(other, first)) { Some((first, most)) } else { None }
     }
 
     /// Chooses a time. `record` is the offset of a clock that shows the time of the last run.
@@ -108,12 +120,22 @@ impl Readings {
         // before the last run.
         let offsets = self.witnesses.iter().copied().chain(self.cluster).chain([self.own]);
         let earliest = offsets.filter(|offset| *offset >= record - TOLERANCE_MS).min();
-        let offset = earliest.filter(|offset| !agree(*offset, self.own)).unwrap_or(self.own);
+        let offset = match earliest {
+            Some(earliest) if !agree(earliest, self.own) => earliest,
+            Some(_) | None => self.own,
+        };
+
+        // An instance without witnesses has only the Raft leader to confirm its time.
         let is_confirmed = offset == self.own
             && self.witnesses.is_empty()
             && self.cluster.is_some_and(|cluster| agree(cluster, self.own));
         Verdict { offset, is_confirmed }
     }
+}
+
+/// Returns the number of `offsets` that agree with `offset`.
+fn votes_for(offset: i128, offsets: &[i128]) -> usize {
+    offsets.iter().filter(|other| agree(**other, offset)).count()
 }
 
 /// Returns the offset of a clock that shows `time` now.
@@ -131,6 +153,7 @@ pub(super) fn own_offset(service: &Service) -> i128 {
     offset_of(service, unix_ms(service.system_time()))
 }
 
+/// Returns whether two offsets are close enough to count as the same time.
 pub(super) fn agree(one: i128, other: i128) -> bool {
     (one - other).abs() <= TOLERANCE_MS
 }

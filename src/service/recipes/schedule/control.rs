@@ -1,4 +1,7 @@
 //! The status of a schedule, and the commands to it (docs/design/schedules.md, "Control").
+//!
+//! A command is a znode that any client can write. This file writes those znodes, and the leader
+//! obeys them in `leader/controls.rs`.
 
 use std::{str, time::SystemTime};
 
@@ -89,6 +92,7 @@ impl ScheduleControl {
                 service.get(&paths.paused),
             )
             .await?;
+
             let upcoming = match last.zip(notes) {
                 // The leader has advanced between the two reads. The times have not ended.
                 Some(((_, earlier), (notes, later))) if earlier.mzxid < later.mzxid => {
@@ -97,6 +101,7 @@ impl ScheduleControl {
                 Some(((last, _), (notes, _))) => upcoming_times(&last, &notes),
                 None => Vec::new(),
             };
+
             let next = upcoming.first().copied().filter(|due| *due <= TIME_MAX);
             let runs = Run::parse_all(&runs.unwrap_or_default());
             Ok(ScheduleStatus {
@@ -170,12 +175,15 @@ impl ScheduleControl {
         self.operate(move |service, paths| async move {
             let due = check_past(due, service.system_time())?;
             check_candidates(&service, &paths.election).await?;
+
             let data = encode_request(due);
             let created = service.txn(create(paths.rerun.clone(), data.clone()).into()).await;
             let Err(error) = created else { return Ok(()) };
             if !matches!(error.op_cause(), Some(OpError::NodeExists { .. })) {
                 return Err(error);
             }
+
+            // Only one request can be pending. Repeating it is no conflict.
             let pending = service.get(&paths.rerun).await?;
             if pending.as_ref() == Some(&data) {
                 return Ok(());
@@ -212,13 +220,10 @@ impl ScheduleControl {
     }
 }
 
-/// Returns `due` in milliseconds since the Unix epoch, rounded as due times are.
+/// Returns `due` in milliseconds since the Unix epoch. Fails if it is after `now`.
 fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
-    let since_epoch = |time: SystemTime| {
-        time.duration_since(SystemTime::UNIX_EPOCH).map(millis_rounded_up).unwrap_or(0)
-    };
-    let due_ms = since_epoch(due);
-    let now_ms = since_epoch(now);
+    let due_ms = unix_ms_rounded_up(due);
+    let now_ms = unix_ms_rounded_up(now);
     if (1..=now_ms).contains(&due_ms) {
         return Ok(due_ms);
     }
@@ -226,7 +231,13 @@ fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
     Err(Error::invalid("time of a requested run", UtcTime::new(due_ms), allowed))
 }
 
-/// Fails if a candidate would leave the request waiting for as long as it leads.
+/// Returns `time` in milliseconds since the Unix epoch, rounded as due times are.
+fn unix_ms_rounded_up(time: SystemTime) -> u64 {
+    millis_rounded_up(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
+}
+
+/// Fails if a candidate runs a release that does not know requests for a given time. The request
+/// would wait for as long as that candidate leads.
 async fn check_candidates(service: &Service, election: &Path) -> Result<(), Error> {
     let mut children = match service.scan(List::of(election.clone()).with_data()).await {
         // The cluster deletes an election that has had no candidate for a while.

@@ -56,20 +56,25 @@ impl Schedule {
     pub fn cron(expression: &str, zone: &str) -> Result<Self, Error> {
         let words: Vec<&str> = expression.split_whitespace().collect();
         let is_nickname = matches!(words[..], [word] if word.starts_with('@'));
-        let invalid = |allowed| Error::invalid("cron expression", quote(expression), allowed);
         if !is_nickname {
             if words.len() != FIELDS.len() {
-                return Err(invalid(SHAPE));
+                return Err(invalid_expression(expression, SHAPE));
             }
             check_fields(&words)?;
         }
-        let cron = parse(expression).map_err(|_| invalid(SHAPE))?;
+
+        let cron = parse(expression).map_err(|_| invalid_expression(expression, SHAPE))?;
         if next(&cron, &TimeZone::UTC, SystemTime::UNIX_EPOCH).is_none() {
-            return Err(invalid("due on a day of the month that exists in one of its months"));
+            let allowed = "due on a day of the month that exists in one of its months";
+            return Err(invalid_expression(expression, allowed));
         }
         let zone = find_zone(zone)?;
         Ok(Self::from_fn(move |after| next(&cron, &zone, after)))
     }
+}
+
+fn invalid_expression(expression: &str, allowed: &'static str) -> Error {
+    Error::invalid("cron expression", quote(expression), allowed)
 }
 
 fn parse(expression: &str) -> Result<Cron, CronError> {

@@ -105,7 +105,7 @@ fn catch_up(record: &mut Record, schedule: &Schedule, oldest: u64) {
         let next = record.next_due(schedule, oldest, NOW).expect("the interval is valid");
         let Some(due) = next.filter(|due| *due <= NOW) else {
             let runs_soon = next.is_some_and(|due| due <= NOW + SILENCE_MAX_MS);
-            let warns = Record::holds_back(schedule, next, NOW);
+            let warns = Record::omits_coming_times(schedule, next, NOW);
             assert!(runs_soon || warns, "the schedule waits for {next:?} in silence");
             return;
         };

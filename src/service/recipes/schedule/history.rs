@@ -20,6 +20,7 @@ use crate::{
     },
 };
 
+/// The leader's copy of the znode `quorate-runs`, which it rewrites after each run.
 pub(super) struct History {
     path: Path,
     leadership: Term,
@@ -46,6 +47,7 @@ impl History {
         Arc::new(Self { path, leadership, meter, runs: Mutex::new(runs) })
     }
 
+    /// Starts the report of a run. The run is added to the list when that report ends.
     pub(super) fn begin(
         self: &Arc<Self>,
         due_ms: u64,
@@ -80,11 +82,13 @@ impl RunReport {
     }
 
     fn end(&self, outcome: RunOutcome, message: String) {
+        // The timeout, the leader and the destructor may each end a report. The first one counts.
         if self.has_ended.swap(true, Ordering::AcqRel) {
             return;
         }
         let History { path, leadership, meter, runs } = &*self.history;
         meter.add(&RUNS, Some(("outcome", outcome.name())), 1);
+
         let client = leadership.client();
         let run = Run {
             due_ms: self.due_ms,
@@ -96,7 +100,7 @@ impl RunReport {
             message,
         };
         let data = run.append_to(&mut runs.lock());
-        // It is a write of its own, so that a quota that refuses it does not stop the schedule.
+        // The list gets its own write, so that a quota that refuses it does not stop the schedule.
         drop(leadership.put(path, data));
     }
 }

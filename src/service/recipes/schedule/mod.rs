@@ -3,6 +3,10 @@
 //! The leader of an election runs the job, and records each due time in a znode. Its successor
 //! continues from that record, so a time that falls into an election is run late, not skipped.
 //! docs/design/schedules.md has the rules.
+//!
+//! This file has the public calls and the [`Scheduler`], which campaigns and runs a `leader` for
+//! each leadership. `calendar` yields the due times, `record` and `outcomes` track which have run,
+//! and `clock` and `candidates` agree on the current time.
 
 mod attempts;
 mod calendar;
@@ -182,6 +186,7 @@ impl Service {
     }
 }
 
+/// The state of one call of [`Service::schedule`] that outlives its leaderships.
 struct Scheduler {
     service: Service,
     schedule: Schedule,
@@ -189,6 +194,7 @@ struct Scheduler {
     paths: SchedulePaths,
     /// The znode with the attempts at the next due time.
     attempts: Path,
+    /// The child of `attempts` that stands for the latest attempt.
     latest_attempt: Path,
     meter: Meter,
     /// `None` if a job that fails ends the call.
@@ -196,12 +202,13 @@ struct Scheduler {
     recovery: Recovery,
     share: Share,
     /// The time before which a leader does not try again to create the znode of the outcomes.
-    next_creation: Mutex<Duration>,
+    outcomes_retry_at: Mutex<Duration>,
 }
 
 impl Scheduler {
     fn new(service: &Service, path: impl AsRef<str>, schedule: Schedule) -> Result<Self, Error> {
         let path = parse_path(path)?;
+        // An invalid schedule fails at once, and not only when this instance comes to lead.
         schedule.next(unix_ms(service.system_time()))?;
         let attempts = path.join("quorate-attempts")?;
         let supervisor = service.supervisor("schedule", &path);
@@ -216,7 +223,7 @@ impl Scheduler {
             supervisor,
             recovery: Recovery::new(service, Role::Scheduler, &paths.election),
             share: Share::new(service.client()),
-            next_creation: Mutex::default(),
+            outcomes_retry_at: Mutex::default(),
             latest_attempt: attempts.join("latest")?,
             attempts,
             service: service.clone(),
@@ -227,6 +234,7 @@ impl Scheduler {
         })
     }
 
+    /// Campaigns and leads, again and again, until a shutdown or an error ends the call.
     async fn run<J: Future<Output = ()>>(
         self,
         mut job: impl FnMut(SystemTime, Term) -> J,
@@ -235,7 +243,10 @@ impl Scheduler {
         let mut clock = Clock::new(&self.service);
         self.prepare_loss_metrics();
         loop {
-            inner.drain.begun.get().map_or(Ok(()), Err)?;
+            if let Some(reason) = inner.drain.begun.get() {
+                return Err(reason);
+            }
+
             let mut released = None;
             let ended = match self.campaign().until(inner.drain.begun.wait()).await? {
                 Ok((candidates, controls, mut guard)) => {
@@ -246,10 +257,12 @@ impl Scheduler {
                             Leader::new(&self, &mut clock, &candidates, &controls, &guard).await?;
                         leader.lead(&mut job).await
                     };
+                    // A lost leadership is no error. The next round campaigns again.
                     run_while_held(guard.term().states(), lead).await.unwrap_or(Ok(()))
                 }
                 Err(error) => Err(error),
             };
+
             match ended {
                 Err(error) if !is_outdated(&error) => {
                     let retry = self.recovery.retry(error);
@@ -273,10 +286,15 @@ impl Scheduler {
         let loads = try_join(Candidates::load(&self.service, election), Controls::load(self));
         let (candidates, controls) = loads.await?;
         drop(preparing);
+
         let mut candidacy = self.service.candidacy(election, candidates.data());
         candidacy.role = Some(Role::Scheduler);
-        let guard = acquire_while_fit(&candidacy).until(candidates.answer(&self.schedule)).await;
-        Ok((candidates, controls, guard.unwrap_or(Err(Error::PlaceLost))?))
+        let acquired = acquire_while_fit(&candidacy).until(candidates.answer(&self.schedule)).await;
+        match acquired {
+            Ok(guard) => Ok((candidates, controls, guard?)),
+            // The candidates can no longer be followed.
+            Err(()) => Err(Error::PlaceLost),
+        }
     }
 
     /// Waits until a shutdown begins, or this instance is drained or cannot write.
@@ -293,7 +311,10 @@ impl Scheduler {
             size: None,
             is_container: false,
             is_shared: false,
-            parts: vec![(self.paths.last.clone(), encode(unix_ms(self.service.system_time())))],
+            parts: vec![(
+                self.paths.last.clone(),
+                encode_time(unix_ms(self.service.system_time())),
+            )],
         }
     }
 }
@@ -307,7 +328,8 @@ fn is_outdated(error: &Error) -> bool {
     )
 }
 
-fn encode(ms: u64) -> Bytes {
+/// Returns the data of the znode `last` for a time in milliseconds since the Unix epoch.
+fn encode_time(ms: u64) -> Bytes {
     Bytes::copy_from_slice(&ms.to_be_bytes())
 }
 

@@ -18,7 +18,8 @@ pub(super) struct Outcomes {
     /// Oldest first. Only [`trim`](Self::trim) removes entries for lack of room.
     entries: Vec<Entry>,
     pub(super) open: Option<OpenRun>,
-    /// The latest at-least-once time that was started. If it is skipped, it was not missed.
+    /// The latest at-least-once time that was started. If that time is skipped later, its outcome
+    /// is `GivenUp`, because `Missed` would claim that the job has not run.
     pub(super) attempted: Count,
     /// The time of the latest restore. An earlier time that is skipped may have run before that.
     pub(super) restored_at: u64,
@@ -104,12 +105,12 @@ impl Outcomes {
     /// Returns the outcome of the open run, if its leader has listed it among the `runs`.
     pub(super) fn result_of_open_run(&self, runs: &[Run]) -> Option<ScheduleOutcome> {
         let open = self.open?;
-        let is_open_run = |run: &&Run| {
+        let run = runs.iter().rfind(|run| {
             run.due_ms == open.due
                 && run.is_requested == open.is_requested
                 && run.started_ms >= open.since
-        };
-        runs.iter().rfind(is_open_run).map(outcome_of_last_attempt)
+        })?;
+        Some(outcome_of_last_attempt(run))
     }
 
     /// Removes the outcomes of the times after `time`, which are due again.
@@ -178,6 +179,7 @@ impl Outcomes {
         data.into()
     }
 
+    /// Appends `entry`, or merges it into the newest entry if it continues that one.
     fn push(&mut self, entry: Entry) {
         match self.entries.last_mut() {
             Some(newest) if newest.is_continued_by(&entry) => newest.last = entry.last,
@@ -203,6 +205,7 @@ impl Entry {
         }
     }
 
+    /// Reads an entry from the front of `data`. Returns `None` if it is invalid.
     fn take(data: &mut &[u8]) -> Option<Self> {
         let first = take_time(data)?;
         let last = take_time(data)?;
@@ -240,8 +243,8 @@ impl Entry {
     }
 
     /// Returns whether one entry can stand for this and the `next`. A loss that has been reported
-    /// is not extended, or it would be reported again. A failure policy hears of each time that is
-    /// given up, so each has an entry of its own.
+    /// is not extended, or it would be reported again. Each time that is given up has an entry
+    /// of its own, because it is reported separately to the failure policy.
     fn is_continued_by(&self, next: &Self) -> bool {
         self.outcome == next.outcome
             && self.outcome != ScheduleOutcome::GivenUp

@@ -2,6 +2,18 @@
 //!
 //! **Only [`Record::advance`] moves a schedule forward, and it enters an outcome for each due time
 //! that it passes.** All times are in milliseconds since the Unix epoch.
+//!
+//! The record does no IO. The leader changes it, and then stores it. Much of this file deals with
+//! wrong clocks (docs/design/schedules.md, "Clocks"), in these terms:
+//!
+//! - A *leap* is a jump forward by a minute or more. It may be an outage, or a clock that is ahead.
+//! - The *gap* is the period that the latest leap has passed over.
+//! - A *rewind* sets the record back, once a leap has turned out to be the work of a wrong clock.
+//!
+//! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
+//! 15:00, and runs until 15:10 by that clock. The gap is 10:00 to about 15:00. When the clock is
+//! corrected to 10:10, the record is set back into the gap, whose times have not run. The rewind
+//! remembers that the times from the end of the gap to 15:10 must not run again.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,7 +42,7 @@ pub(super) struct Record {
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
     /// once, `rewinds` cover every time in this period that has been run.
     gap: Range<u64>,
-    /// Invariant: at most `REWINDS_MAX`.
+    /// The positions from which the record was set back. Invariant: at most `REWINDS_MAX`.
     rewinds: Vec<Rewind>,
     /// The time from which a changed schedule applies, while `upcoming` has the overdue times of
     /// the old one.
@@ -44,19 +56,20 @@ pub(super) struct Record {
 /// The outcome of the due times that a record passes.
 #[derive(Clone, Copy)]
 enum Fate {
+    /// All the times get this outcome.
     Decided(ScheduleOutcome),
     /// A single time, which is about to get its only attempt. Its run decides the outcome.
-    Open {
-        since: u64,
-    },
+    Open { since: u64 },
 }
 
 /// The position of a schedule before it went back to an earlier time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Rewind {
-    /// The times after this one, up to `high`, must not be run again.
-    limit: u64,
-    high: u64,
+    /// The times after this one, up to `reached`, must not be run again. For an at-least-once
+    /// schedule it equals `reached`, so that no time is omitted.
+    omit_after: u64,
+    /// The latest time that the record had reached.
+    reached: u64,
 }
 
 impl Record {
@@ -66,10 +79,11 @@ impl Record {
         let mut record = Self {
             last,
             upcoming: VecDeque::new(),
-            gap: 0..if is_new { last } else { 0 },
+            // Nothing has run before a new schedule, so it may be set back to any earlier time.
+            gap: if is_new { 0..last } else { 0..0 },
             rewinds: Vec::new(),
             changed_at: None,
-            created: is_new.then_some(stat.ctime_ms),
+            created: if is_new { Some(stat.ctime_ms) } else { None },
             outcomes: outcomes.unwrap_or(Outcomes::new(last)),
         };
         if let Some(notes) = Notes::parse(notes).filter(|notes| notes.last == last) {
@@ -87,11 +101,14 @@ impl Record {
     pub(super) fn reconcile(&mut self, schedule: &Schedule, runs: &[Run]) {
         let outcomes = &mut self.outcomes;
         outcomes.close(outcomes.result_of_open_run(runs).unwrap_or(ScheduleOutcome::Unknown));
+
         let last = self.last.min(TIME_MAX);
         if outcomes.until > last {
             outcomes.set_back(last);
         }
-        // The last attempt at each time replaces the earlier ones.
+
+        // The times between the outcomes and `last` get their results from the runs, and are
+        // otherwise unknown. The last attempt at each time replaces the earlier ones.
         let mut results = BTreeMap::new();
         for run in runs {
             if !run.is_requested && outcomes.until < run.due_ms && run.due_ms <= last {
@@ -116,16 +133,14 @@ impl Record {
     /// Makes `schedule` apply. If the record has the times of another one, those that are due at
     /// `now` remain, and the new ones follow `now`.
     pub(super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
-        let previous = [self.last].into_iter().chain(self.upcoming.iter().copied());
-        let mut pairs = previous.zip(&self.upcoming);
-        let is_same =
-            pairs.all(|(previous, due)| self.look_ahead(schedule, previous) == Some(*due));
+        let is_same = self.lists_times_of(schedule);
         // A change that an earlier leader has begun keeps its time.
         if !is_same && self.changed_at.is_none() {
             let overdue = self.upcoming.iter().filter(|due| **due <= now).count();
             self.outcomes.has_unlisted_times = overdue == UPCOMING_MAX;
             self.changed_at = Some(now);
         }
+
         if let Some(changed_at) = &mut self.changed_at {
             // A change that a wrong clock has dated would skip all times until then.
             if *changed_at > now.saturating_add(LEAP_MS) {
@@ -133,7 +148,19 @@ impl Record {
             }
             self.upcoming.retain(|due| *due <= *changed_at);
         }
-        self.plan(schedule);
+        self.list_upcoming(schedule);
+    }
+
+    /// Returns whether `schedule` yields the upcoming times that the record lists.
+    fn lists_times_of(&self, schedule: &Schedule) -> bool {
+        let mut previous = self.last;
+        for &due in &self.upcoming {
+            if self.look_ahead(schedule, previous) != Some(due) {
+                return false;
+            }
+            previous = due;
+        }
+        true
     }
 
     /// Returns whether `now` is so far from the next due time that a clock may be wrong.
@@ -141,8 +168,9 @@ impl Record {
         self.is_ahead(now) || self.is_overdue(schedule, now)
     }
 
-    /// Continues at `now`, which this instance has reached by `step`. Returns whether it has
-    /// skipped times that it takes to be those of a wrong clock.
+    /// Corrects the record if it is far from `now`, the time that this instance has reached by
+    /// `step`. A record that is ahead may be set back, and one that is behind may skip the times
+    /// that only a wrong clock has made overdue. Returns whether any period was skipped.
     ///
     /// `is_confirmed` says whether the clocks of two machines agree on `now`.
     pub(super) fn correct(
@@ -153,49 +181,66 @@ impl Record {
         is_confirmed: bool,
     ) -> bool {
         if self.is_ahead(now) {
-            self.go_back(schedule.is_at_most_once, now, is_confirmed);
+            self.rewind(schedule.is_at_most_once, now, is_confirmed);
         } else if self.is_overdue(schedule, now) {
-            if let Some(floor) = self.floor(schedule, now, step, is_confirmed) {
-                // An at-least-once schedule ran these times before it was set back.
+            if let Some(target) = self.skip_target(schedule, now, step, is_confirmed) {
+                // An at-least-once schedule may have run these times before it was set back.
                 let has_run = !schedule.is_at_most_once
-                    && self.rewinds.iter().any(|rewind| rewind.high > self.last);
+                    && self.rewinds.iter().any(|rewind| rewind.reached > self.last);
                 let outcome =
                     if has_run { ScheduleOutcome::Unknown } else { ScheduleOutcome::Missed };
-                self.skip_to(schedule, floor, outcome);
+                self.skip_to(schedule, target, outcome);
                 self.upcoming.clear();
                 return true;
             }
             if !schedule.is_at_most_once {
+                // The schedule catches up, but can go back if `now` turns out to be wrong.
                 self.gap = self.last..now;
             }
         }
         false
     }
 
-    /// Returns the time up to which an overdue schedule has nothing to run: the times before a
-    /// rewind are done, and those before its true start were never due.
-    fn floor(&self, schedule: &Schedule, now: u64, step: Step, is_confirmed: bool) -> Option<u64> {
-        let leaps = self.last.saturating_add(LEAP_MS)..=now;
-        let pending = self.rewinds.iter().filter(|rewind| rewind.high > self.last);
-        if let Some(limit) = pending.map(|rewind| rewind.limit).min() {
-            // The times of a gap may never have been run, so an outage does not skip them.
-            let is_return = now.saturating_sub(step.ms) < limit || self.gap.is_empty();
-            return Some(limit).filter(|limit| is_return && leaps.contains(limit));
+    /// Returns the time up to which an overdue schedule has nothing to run, if there is one. The
+    /// times before a rewind are done, and those before the schedule's true start were never due.
+    fn skip_target(
+        &self,
+        schedule: &Schedule,
+        now: u64,
+        step: Step,
+        is_confirmed: bool,
+    ) -> Option<u64> {
+        // A skip must be a leap, and must not pass the present.
+        let targets = self.last.saturating_add(LEAP_MS)..=now;
+
+        let pending = self.rewinds.iter().filter(|rewind| rewind.reached > self.last);
+        if let Some(target) = pending.map(|rewind| rewind.omit_after).min() {
+            // The times of a gap may never have been run. They are skipped only if a step of the
+            // clock has passed them, and not after an outage.
+            let is_return = now.saturating_sub(step.ms) < target || self.gap.is_empty();
+            return if is_return && targets.contains(&target) { Some(target) } else { None };
         }
+
+        // The schedule may have begun on a clock that was behind. Its true start is then the
+        // creation of the record, plus the step if the same wrong clock has dated that.
+        let created = self.created?;
         // A step alone does not show that the earlier time was wrong, because a machine that
         // resumes from suspension sees the same. It then owes every at-least-once run.
         let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
         let has_followed_clock =
             step.has_begun_record && !self.is_ahead(now.saturating_sub(step.ms));
         let is_shifted = (was_wrong || schedule.is_at_most_once) && has_followed_clock;
-        let created = self.created?;
-        let shifted = is_shifted.then(|| created.saturating_add(step.ms));
+        let shifted = created.saturating_add(step.ms);
+        if is_shifted && targets.contains(&shifted) {
+            return Some(shifted);
+        }
+
         // The Raft leader's clock has dated the znode. If that is the one that is ahead, its own
         // machine must not take the date as a confirmation.
         let is_trusted = is_confirmed
             || schedule.is_at_most_once
             || created.saturating_sub(self.last) > SUSPENSION_MAX_MS;
-        shifted.into_iter().chain(is_trusted.then_some(created)).find(|floor| leaps.contains(floor))
+        if is_trusted && targets.contains(&created) { Some(created) } else { None }
     }
 
     /// Returns the first due time after `oldest`, and skips the earlier ones. Returns `None` if the
@@ -207,17 +252,19 @@ impl Record {
         now: u64,
     ) -> Result<Option<u64>, Error> {
         // A time that is due may be waiting for its next attempt, or for a requested run. If the
-        // function has changed its answers since, a new plan would drop it without an outcome.
+        // function has changed its answers since, a new list would drop it without an outcome.
         if self.upcoming.front().is_none_or(|due| *due > now) {
-            self.plan(schedule);
+            self.list_upcoming(schedule);
         }
         if oldest > self.last && self.upcoming.front().is_none_or(|due| *due <= oldest) {
             self.skip_to(schedule, oldest, ScheduleOutcome::Missed);
-            self.plan(schedule);
+            self.list_upcoming(schedule);
         }
         if self.upcoming.is_empty() {
-            // Unlike the look ahead, this lets an invalid function end the call.
-            self.upcoming.extend(self.following(schedule, self.last)?);
+            // Unlike `look_ahead`, this lets an invalid function end the call.
+            if let Some(due) = self.next_not_omitted(schedule, self.last)? {
+                self.upcoming.push_back(due);
+            }
         }
         Ok(self.upcoming.front().copied())
     }
@@ -237,7 +284,7 @@ impl Record {
     /// Skips the times of a pause that has ended at `time`.
     pub(super) fn skip_pause(&mut self, schedule: &Schedule, time: u64) {
         self.skip_to(schedule, time, ScheduleOutcome::Paused);
-        self.plan(schedule);
+        self.list_upcoming(schedule);
     }
 
     /// Passes the [next due time](Self::next_due), which has this `outcome`.
@@ -278,41 +325,47 @@ impl Record {
 
     /// Returns whether the record keeps the schedule from running some of its coming times, so that
     /// the `next` run is later than it should be. The clocks of two leaders may differ a little.
-    pub(super) fn holds_back(schedule: &Schedule, next: Option<u64>, now: u64) -> bool {
+    pub(super) fn omits_coming_times(schedule: &Schedule, next: Option<u64>, now: u64) -> bool {
         let expected = schedule.peek(now.saturating_add(LEAP_MS));
         expected.is_some_and(|expected| next.is_none_or(|next| next > expected))
     }
 
+    /// Returns the data of the znode `quorate-times`, which [`Notes::parse`] reads.
     pub(super) fn notes(&self) -> Bytes {
         let changed = self.changed_at.unwrap_or(0);
         let count = self.rewinds.len() as u64;
         let fields = [self.last, self.gap.start, self.gap.end, changed, count].into_iter();
-        let rewinds = self.rewinds.iter().flat_map(|rewind| [rewind.limit, rewind.high]);
+        let rewinds = self.rewinds.iter().flat_map(|rewind| [rewind.omit_after, rewind.reached]);
         let numbers = fields.chain(rewinds).chain(self.upcoming.iter().copied());
         let words: Vec<_> = numbers.map(|number| number.to_string()).collect();
         format!("{MARKER}{}", words.join(" ")).into()
     }
 
-    /// Returns to `now`, unless the clock is the more likely to be wrong, or a time that must run
-    /// at most once could be repeated.
-    fn go_back(&mut self, is_at_most_once: bool, now: u64, is_confirmed: bool) {
+    /// Sets the record back to `now`, unless the clock is more likely to be wrong than the record,
+    /// or a time that must run at most once could be repeated.
+    fn rewind(&mut self, is_at_most_once: bool, now: u64, is_confirmed: bool) {
         let is_in_gap = self.gap.contains(&now);
         let is_leap_recent = self.last.saturating_sub(self.gap.end) < RECENT_MS;
         let is_record_wrong = is_confirmed || (is_in_gap && is_leap_recent);
-        if !is_record_wrong || (is_at_most_once && !is_in_gap) || self.last - now > AHEAD_MAX_MS {
+        // Within the gap, the rewinds omit every time that has run. Elsewhere a run could repeat.
+        let may_repeat_run = is_at_most_once && !is_in_gap;
+        if !is_record_wrong || may_repeat_run || self.last - now > AHEAD_MAX_MS {
             return;
         }
-        // No later return can reach the times before the gap.
-        self.rewinds.retain(|earlier| earlier.high > self.gap.start);
+
+        // No later rewind can reach the times before the gap.
+        self.rewinds.retain(|earlier| earlier.reached > self.gap.start);
         if !is_at_most_once {
-            let high = self.rewinds.drain(..).map(|earlier| earlier.high).fold(self.last, u64::max);
-            self.rewinds.push(Rewind { limit: high, high });
+            let earlier = self.rewinds.drain(..).map(|earlier| earlier.reached);
+            let reached = earlier.fold(self.last, u64::max);
+            self.rewinds.push(Rewind { omit_after: reached, reached });
         } else if self.rewinds.len() < REWINDS_MAX {
-            // Merging it with an earlier one would also omit all times between the two.
-            self.rewinds.push(Rewind { limit: self.gap.end, high: self.last });
+            // Merging this rewind with an earlier one would also omit all times between the two.
+            self.rewinds.push(Rewind { omit_after: self.gap.end, reached: self.last });
         } else {
             return;
         }
+
         self.gap = if is_in_gap { self.gap.start..now } else { 0..0 };
         self.last = now;
         self.outcomes.set_back(now);
@@ -320,12 +373,14 @@ impl Record {
         self.changed_at = None;
     }
 
+    /// Moves past the next due time, and lists the times that follow it.
     fn pass(&mut self, schedule: &Schedule, due: u64, fate: Fate) {
         assert!(self.is_next(due), "due times are run in order");
         self.advance(schedule, due, fate);
-        self.plan(schedule);
+        self.list_upcoming(schedule);
     }
 
+    /// Moves forward to `time` without running anything, and records a leap as the gap.
     fn skip_to(&mut self, schedule: &Schedule, time: u64, outcome: ScheduleOutcome) {
         if self.gap.end == self.last {
             // Nothing has run since the last leap.
@@ -342,8 +397,9 @@ impl Record {
         let Outcomes { attempted, restored_at, .. } = self.outcomes;
         let mut limits = vec![time, attempted.due.saturating_sub(1), attempted.due, restored_at];
         limits.extend(self.changed_at);
-        limits.extend(self.rewinds.iter().flat_map(|rewind| [rewind.limit, rewind.high]));
+        limits.extend(self.rewinds.iter().flat_map(|rewind| [rewind.omit_after, rewind.reached]));
         limits.sort_unstable();
+
         for limit in limits {
             if self.last < limit && limit <= time {
                 self.enter_until(schedule, limit, fate);
@@ -367,6 +423,7 @@ impl Record {
             }
             return;
         }
+
         let Some(times) = self.due_until(schedule, limit) else { return };
         let outcome = match fate {
             Fate::Open { since } => {
@@ -396,8 +453,10 @@ impl Record {
         let first = listed.next();
         let last = listed.next_back().or(first);
         let listed_until = last.unwrap_or(self.last);
+
         let is_before_change = self.changed_at.is_some_and(|changed_at| limit <= changed_at);
         let unlisted = if self.upcoming.back().is_some_and(|due| *due >= limit) {
+            // The list reaches the limit, so it has all times.
             None
         } else if !is_before_change {
             schedule.times_between(listed_until, limit)
@@ -407,6 +466,7 @@ impl Record {
         } else {
             None
         };
+
         match unlisted {
             Some(unlisted) => Some(first.unwrap_or(*unlisted.start())..=*unlisted.end()),
             None => Some(first?..=last?),
@@ -415,7 +475,7 @@ impl Record {
 
     /// Lists the upcoming times anew, once those of an earlier schedule are done. The function of
     /// a schedule may have changed its answers.
-    fn plan(&mut self, schedule: &Schedule) {
+    fn list_upcoming(&mut self, schedule: &Schedule) {
         if let Some(changed_at) = self.changed_at {
             if !self.upcoming.is_empty() {
                 return;
@@ -424,39 +484,44 @@ impl Record {
             self.changed_at = None;
             self.outcomes.has_unlisted_times = false;
         }
+
         self.upcoming.clear();
         while self.upcoming.len() < UPCOMING_MAX {
             let previous = self.upcoming.back().copied().unwrap_or(self.last);
-            let is_near = previous - self.last < HORIZON_MS;
-            let Some(due) = is_near.then(|| self.look_ahead(schedule, previous)).flatten() else {
+            if previous - self.last >= HORIZON_MS {
                 return;
-            };
+            }
+            let Some(due) = self.look_ahead(schedule, previous) else { return };
             self.upcoming.push_back(due);
         }
     }
 
-    /// A schedule with a last time may fail or panic after it, which must not prevent that run.
+    /// Like [`next_not_omitted`](Self::next_not_omitted), but treats an error or a panic as the end
+    /// of the times. A function may fail after its last time, which must not prevent that last run.
     fn look_ahead(&self, schedule: &Schedule, after: u64) -> Option<u64> {
         let mut due = None;
-        guarded(|| due = self.following(schedule, after).ok().flatten());
+        guarded(|| due = self.next_not_omitted(schedule, after).ok().flatten());
         due
     }
 
-    fn following(&self, schedule: &Schedule, mut after: u64) -> Result<Option<u64>, Error> {
+    /// Returns the first due time after `after` that no rewind omits.
+    fn next_not_omitted(&self, schedule: &Schedule, mut after: u64) -> Result<Option<u64>, Error> {
         // Each round passes one more of the rewinds.
         while let Some(due) = schedule.next(after)? {
             match self.rewinds.iter().find(|rewind| rewind.omits(due)) {
-                Some(rewind) => after = rewind.high,
+                Some(rewind) => after = rewind.reached,
                 None => return Ok(Some(due)),
             }
         }
         Ok(None)
     }
 
+    /// Returns whether the record is ahead of `now` by more than clocks normally differ.
     fn is_ahead(&self, now: u64) -> bool {
         self.last.saturating_sub(now) > LEAP_MS
     }
 
+    /// Returns whether the next due time is so long ago that reaching `now` is a leap.
     fn is_overdue(&self, schedule: &Schedule, now: u64) -> bool {
         let due = self.upcoming.front().copied().or_else(|| self.look_ahead(schedule, self.last));
         due.is_some_and(|due| now.saturating_sub(due) > LEAP_MS)
@@ -465,7 +530,7 @@ impl Record {
 
 impl Rewind {
     fn omits(self, due: u64) -> bool {
-        self.limit < due && due <= self.high
+        self.omit_after < due && due <= self.reached
     }
 }
 
@@ -479,7 +544,9 @@ struct Notes {
 }
 
 impl Notes {
-    /// Parses notes whose upcoming times ascend from the last one.
+    /// Parses the marker and these decimal numbers: `last`, the start and the end of the gap,
+    /// `changed_at` or 0, the number of rewinds, two numbers for each rewind, and the upcoming
+    /// times. Returns `None` unless the upcoming times ascend from `last`.
     fn parse(notes: &[u8]) -> Option<Self> {
         let words = str::from_utf8(notes).ok()?.strip_prefix(MARKER)?.split(' ');
         let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
@@ -487,12 +554,17 @@ impl Notes {
         let count = usize::try_from(count).ok().filter(|count| *count <= REWINDS_MAX)?;
         let (rewinds, upcoming) = rest.split_at_checked(2 * count)?;
         let is_ascending = [&last].into_iter().chain(upcoming).is_sorted_by(|one, next| one < next);
-        let rewind = |pair: &[u64]| Rewind { limit: pair[0], high: pair[1] };
-        is_ascending.then(|| Self {
+        if !is_ascending {
+            return None;
+        }
+
+        let rewinds =
+            rewinds.chunks(2).map(|pair| Rewind { omit_after: pair[0], reached: pair[1] });
+        Some(Self {
             last,
             gap: start..end,
-            changed_at: (changed > 0).then_some(changed),
-            rewinds: rewinds.chunks(2).map(rewind).collect(),
+            changed_at: if changed > 0 { Some(changed) } else { None },
+            rewinds: rewinds.collect(),
             upcoming: upcoming.iter().copied().take(UPCOMING_MAX).collect(),
         })
     }

@@ -1,12 +1,15 @@
 //! The rule for when a handover is worth its writes (docs/design/schedules.md, "Terms and turns").
+//!
+//! A leadership is a *turn*. It is over after a number of runs, or an amount of time in runs. It
+//! ends early if its host leads more than its *share* of the schedules that it takes part in.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::client::{Client, state::services::ScheduleCounts};
 
-/// One call's part in the schedules of its host.
+/// Counts one call of `schedule` among those of its host, until it is dropped.
 pub(super) struct Share {
     client: Client,
     last_early_handover: Mutex<Option<EarlyHandover>>,
@@ -15,6 +18,7 @@ pub(super) struct Share {
 /// A handover before the end of a turn, because the host led too many schedules.
 #[derive(Clone, Copy)]
 struct EarlyHandover {
+    /// The number of candidates at the time of the handover.
     candidates: usize,
     /// The runs that this call has made since.
     runs: u64,
@@ -61,17 +65,22 @@ impl Turn<'_> {
         }
     }
 
-    /// Returns whether the leader should look for a successor. If so, it no longer counts for its
-    /// host, or else all schedules that are due together would leave together.
+    /// Returns whether the leader should look for a successor.
+    ///
+    /// If so, this turn stops counting as a leadership of its host at once. Otherwise all schedules
+    /// that are due together would see the same excess, and all would leave.
     pub(super) fn begin_handover(&mut self, candidates: usize) -> bool {
-        // Instances that run different schedules may all be above their shares for ever.
+        // Early handovers are limited, because instances that run different schedules may all be
+        // above their shares for ever.
         let last = *self.share.last_early_handover.lock();
         let may_end_early =
             last.is_none_or(|last| last.runs >= TURN_RUNS || last.candidates != candidates);
+
         let mut counts = self.share.counts().lock();
         let has_excess = counts.leaders > counts.calls.div_ceil(candidates.max(1));
         let ends = self.is_over() || (has_excess && may_end_early);
-        if ends && mem::take(&mut self.is_counted) {
+        if ends && self.is_counted {
+            self.is_counted = false;
             counts.leaders -= 1;
         }
         ends
@@ -86,7 +95,8 @@ impl Turn<'_> {
 
     /// Records that the leader stays.
     pub(super) fn cancel_handover(&mut self) {
-        if !mem::replace(&mut self.is_counted, true) {
+        if !self.is_counted {
+            self.is_counted = true;
             self.share.counts().lock().leaders += 1;
         }
     }
@@ -104,7 +114,8 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// The runs of a whole turn. Its handover and an early one add less than one write to each.
+/// The number of runs after which a turn is over. The handover at its end and one early handover
+/// together add less than one write to each run.
 const TURN_RUNS: u64 = 32;
 /// The time in runs after which a turn is over, because the job then costs more than a handover.
 const TURN_RUN_TIME: Duration = Duration::from_secs(5);

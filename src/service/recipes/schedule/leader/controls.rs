@@ -19,10 +19,12 @@ use crate::{
     service::{Followed, Term, operating::RESUME},
 };
 
-/// The znodes that an operator writes.
+/// The followed values of the znodes through which an operator controls the schedule.
 pub(in crate::service::recipes::schedule) struct Controls {
     paused: Followed<Option<Bytes>>,
+    /// A request for a run now.
     request: Followed<Option<Bytes>>,
+    /// A request for a run of a given time.
     rerun: Followed<Option<Bytes>>,
 }
 
@@ -30,7 +32,7 @@ pub(in crate::service::recipes::schedule) struct Controls {
 pub(super) struct Request {
     path: Path,
     stat: Stat,
-    /// `None` if its data is invalid.
+    /// The time to pass to the job, or `None` if the data of the request is invalid.
     due: Option<u64>,
 }
 
@@ -47,10 +49,14 @@ impl Controls {
     pub(in crate::service::recipes::schedule) async fn load(
         scheduler: &Scheduler,
     ) -> Result<Self, Error> {
-        let load = |path: &Path| Followed::value(scheduler.service.client(), path.clone()).loaded();
+        let client = scheduler.service.client();
         let paths = &scheduler.paths;
-        let loads = try_join3(load(&paths.paused), load(&paths.request), load(&paths.rerun));
-        let (paused, request, rerun) = loads.await?;
+        let (paused, request, rerun) = try_join3(
+            Followed::value(client, paths.paused.clone()).loaded(),
+            Followed::value(client, paths.request.clone()).loaded(),
+            Followed::value(client, paths.rerun.clone()).loaded(),
+        )
+        .await?;
         Ok(Self { paused, request, rerun })
     }
 
@@ -68,12 +74,13 @@ impl Leader<'_> {
             if followed.get().is_none() {
                 continue;
             }
+            // The followed value may still show a request that has already been run and deleted.
             let Some((data, stat)) = service.inner.read(path.clone()).await? else { continue };
-            if self.kept_commands.get(path) == Some(&stat.mzxid) {
+            if self.undeletable_commands.get(path) == Some(&stat.mzxid) {
                 continue;
             }
             let is_for_now = *path == paths.request;
-            let due = if is_for_now { Some(self.time_of(&stat)) } else { parse_request(&data) };
+            let due = if is_for_now { Some(self.modified_at(&stat)) } else { parse_request(&data) };
             return Ok(Some(Request { path: path.clone(), stat, due }));
         }
         Ok(None)
@@ -88,6 +95,7 @@ impl Leader<'_> {
         if self.controls.paused.get().is_none() {
             return Ok(false);
         }
+
         let (_, version) = self.controls.paused.read();
         if let Some(check) = self.pause_check {
             if check.version == version && service.now() < check.expires_at {
@@ -109,21 +117,23 @@ impl Leader<'_> {
         let Scheduler { service, schedule, path, supervisor, .. } = self.scheduler;
         let _running = service.inner.drain.delay_for_run(schedule.notice)?;
         self.save_losses().await?;
+
         let before = self.record.clone();
         let now = self.clock.now();
         let outcomes = &mut self.record.outcomes;
         outcomes.open = request.due.map(|due| OpenRun { due, is_requested: true, since: now });
         if may_have_been_restored(request.stat.mzxid, self.guard.term().token()) {
-            // It may have run after the backup was taken.
+            // The request is from before a restore, and may have run after the backup was taken.
             outcomes.close(ScheduleOutcome::Unknown);
         } else if request.due.is_some_and(|due| due > now.saturating_add(REQUEST_AHEAD_MAX_MS)) {
             // The clock of the caller is wrong.
             outcomes.close(ScheduleOutcome::Missed);
         }
+
         if Mutant::RepeatsRequest.active() {
             self.save().await?;
         } else if !self.save_and_delete(&request.path, &request.stat).await? {
-            // Each later leader would run it again.
+            // A request that cannot be deleted is not run, or each later leader would run it again.
             self.record = before;
             return Ok(true);
         }
@@ -131,6 +141,8 @@ impl Leader<'_> {
             warn!(self.guard.term().logger(), "a schedule has deleted a request for a run that \
                 names no time: use `quorate schedule run`"; "path" => %path);
         }
+
+        // There is no open run if the request was invalid, or has got its outcome above.
         let Some(OpenRun { due, .. }) = self.record.outcomes.open else { return Ok(true) };
         info!(self.guard.term().logger(), "starting a requested run";
             "path" => %path, "due_ms" => due);
@@ -159,8 +171,10 @@ impl Leader<'_> {
         if data != RESUME {
             return Ok(true);
         }
-        if self.kept_commands.get(&paths.paused) != Some(&stat.mzxid) {
-            let until = self.time_of(&stat);
+
+        // A resumption that cannot be deleted is obeyed only once by this leader.
+        if self.undeletable_commands.get(&paths.paused) != Some(&stat.mzxid) {
+            let until = self.modified_at(&stat);
             self.record.skip_pause(schedule, until);
             if !self.save_and_delete(&paths.paused, &stat).await? {
                 self.save().await?;
@@ -181,12 +195,13 @@ impl Leader<'_> {
         warn!(self.guard.term().logger(), "a schedule cannot delete an operator's command, \
             and ignores requests for a run: give its instances DELETE on its path";
             "path" => %self.scheduler.path, "why" => %error);
-        self.kept_commands.insert(path.clone(), stat.mzxid);
+        self.undeletable_commands.insert(path.clone(), stat.mzxid);
         Ok(false)
     }
 
-    /// Returns the time at which a znode was written. The cluster's clock may be ahead, or missing.
-    fn time_of(&mut self, stat: &Stat) -> u64 {
+    /// Returns the time at which a znode was written, but no time in the future. The Raft leader
+    /// that has dated the znode may have a clock that is ahead, or no wall clock at all.
+    fn modified_at(&mut self, stat: &Stat) -> u64 {
         let now = self.clock.now();
         if stat.mtime_ms == 0 { now } else { stat.mtime_ms.min(now) }
     }

@@ -1,4 +1,14 @@
 //! One period in which an instance leads a schedule (docs/design/schedules.md).
+//!
+//! A [`Leader`] reads the record, agrees on the time with the other candidates, and then waits for
+//! each due time and runs it. This file has that loop and the comparison of clocks. The other steps
+//! are in the submodules:
+//!
+//! - `controls` obeys pauses and requests for a run.
+//! - `runs` makes one attempt, and records its outcome.
+//! - `retries` counts the attempts, and delays the next one.
+//! - `storage` writes the record.
+//! - `turns` decides when another instance takes over.
 
 mod controls;
 mod retries;
@@ -26,9 +36,9 @@ use super::{
     ScheduleOutcome, Scheduler, as_millis,
     attempts::{Attempt, Count},
     candidates::Candidates,
-    clock::{self, Clock, Readings},
+    clock::{self, Clock, Readings, Verdict},
     control::parse_request,
-    encode,
+    encode_time,
     history::History,
     is_outdated,
     outcomes::{OpenRun, Outcomes},
@@ -47,6 +57,7 @@ use crate::{
     task::Until,
 };
 
+/// The state of one leadership. It is dropped when the instance resigns or loses its claim.
 pub(super) struct Leader<'a> {
     scheduler: &'a Scheduler,
     clock: &'a mut Clock,
@@ -55,44 +66,52 @@ pub(super) struct Leader<'a> {
     guard: &'a Arc<JobGuard>,
     history: Arc<History>,
     record: Record,
-    /// The values of the record's znodes.
+    /// The values of the record's znodes, as last read or written. `None` means that the znode does
+    /// not exist.
     stored_last: u64,
     stored_notes: Option<Bytes>,
     stored_outcomes: Option<Bytes>,
     stored_attempts: Option<Count>,
+    /// Whether the znode that stands for the latest attempt exists. See [`Count::parse`].
     has_latest_attempt: bool,
     /// Whether the record may lack runs, because it is from before a restore or a rescue.
     is_restored: bool,
     /// The zxid of the last write to the leader's own znode, which fences the next run.
-    renewed: Zxid,
-    /// The token of the next run, once there is one that no successor can fall below.
+    fence_zxid: Zxid,
+    /// The fencing token of the next run. It is `None` before the first write. It is neither set
+    /// nor raised while a 0.3 instance is a candidate, because that would issue a lower token.
     token: Option<Zxid>,
-    /// The time of the last comparison of clocks, and the candidates that were asked.
+    /// The time of the last comparison of clocks.
     compared_at: Duration,
+    /// The candidates that were asked in that comparison.
     asked: Vec<Path>,
     /// The time at which this leader began, or last looked for a successor.
-    tenure_from: Duration,
+    tenure_began_at: Duration,
     turn: Turn<'a>,
-    /// The mzxids of an operator's commands that this leader has seen, and may not delete.
-    kept_commands: BTreeMap<Path, Zxid>,
+    /// The mzxids of an operator's commands that this leader has failed to delete, and now ignores.
+    undeletable_commands: BTreeMap<Path, Zxid>,
     pause_check: Option<PauseCheck>,
-    /// The latest known time of the last attempt that an earlier leader has made, if it counts.
+    /// The time at which an earlier leader's last attempt at the next due time ended, or began if
+    /// its end is unknown. The delay before the next attempt is counted from then.
     inherited_attempt_at: Option<u64>,
     backoff: Option<Backoff>,
-    /// Whether the record kept the schedule from running its times at the last look.
-    is_held_back: bool,
+    /// Whether the record made the schedule omit times at the last check. The warning is logged
+    /// only when this becomes true.
+    omits_times: bool,
 }
 
-/// The next thing to do.
+/// The event that ends a leader's wait.
 enum Next {
+    /// This time is due.
     Due(u64),
+    /// An operator has requested a run.
     Requested(Request),
     /// Another instance should make the next attempt.
     Handover,
 }
 
 impl<'a> Leader<'a> {
-    /// Reads the record, and reports the losses that the last leader has not.
+    /// Reads the record, and reports the losses that the last leader has left unreported.
     pub(super) async fn new(
         scheduler: &'a Scheduler,
         clock: &'a mut Clock,
@@ -101,28 +120,32 @@ impl<'a> Leader<'a> {
         guard: &'a Arc<JobGuard>,
     ) -> Result<Self, Error> {
         let inner = &scheduler.service.inner;
-        let read = |path: &Path| inner.read(path.clone());
         let paths = &scheduler.paths;
-        let runs = read(&paths.runs);
+        let runs = inner.read(paths.runs.clone());
         // The schedule can do without the list, so its ACL must not stop the schedule.
         let runs = async {
             let data = runs.await.ok().flatten().map(|(data, _)| data).unwrap_or_default();
             Ok(Run::parse_all(&data))
         };
         let reads = try_join5(
-            read(&paths.last),
-            read(&paths.notes),
-            read(&paths.outcomes),
-            read(&scheduler.attempts),
+            inner.read(paths.last.clone()),
+            inner.read(paths.notes.clone()),
+            inner.read(paths.outcomes.clone()),
+            inner.read(scheduler.attempts.clone()),
             runs,
         );
         let (last, notes, outcomes, attempts, runs) = reads.await?;
+
         let leadership = guard.term().clone();
         let (data, stat) = last.ok_or(Error::PlaceLost)?;
         let bytes = data[..].try_into();
         let bytes = bytes.map_err(|_| conflict(&paths.last, &data, "a time of 8 bytes"))?;
         let stored_last = u64::from_be_bytes(bytes);
-        clock.has_begun_record |= stat.version == 0;
+        if stat.version == 0 {
+            // No leader has written the record yet.
+            clock.has_begun_record = true;
+        }
+
         let has_latest_attempt = attempts.as_ref().is_some_and(|(_, stat)| stat.children > 0);
         let stored_notes = notes.map(|(notes, _)| notes);
         let stored_outcomes = outcomes.map(|(outcomes, _)| outcomes);
@@ -131,6 +154,7 @@ impl<'a> Leader<'a> {
             warn!(leadership.logger(), "the outcomes of a schedule are invalid, and start anew";
                 "path" => %scheduler.path);
         }
+
         let notes = stored_notes.as_deref().unwrap_or_default();
         let meter = scheduler.meter.clone();
         let mut leader = Self {
@@ -150,18 +174,19 @@ impl<'a> Leader<'a> {
             has_latest_attempt,
             is_restored: may_have_been_restored(stat.mzxid, guard.term().token())
                 && !Mutant::RepeatsAfterRestore.active(),
-            tenure_from: scheduler.service.now(),
+            tenure_began_at: scheduler.service.now(),
             turn: scheduler.share.begin_turn(),
-            renewed: guard.term().token(),
+            fence_zxid: guard.term().token(),
             token: None,
-            kept_commands: BTreeMap::new(),
+            undeletable_commands: BTreeMap::new(),
             pause_check: None,
             inherited_attempt_at: None,
             backoff: None,
-            is_held_back: false,
+            omits_times: false,
             compared_at: Duration::ZERO,
             asked: Vec::new(),
         };
+
         // The last leader may have failed between storing a loss and reporting it.
         leader.report_losses();
         leader.record.reconcile(&scheduler.schedule, &runs);
@@ -179,11 +204,15 @@ impl<'a> Leader<'a> {
         let scheduler = self.scheduler;
         // An instance of release 0.3 that took over later would have a lower token than the runs
         // before it. It therefore goes first.
-        if self.candidates.has_old_release() {
+        if self.candidates.has_release_0_3() {
             return Ok(());
         }
-        self.set_clock(true).until(scheduler.must_resign()).await.unwrap_or(Ok(()))?;
+
+        if let Ok(agreed) = self.agree_on_time(true).until(scheduler.must_resign()).await {
+            agreed?;
+        }
         self.resume_backoff();
+
         while self.token.is_some() {
             let Ok(next) = self.wait_until_due().until(scheduler.must_resign()).await else {
                 break;
@@ -196,19 +225,28 @@ impl<'a> Leader<'a> {
             if !goes_on {
                 break;
             }
-            if self.hands_over().until(scheduler.must_resign()).await.unwrap_or(Ok(true))? {
+
+            let Ok(hands_over) = self.should_hand_over().until(scheduler.must_resign()).await
+            else {
+                break;
+            };
+            if hands_over? {
                 break;
             }
         }
         Ok(())
     }
 
+    /// Waits until a time is due or a run is requested. Meanwhile it obeys a pause, and compares
+    /// the clocks again if necessary.
     async fn wait_until_due(&mut self) -> Result<Next, Error> {
         let schedule = &self.scheduler.schedule;
+        // The time that is being waited for. It is not chosen again after each sleep, because
+        // oversleeping by a moment must not skip it for being later than `max_delay`.
         let mut due = None;
         loop {
             if self.must_compare_clocks() {
-                self.set_clock(false).await?;
+                self.agree_on_time(false).await?;
                 due = None;
             }
             if let Some(request) = self.find_request().await? {
@@ -219,6 +257,7 @@ impl<'a> Leader<'a> {
                 self.sleep(SLEEP_MAX).await?;
                 continue;
             }
+
             let now = self.clock.now();
             let oldest = now.saturating_sub(as_millis(schedule.max_delay));
             let next = match due {
@@ -230,8 +269,10 @@ impl<'a> Leader<'a> {
                 Some(next) if next <= now => {
                     let remaining = self.remaining_backoff(next);
                     if remaining.is_zero() {
-                        let moves = self.gives_attempt_away(next).await?;
-                        return Ok(if moves { Next::Handover } else { Next::Due(next) });
+                        if self.should_hand_over_attempt(next).await? {
+                            return Ok(Next::Handover);
+                        }
+                        return Ok(Next::Due(next));
                     }
                     // The time may pass its `max_delay` during the wait, so it is chosen again.
                     due = None;
@@ -243,6 +284,8 @@ impl<'a> Leader<'a> {
                 }
                 None => SLEEP_MAX,
             };
+
+            // Times that were just skipped are reported now, and not only at the next run.
             if self.record.outcomes.has_unreported() {
                 self.save().await?;
                 continue;
@@ -257,13 +300,13 @@ impl<'a> Leader<'a> {
     fn choose_next_due(&mut self, oldest: u64, now: u64) -> Result<Option<u64>, Error> {
         let Scheduler { schedule, path, .. } = self.scheduler;
         let next = self.record.next_due(schedule, oldest, now)?;
-        let is_held_back = Record::holds_back(schedule, next, now);
-        if is_held_back && !self.is_held_back {
+        let omits_times = Record::omits_coming_times(schedule, next, now);
+        if omits_times && !self.omits_times {
             warn!(self.guard.term().logger(), "a schedule omits its next times, because its record \
                 says that they have run: check the clocks of its instances";
                 "path" => %path, "now_ms" => now, "next_due_ms" => ?next);
         }
-        self.is_held_back = is_held_back;
+        self.omits_times = omits_times;
         Ok(next)
     }
 
@@ -274,32 +317,26 @@ impl<'a> Leader<'a> {
         result
     }
 
+    /// Returns whether the last comparison of clocks may no longer be valid.
     fn must_compare_clocks(&self) -> bool {
         let is_stale = self.scheduler.service.now() >= self.compared_at + COMPARISON_INTERVAL;
-        let has_new_witness =
-            || self.candidates.answers("").iter().any(|(witness, _)| !self.asked.contains(witness));
         self.clock.has_stepped()
             || (is_stale && !self.clock.is_own())
-            || (!self.clock.verdict().is_confirmed && has_new_witness())
+            || (!self.clock.verdict().is_confirmed && self.has_new_witness())
+    }
+
+    /// Returns whether a candidate can be asked that the last comparison did not include.
+    fn has_new_witness(&self) -> bool {
+        self.candidates.witness_paths().iter().any(|witness| !self.asked.contains(witness))
     }
 
     /// Agrees on the time with the other candidates, and brings the record in line with it.
-    async fn set_clock(&mut self, is_new_leader: bool) -> Result<(), Error> {
+    async fn agree_on_time(&mut self, is_new_leader: bool) -> Result<(), Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
-        let mut has_lasted = false;
-        let (readings, verdict) = loop {
-            let readings = self.read_clocks().await?;
-            let verdict = readings.verdict(clock::offset_of(service, self.record.last()));
-            let now = clock::time_of(service, verdict.offset);
-            let is_news =
-                is_new_leader || !clock::agree(verdict.offset, self.clock.verdict().offset);
-            if has_lasted || !(is_news && self.record.is_surprising(schedule, now)) {
-                break (readings, verdict);
-            }
-            has_lasted = self.clock_lasts(readings.own).await?;
-        };
+        let (readings, verdict) = self.reach_verdict(is_new_leader).await?;
         let step = self.clock.set(&readings, verdict);
         let now = self.clock.now();
+
         let is_restored = mem::take(&mut self.is_restored);
         if is_restored {
             if schedule.is_at_most_once {
@@ -323,12 +360,33 @@ impl<'a> Leader<'a> {
         if is_new_leader {
             self.record.adopt(schedule, now);
         }
+
         // Without a write, each later leader would take the record to be from before the restore.
         if is_restored { self.save().await } else { self.save_changes().await }
     }
 
-    /// Returns whether this machine's clock keeps its offset for long enough to be no glitch.
-    async fn clock_lasts(&self, offset: i128) -> Result<bool, Error> {
+    /// Compares the clocks, and chooses the time to run by.
+    ///
+    /// A new time that is far from the record is accepted only after this machine's clock has been
+    /// steady for a while. Acting on a brief glitch would run or skip many times for good.
+    async fn reach_verdict(&mut self, is_new_leader: bool) -> Result<(Readings, Verdict), Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let mut is_steady = false;
+        loop {
+            let readings = self.read_clocks().await?;
+            let verdict = readings.verdict(clock::offset_of(service, self.record.last()));
+            let now = clock::time_of(service, verdict.offset);
+            let is_new_time =
+                is_new_leader || !clock::agree(verdict.offset, self.clock.verdict().offset);
+            if is_steady || !(is_new_time && self.record.is_surprising(schedule, now)) {
+                return Ok((readings, verdict));
+            }
+            is_steady = self.clock_is_steady(readings.own).await?;
+        }
+    }
+
+    /// Returns whether this machine's clock keeps its `offset` for longer than a glitch lasts.
+    async fn clock_is_steady(&self, offset: i128) -> Result<bool, Error> {
         let service = &self.scheduler.service;
         let end = service.now() + GLITCH_MAX;
         while service.now() < end {
@@ -340,14 +398,19 @@ impl<'a> Leader<'a> {
         Ok(true)
     }
 
+    /// Asks the witnesses for the time. Waits until all have answered, a majority of all asked
+    /// clocks agrees, or the time for an answer is over.
     async fn read_clocks(&mut self) -> Result<Readings, Error> {
         let service = &self.scheduler.service;
         let (question, data) = self.candidates.question();
         let stat = self.write(Txn::all([self.set_own_data(data)])).await?;
-        // A host that is driven by the application may have no wall clock.
-        let cluster = (stat.mtime_ms > 0).then(|| clock::offset_of(service, stat.mtime_ms));
+        // The Raft leader has dated the write. If the application drives its host, it may have no
+        // wall clock.
+        let cluster =
+            if stat.mtime_ms > 0 { Some(clock::offset_of(service, stat.mtime_ms)) } else { None };
         let own = clock::own_offset(service);
         let mut readings = Readings { own, witnesses: Vec::new(), cluster };
+
         let mut offsets = BTreeMap::new();
         let patience = ANSWER_MAX + service.client().shared().write_latency.allowance(1);
         let deadline = service.now() + patience;
@@ -355,6 +418,7 @@ impl<'a> Leader<'a> {
             let answers = self.candidates.answers(&question);
             for (witness, time) in &answers {
                 if let Some(time) = time {
+                    // An answer ages, so its offset is computed when it is first seen.
                     offsets.entry(witness.clone()).or_insert(clock::offset_of(service, *time));
                 }
             }
@@ -365,14 +429,18 @@ impl<'a> Leader<'a> {
             if is_complete || readings.majority().is_some_and(|(_, votes)| 2 * votes > voters) {
                 break;
             }
+
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
             let Ok(changed) = self.candidates.changed().until(expiry).await else { break };
             changed?;
         }
+
         if readings.majority().is_none() && !service.client().is_remote() {
-            // This machine's clock counts only once.
+            // If this machine is the Raft leader, its clock must not confirm itself.
             let status = service.client().status().await?;
-            readings.cluster.take_if(|_| status.leader == Some(status.id));
+            if status.leader == Some(status.id) {
+                readings.cluster = None;
+            }
         }
         self.compared_at = service.now();
         Ok(readings)
@@ -384,6 +452,7 @@ const SKIPS: Metric = Metric::new(
     "periods that a schedule has skipped because of a wrong clock",
 );
 
+/// The longest sleep, after which the leader reads the wall clock again.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The time allowed for the answer of a candidate, beyond that for a write.
 const ANSWER_MAX: Duration = Duration::from_secs(1);

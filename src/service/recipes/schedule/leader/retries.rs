@@ -1,4 +1,5 @@
-//! A leader's account of the attempts at a due time (docs/design/schedules.md).
+//! How a leader counts the attempts at a due time, and delays the next one
+//! (docs/design/schedules.md, "Attempts").
 
 use std::{thread, time::Duration};
 
@@ -21,23 +22,26 @@ pub(super) struct Backoff {
     has_failed_here: bool,
 }
 
-/// Takes back the attempt of a run that has made way for a shutdown or another instance, when this
-/// is dropped. A shutdown drops the whole leader of a run that outlasts its notice, so no later
-/// step of that leader could do it.
+/// A guard that takes a counted attempt back when it is dropped, unless the run has completed or
+/// failed. A run that made way for a shutdown or a drain must not use up the attempts.
+///
+/// This needs a destructor, because a shutdown drops the whole leader if a run outlasts its notice.
 pub(super) struct Refund<'a> {
     scheduler: &'a Scheduler,
     /// `None` if there is no attempt to take back.
     leadership: Option<&'a Term>,
+    /// The term of the run, once that has begun.
     run: Option<Term>,
 }
 
 impl Leader<'_> {
     /// Returns the attempts at `due` so far, if there is a failure policy.
-    pub(super) fn next_attempt(&self, due: u64) -> Option<Attempt> {
+    pub(super) fn attempts_so_far(&self, due: u64) -> Option<Attempt> {
+        let supervisor = self.scheduler.supervisor.clone()?;
         let is_at_most_once = self.scheduler.schedule.is_at_most_once;
-        let stored = self.stored_attempts.filter(|_| !is_at_most_once);
-        let count = stored.unwrap_or_default().of(due);
-        Some(Attempt { supervisor: self.scheduler.supervisor.clone()?, count, is_at_most_once })
+        // The attempts of an at-most-once schedule are not stored, because each time has only one.
+        let stored = if is_at_most_once { None } else { self.stored_attempts };
+        Some(Attempt { supervisor, count: stored.unwrap_or_default().of(due), is_at_most_once })
     }
 
     /// Records an attempt at `due` before it starts, because its process may not survive it.
@@ -54,6 +58,7 @@ impl Leader<'_> {
         if schedule.is_at_most_once {
             return Ok(attempt);
         }
+
         self.record.outcomes.attempted = count;
         let mut txn = Txn::all([self.set_own_data(self.candidates.data())]);
         if attempt.is_some() {
@@ -85,15 +90,16 @@ impl Leader<'_> {
         }
     }
 
-    /// Waits for the rest of an earlier leader's delay, or a deployment would use up the attempts.
-    /// Call this once the time is agreed.
+    /// Makes the next attempt wait for the rest of an earlier leader's delay. Otherwise the changes
+    /// of leader during a deployment would use up the attempts. Call this once the time is agreed.
     pub(super) fn resume_backoff(&mut self) {
         let Some(attempt_at) = self.inherited_attempt_at else { return };
         let due = self.stored_attempts.unwrap_or_default().due;
-        let Some(attempt) = self.next_attempt(due) else { return };
+        let Some(attempt) = self.attempts_so_far(due) else { return };
         if attempt.count.started == 0 || attempt.is_last() {
             return;
         }
+
         let elapsed = Duration::from_millis(self.clock.now().saturating_sub(attempt_at));
         let delay = attempt.supervisor.policy.delay(attempt.count.started);
         let until = self.scheduler.service.now().saturating_add(delay.saturating_sub(elapsed));
@@ -122,7 +128,7 @@ impl Leader<'_> {
 
     /// Ends the backoff, and returns whether another instance should make the next attempt at
     /// `due`. The cause of a failure may be local.
-    pub(super) async fn gives_attempt_away(&mut self, due: u64) -> Result<bool, Error> {
+    pub(super) async fn should_hand_over_attempt(&mut self, due: u64) -> Result<bool, Error> {
         match self.backoff.take() {
             Some(backoff) if backoff.due == due && backoff.has_failed_here => {
                 self.has_successor(ANSWER_MAX, Duration::MAX).await
@@ -161,11 +167,12 @@ impl Drop for Refund<'_> {
         let service = &self.scheduler.service.inner;
         let had_notice =
             service.drain.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
-        // The run may have cost the lease, as it may crash the process.
+        // The run itself may have caused the loss of the lease, so that counts as a crash does.
         let has_lost_lease = leadership.loss().is_some() && !had_notice;
         if has_failed || has_lost_lease || thread::panicking() {
             return;
         }
+
         let delete = Op::Delete { path: self.scheduler.latest_attempt.clone(), version: None };
         // The release of the claim waits for this write. If it fails, the attempt counts, as it
         // does after a crash.

@@ -41,12 +41,14 @@ impl Leader<'_> {
         if service.inner.fitness.is_lost(&self.scheduler.path) {
             return Ok(false);
         }
+
         let records_first = if schedule.is_at_most_once {
             !Mutant::RecordsAfterRun.active()
         } else {
             Mutant::RecordsBeforeRun.active()
         };
-        // Read before the record, whose delay in an outage must not extend the limit.
+        // The latency is read before the record is written. An outage could delay that write, and
+        // its duration must not extend the `max_delay`.
         let slack = SLACK + service.client().shared().write_latency.allowance(1);
         // The report of the times that were skipped must not wait for a long run.
         self.save_losses().await?;
@@ -57,23 +59,30 @@ impl Leader<'_> {
             if service.inner.drain.begun.get().is_some() {
                 // The run has not begun, so the next leader can have it.
                 self.record = before;
-                return self.save().await.map(|()| false);
+                self.save().await?;
+                return Ok(false);
             }
         }
+
         let was_attempted = self.record.outcomes.attempted.of(due).started > 0;
-        let attempt = match self.next_attempt(due) {
+        let attempt = match self.attempts_so_far(due) {
             Some(used) if used.count.started > 0 && used.is_last() => {
-                return self.give_up(due).await.map(|()| true);
+                // The last attempt has ended without an outcome, for example in a crash.
+                self.give_up(due).await?;
+                return Ok(true);
             }
             previous => self.begin_attempt(due, previous).await?,
         };
+
+        // The writes above may have taken so long that the time is now too late to run.
         let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
         if lateness > schedule.max_delay.saturating_add(slack) {
             if !was_attempted {
                 // The attempt that was just recorded does not take place.
                 self.record.outcomes.attempted.started = 0;
             }
-            return self.conclude(due, ScheduleOutcome::Missed).await.map(|()| true);
+            self.conclude(due, ScheduleOutcome::Missed).await?;
+            return Ok(true);
         }
         self.scheduler.meter.record(&LATENESS, lateness);
         self.attempt(Occasion::Due(due), attempt, job).await
@@ -91,12 +100,16 @@ impl Leader<'_> {
         let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
         let is_only_attempt = self.record.outcomes.open.is_some();
         match (self.run_job(occasion, attempt.as_ref(), job).await?, attempt) {
-            (Ended::Complete, _) => self.conclude(due, ScheduleOutcome::Done).await.map(|()| true),
-            // The call must end even if the cluster cannot be written. The next leader finds the
-            // failure in the list of runs.
+            (Ended::Complete, _) => {
+                self.conclude(due, ScheduleOutcome::Done).await?;
+                Ok(true)
+            }
+            // Without a policy, a failure ends the call. No outcome is written, because the call
+            // must end even if the cluster cannot be written. The next leader finds the failure in
+            // the list of runs.
             (Ended::Failed(failure), None) => Err(failure.raise(service, path)),
-            // The host has reported a timeout, and keeps the claim for as long as the job may rely
-            // on it.
+            // In both cases this leader resigns. The host has already reported a timeout, and keeps
+            // the claim for as long as the job may rely on it.
             (Ended::Interrupted, _) | (Ended::Failed(Failure::Timeout), Some(_)) => {
                 if is_only_attempt {
                     self.conclude(due, ScheduleOutcome::GivenUp).await?;
@@ -130,7 +143,9 @@ impl Leader<'_> {
         } else {
             self.record.complete(&self.scheduler.schedule, due, outcome);
         }
-        // If this leader resigned at a full quota, each of its successors would repeat the run.
+
+        // A refused write is repeated without resigning. If this leader resigned at a full quota,
+        // each of its successors would repeat the run.
         loop {
             match self.save().await {
                 Err(error) if error.op().is_some() && !is_outdated(&error) => {
@@ -157,7 +172,10 @@ impl Leader<'_> {
         if !is_recorded && service.inner.drain.begun.get().is_some() {
             return Ok(Ended::Interrupted);
         }
-        let to = self.renewed.as_u64();
+
+        // The run is fenced by the mzxid of the leader's znode. The leader's next write changes
+        // that, so a late write of this run fails even while the same instance leads.
+        let to = self.fence_zxid.as_u64();
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
         let token = self.token.expect("a leader without a token resigns");
@@ -165,6 +183,7 @@ impl Leader<'_> {
         refund.set_run(run.term());
         run.term().set_notice(schedule.notice);
         run.stop_on(self.scheduler.must_resign(), schedule.notice);
+
         let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
         let report = Arc::new(self.history.begin(due, self.clock.now(), is_requested));
         let _timeout = attempt.and_then(|attempt| {
@@ -173,6 +192,7 @@ impl Leader<'_> {
         let began = service.now();
         let output = run.run(|| job(system_time(due), term.clone())).await;
         self.turn.add_run(service.now().saturating_sub(began));
+
         Ok(match (run.term().take_failure(), output) {
             (Some(failure), _) => {
                 refund.cancel();

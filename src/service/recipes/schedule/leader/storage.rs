@@ -1,11 +1,14 @@
 //! A leader's writes of the record, and the reports that follow them (docs/design/schedules.md).
+//!
+//! Every write goes through the leader's term, so a deposed leader cannot change the record. A loss
+//! is reported after the write that stores it, and is then marked as reported.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use slog::warn;
 
-use super::{Count, Leader, Outcomes, Scheduler, encode, is_outdated};
+use super::{Count, Leader, Outcomes, Scheduler, encode_time, is_outdated};
 use crate::{
     client::Error,
     op::{Check, CreateMode, Guard, Op, Outcome, Relation, Stat, Txn},
@@ -40,34 +43,36 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Like [`save`](Self::save), and deletes a znode of the operator that has this stat.
-    pub(super) async fn save_with(
-        &mut self,
-        consumed: Option<(&Path, &Stat)>,
-    ) -> Result<(), Error> {
+    /// Like [`save`](Self::save), and also deletes the operator's `command` in the same
+    /// transaction. That fails if the command has changed since it had the given stat.
+    pub(super) async fn save_with(&mut self, command: Option<(&Path, &Stat)>) -> Result<(), Error> {
         let SchedulePaths { last, notes, .. } = &self.scheduler.paths;
         let data = self.record.notes();
         let write_notes = put(notes, data.clone(), self.stored_notes.is_some());
         let write_last =
-            Op::Set { path: last.clone(), data: encode(self.record.last()), version: None };
-        let check = Check::Value { is: Relation::Equal, to: encode(self.stored_last) };
+            Op::Set { path: last.clone(), data: encode_time(self.record.last()), version: None };
+        let check = Check::Value { is: Relation::Equal, to: encode_time(self.stored_last) };
         let mut txn =
             Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
+
         let mut attempts = self.stored_attempts;
         if attempts.is_some_and(|count| count.started > 0 && count.due <= self.record.last()) {
-            // An operator who sets the record back gives its times new attempts.
+            // The counted time has been passed. Its count is cleared, so that it gets new attempts
+            // if an operator sets the record back.
             attempts = Some(Count::default());
             txn = txn.then(put(&self.scheduler.attempts, Count::default().encode(), true));
         }
-        if let Some((path, stat)) = consumed {
+        if let Some((path, stat)) = command {
             let delete = Op::Delete { path: path.clone(), version: None };
             txn = txn.then(delete).guard(unchanged(path, Some(stat.mzxid)));
         }
+
         // No successor would find the losses that do not fit, so they are reported first.
         for loss in self.record.outcomes.trim() {
             self.scheduler.report_loss(&loss);
         }
         self.write_with_outcomes(txn.guard(Guard { path: last.clone(), check })).await?;
+
         self.stored_attempts = attempts;
         self.stored_last = self.record.last();
         self.stored_notes = Some(data);
@@ -90,33 +95,33 @@ impl Leader<'_> {
     /// Writes the outcomes without waiting for the result. They must have no entry for a time after
     /// the stored `last`.
     pub(super) fn write_outcomes_in_background(&mut self) {
-        if self.has_room_for_outcomes() {
-            let data = self.record.outcomes.encode();
-            drop(
-                self.guard
-                    .term()
-                    .txn(put(&self.scheduler.paths.outcomes, data.clone(), true).into()),
-            );
-            self.stored_outcomes = Some(data);
+        if !self.has_room_for_outcomes() {
+            return;
         }
+        let data = self.record.outcomes.encode();
+        let write = put(&self.scheduler.paths.outcomes, data.clone(), true);
+        // If this fails, the next save writes the outcomes again.
+        drop(self.guard.term().txn(write.into()));
+        self.stored_outcomes = Some(data);
     }
 
     /// Like [`write`](Self::write), and adds the outcomes. The job matters more than its outcomes,
     /// so the transaction is repeated without them if their znode cannot be created.
     pub(super) async fn write_with_outcomes(&mut self, txn: Txn) -> Result<(), Error> {
-        let Scheduler { service, path, paths, next_creation, .. } = self.scheduler;
+        let Scheduler { service, path, paths, outcomes_retry_at, .. } = self.scheduler;
         let has_room = self.has_room_for_outcomes();
-        let is_postponed = service.now() < *next_creation.lock();
+        let is_postponed = service.now() < *outcomes_retry_at.lock();
         if !has_room && is_postponed {
             return self.write(txn).await.map(drop);
         }
+
         let data = self.record.outcomes.encode();
         let write = put(&paths.outcomes, data.clone(), self.stored_outcomes.is_some());
         match self.write(txn.clone().then(write)).await {
             Ok(_) => self.stored_outcomes = Some(data),
             Err(error) if !has_room && error.op().is_some() && !is_outdated(&error) => {
                 self.write(txn).await?;
-                *next_creation.lock() = service.now() + CREATION_INTERVAL;
+                *outcomes_retry_at.lock() = service.now() + CREATION_INTERVAL;
                 warn!(self.guard.term().logger(), "a schedule runs without a record of its \
                     outcomes, so a crash can hide a loss: check its quota and its permissions";
                     "path" => %path, "why" => %error);
@@ -137,10 +142,13 @@ impl Leader<'_> {
                 result => break result?,
             }
         };
+
         let Outcome::Txn { results, .. } = written.outcome else { return Err(Error::PlaceLost) };
         let Some(Outcome::Set { stat }) = results.first() else { return Err(Error::PlaceLost) };
-        self.renewed = stat.mzxid;
-        if !self.candidates.has_old_release() {
+        self.fence_zxid = stat.mzxid;
+        // A candidate of release 0.3 will use the czxid of its znode as its token. A token that
+        // advanced while that candidate waits would be higher than the next leader's.
+        if !self.candidates.has_release_0_3() {
             self.token = Some(stat.mzxid);
         }
         Ok(*stat)
@@ -149,13 +157,14 @@ impl Leader<'_> {
     /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
     pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
         let Scheduler { service, recovery, .. } = self.scheduler;
-        recovery
-            .retry(error.clone())
-            .until(service.inner.fitness.lost(&self.scheduler.path))
-            .await
-            .unwrap_or(Err(error))
+        let unfit = service.inner.fitness.lost(&self.scheduler.path);
+        match recovery.retry(error.clone()).until(unfit).await {
+            Ok(result) => result,
+            Err(()) => Err(error),
+        }
     }
 
+    /// Returns the operation that sets the data of the leader's znode in the election.
     pub(super) fn set_own_data(&self, data: Bytes) -> Op {
         Op::Set { path: self.guard.term().fence().path, data, version: None }
     }
@@ -166,7 +175,8 @@ impl Leader<'_> {
     }
 }
 
-/// Returns the write of a part of the record. It must work under the rules of every release.
+/// Returns the operation that sets or creates a znode of the record. It avoids [`Op::Put`], because
+/// it must work under the rules of every release.
 pub(super) fn put(path: &Path, data: Bytes, exists: bool) -> Op {
     if exists {
         Op::Set { path: path.clone(), data, version: None }

@@ -1,4 +1,7 @@
-//! The handover of a schedule to the next instance (docs/design/schedules.md).
+//! The handover of a schedule to the next instance (docs/design/schedules.md, "Terms and turns").
+//!
+//! After a run, the leader resigns if there is time for a handover, its turn is over (`share.rs`),
+//! and the next candidate proves to be alive and to have the same times.
 
 use std::time::Duration;
 
@@ -6,15 +9,16 @@ use super::{ANSWER_MAX, Leader, Scheduler, as_millis, clock};
 use crate::{client::Error, op::Txn, service::RETRY_DELAY, task::Until};
 
 impl Leader<'_> {
-    /// Returns whether it is the turn of another instance.
-    pub(super) async fn hands_over(&mut self) -> Result<bool, Error> {
+    /// Returns whether this leader should resign, so that another instance makes the next run.
+    pub(super) async fn should_hand_over(&mut self) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let now = self.clock.now();
-        let tenure = service.now().saturating_sub(self.tenure_from);
+        let tenure = service.now().saturating_sub(self.tenure_began_at);
         // A successor would first wait for the record's distance from its clock to pass.
         if tenure < TENURE || self.record.is_surprising(schedule, now) {
             return Ok(false);
         }
+
         let next_due = schedule.peek(self.record.last()).unwrap_or(0);
         let idle = Duration::from_millis(next_due.saturating_sub(now));
         let latency = &service.client().shared().write_latency;
@@ -25,12 +29,15 @@ impl Leader<'_> {
         if idle < 2 * handover && !may_be_late {
             return Ok(false);
         }
+
         let candidates = self.candidates.count();
-        // Beside instances with short turns, this one would get nearly all runs.
+        // Release 0.5 resigns every 5 s. An instance that took whole turns beside it would get
+        // nearly all runs.
         if !self.turn.begin_handover(candidates) && !self.candidates.has_release_before_0_6() {
             return Ok(false);
         }
-        self.tenure_from = service.now();
+
+        self.tenure_began_at = service.now();
         let patience = (idle / 2).min(ANSWER_MAX).max(handover);
         let ahead_max = schedule.max_delay.saturating_add(idle / 4);
         let has_successor = self.has_successor(patience, ahead_max).await?;
@@ -51,9 +58,10 @@ impl Leader<'_> {
         ahead_max: Duration,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
-        if self.candidates.answers("").is_empty() || self.candidates.has_old_release() {
+        if self.candidates.witness_paths().is_empty() || self.candidates.has_release_0_3() {
             return Ok(false);
         }
+
         let deadline = service.now() + patience;
         let (question, data) = self.candidates.question();
         self.write(Txn::all([self.set_own_data(data)])).await?;
@@ -79,7 +87,7 @@ impl Leader<'_> {
 /// The least time after which a leader hands over between two runs. It bounds the writes that a
 /// frequent schedule spends on that.
 const TENURE: Duration = Duration::from_secs(5);
-/// The same if the handover would delay the next run.
+/// The least time after which a leader hands over although that delays the next run.
 const BUSY_TENURE: Duration = Duration::from_secs(60);
 /// The writes and reads that a handover takes, one after another.
 const HANDOVER_WRITES: u32 = 8;
