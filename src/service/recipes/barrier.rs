@@ -9,7 +9,7 @@ use std::{future::pending, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    Attempt, WAIT, WAITERS, check_range,
+    Adoption, Attempt, WAIT, WAITERS, check_range,
     definition::{Definition, foreign},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     path::Path,
     request::{Consistency, Watch},
     service::operating::{BARRIER_MARKER, Part},
-    service::{Operation, Service, meter::Meter, parse_path, writes::Origin},
+    service::{Operation, Service, inner::Inner, meter::Meter, parse_path, writes::Origin},
     task::Until,
 };
 
@@ -67,6 +67,7 @@ impl Service {
     }
 }
 
+/// One call of [`Service::barrier`].
 struct Participant {
     service: Service,
     definition: Definition,
@@ -77,6 +78,7 @@ struct Participant {
     arrival: Option<Arrival>,
 }
 
+/// A participant's attempt to be counted in a round.
 struct Arrival {
     znode: Path,
     session: Arc<SessionCell>,
@@ -85,10 +87,12 @@ struct Arrival {
     watcher: Option<Watcher>,
 }
 
+/// The identity of one round of a barrier.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Round {
     /// The czxid of the barrier, which changes if that is deleted and created again.
     barrier: Zxid,
+    /// The version of the barrier's znode, which is the number of the round.
     version: u64,
 }
 
@@ -134,21 +138,34 @@ impl Participant {
             self.definition.ensure(&inner).await?;
             inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)
         };
-        let round = match opened(self.arrival.as_mut()).until(read).await {
+        let round = match round_ended(self.arrival.as_mut()).until(read).await {
             Ok(()) => return Ok(self.complete()),
             Err(read) => Round::of(&read?.1),
         };
         if let Some(arrival) = &self.arrival {
+            // The round has ended without a report from the watch, as after a lost session.
             if arrival.round.barrier == round.barrier && arrival.round.version < round.version {
                 return Ok(self.complete());
             }
         }
+
+        self.check_no_persistent_child().await?;
+        self.arrive(&inner, round).await
+    }
+
+    /// Fails if a persistent znode is among the participants, where it would count as one.
+    async fn check_no_persistent_child(&self) -> Result<(), Error> {
         let persistent = List::of(self.waiting.clone()).only(Children::Persistent).limit(1);
-        if let Some(child) =
-            inner.client.list(persistent, Consistency::Local).await?.children.first()
-        {
-            return Err(foreign(&self.waiting.join(&child.name)?, &self.definition.data()));
+        let page = self.service.inner.client.list(persistent, Consistency::Local).await?;
+        match page.children.first() {
+            Some(child) => Err(foreign(&self.waiting.join(&child.name)?, &self.definition.data())),
+            None => Ok(()),
         }
+    }
+
+    /// Submits an arrival. Returns the number of the round if this arrival completes it, and `None`
+    /// if the barrier must be read again.
+    async fn arrive(&mut self, inner: &Arc<Inner>, round: Round) -> Result<Option<u64>, Error> {
         let attempt = Attempt::new(&self.service, Bytes::new()).await?;
         // The name stays, so that a znode of an earlier session is not counted beside the new one.
         let znode = match &self.arrival {
@@ -159,63 +176,81 @@ impl Participant {
         let session = Arc::clone(attempt.session.cell());
         let arrival = Arrival { znode: znode.clone(), session, round, watcher: None };
         let earlier = self.arrival.replace(arrival);
+
         match inner.client.run(attempt.write_and_adopt(txn)).await {
-            Ok((results, adoption)) => {
-                let arrival = self.arrival.as_mut().expect("it was just set");
-                if let Some(Outcome::Exists(Some(stat))) = results.first() {
-                    arrival.round = Round::of(stat);
-                }
-                let Some(Outcome::Created { stat: created, .. }) = results.last() else {
-                    // This was the last arrival, whose transaction ends with the next round.
-                    return Ok(self.complete());
-                };
-                let claim = match adoption {
-                    // The last arrival may already have deleted the znode. The watch must still
-                    // report that, because the others may stop as soon as they have passed.
-                    Err(Error::PlaceLost) => None,
-                    adoption => adoption?,
-                };
-                let watch = Watch {
-                    kinds: vec![EventKind::DataChanged],
-                    once: true,
-                    from: Some(created.czxid),
-                    ..Watch::of(Filter::Node(self.definition.path.clone()), 1)
-                };
-                // Without the watch, a read reveals the end of the round.
-                let watcher = inner.client.watch_with(watch).await.ok();
-                arrival.watcher = watcher.map(Watcher::without_view);
-                if let Some(claim) = claim {
-                    claim.ownership().states().lost().await;
-                }
-            }
+            Ok((results, adoption)) => self.wait_as_counted(&results, adoption).await,
             // The round has ended without this arrival, or the earlier znode still exists.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
                 self.arrival = earlier;
                 if self.arrival.is_some() {
                     let delete = Op::Delete { path: znode, version: None };
-                    let failure = inner.txn(Origin::Service, delete.into()).await.err();
-                    failure.filter(|error| !error.is_no_node()).map_or(Ok(()), Err)?;
+                    match inner.txn(Origin::Service, delete.into()).await {
+                        Err(error) if !error.is_no_node() => return Err(error),
+                        Ok(_) | Err(_) => {}
+                    }
                 }
+                Ok(None)
             }
             Err(error) => {
                 // The znode may have been created before the session was lost.
                 if !(error.outcome_unknown() || error.is_session_lost()) {
                     self.arrival = earlier;
                 }
-                return Err(error);
+                Err(error)
             }
+        }
+    }
+
+    /// Continues after an arrival whose transaction had these `results`. Returns the number of the
+    /// round if that arrival was the last. Otherwise watches the barrier, and returns `None` when
+    /// the participant's znode is gone.
+    async fn wait_as_counted(
+        &mut self,
+        results: &[Outcome],
+        adoption: Adoption,
+    ) -> Result<Option<u64>, Error> {
+        let arrival = self.arrival.as_mut().expect("it was just set");
+        // A first arrival may have counted in a later round than the one that it had read.
+        if let Some(Outcome::Exists(Some(stat))) = results.first() {
+            arrival.round = Round::of(stat);
+        }
+        let Some(Outcome::Created { stat: created, .. }) = results.last() else {
+            // This was the last arrival, whose transaction ends by starting the next round.
+            return Ok(self.complete());
+        };
+        let claim = match adoption {
+            // The last arrival may already have deleted the znode. The watch must still report
+            // that, because the others may stop as soon as they have passed.
+            Err(Error::PlaceLost) => None,
+            adoption => adoption?,
+        };
+
+        let watch = Watch {
+            kinds: vec![EventKind::DataChanged],
+            once: true,
+            from: Some(created.czxid),
+            ..Watch::of(Filter::Node(self.definition.path.clone()), 1)
+        };
+        // Without the watch, a read reveals the end of the round.
+        let watcher = self.service.inner.client.watch_with(watch).await.ok();
+        arrival.watcher = watcher.map(Watcher::without_view);
+
+        if let Some(claim) = claim {
+            claim.ownership().states().lost().await;
         }
         Ok(None)
     }
 
-    /// Returns the number of the round of the last arrival, which needs no withdrawal.
+    /// Returns the number of the round that has ended. Forgets the arrival, so that dropping the
+    /// participant does not withdraw it.
     fn complete(&mut self) -> Option<u64> {
         self.arrival.take().map(|arrival| arrival.round.version)
     }
 
+    /// Returns the transaction of an arrival. It creates `znode` if further participants are
+    /// missing, and otherwise deletes the znodes of all participants and starts the next round.
     fn transaction(&self, attempt: &Attempt, znode: &Path, round: Round) -> Txn {
         let path = &self.definition.path;
-        let check = |path: &Path, check| Op::Check(Guard { path: path.clone(), check });
         let mut checks = vec![
             Op::Exists { path: path.clone() },
             check(path, Check::Czxid(round.barrier)),
@@ -227,14 +262,17 @@ impl Participant {
         if self.arrival.is_some() {
             checks.push(check(path, Check::Version(round.version)));
         }
+
         let wait = attempt.create(znode.clone(), CreateMode::Ephemeral);
         let open = [
             Op::DeleteTree { path: self.waiting.clone() },
             attempt.create(self.waiting.clone(), CreateMode::Persistent),
             Op::Set { path: path.clone(), data: self.definition.data(), version: None },
         ];
-        let others =
-            u64::from(self.size - 1).saturating_sub(Mutant::BarrierOpensEarly.active().into());
+        let mut others = u64::from(self.size - 1);
+        if Mutant::BarrierOpensEarly.active() {
+            others = others.saturating_sub(1);
+        }
         let is_early = Check::Compare { field: Field::Children, is: Relation::Less, to: others };
         Txn::all(checks.clone().into_iter().chain([wait]))
             .guard(Guard { path: self.waiting.clone(), check: is_early })
@@ -242,14 +280,19 @@ impl Participant {
     }
 }
 
-/// Waits until the watch reports the end of the round of `arrival`. That never happens without an
+fn check(path: &Path, check: Check) -> Op {
+    Op::Check(Guard { path: path.clone(), check })
+}
+
+/// Waits until the watch reports the end of the round of `arrival`. Never completes without an
 /// arrival, or if the watch has ended.
-async fn opened(arrival: Option<&mut Arrival>) {
+async fn round_ended(arrival: Option<&mut Arrival>) {
     if let Some(Arrival { watcher: Some(watcher), round, .. }) = arrival {
-        let changes = watcher.next_async().await.and_then(Result::ok);
-        let mut events = changes.into_iter().flat_map(|changes| changes.events);
-        if events.any(|event| event.czxid == round.barrier) {
-            return;
+        if let Some(Ok(changes)) = watcher.next_async().await {
+            // An event with another czxid belongs to a later barrier at the same path.
+            if changes.events.into_iter().any(|event| event.czxid == round.barrier) {
+                return;
+            }
         }
     }
     pending().await

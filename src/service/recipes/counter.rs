@@ -53,15 +53,7 @@ impl Counter {
         let Self { writer, path } = self.clone();
         Operation::new(self.writer.client(), async move {
             let path = path?;
-            let change = |old| {
-                let old = parse(&path, old)?;
-                let allowed = || format!("small enough to add to {old} in 64 bits");
-                let new = old
-                    .checked_add(delta)
-                    .ok_or_else(|| Error::invalid("delta", delta, allowed()))?;
-                Ok((new.to_string().into(), new))
-            };
-            writer.modify(&path, change).await?
+            writer.modify(&path, |old| add_to(&path, old, delta)).await?
         })
     }
 
@@ -86,6 +78,17 @@ impl fmt::Debug for Counter {
     }
 }
 
+/// Adds `delta` to the stored value `old`. Returns the data to store, and the new value.
+fn add_to(path: &Path, old: Option<Bytes>, delta: i64) -> Result<(Bytes, i64), Error> {
+    let old = parse(path, old)?;
+    let Some(new) = old.checked_add(delta) else {
+        let allowed = format!("small enough to add to {old} in 64 bits");
+        return Err(Error::invalid("delta", delta, allowed));
+    };
+    Ok((new.to_string().into(), new))
+}
+
+/// Parses the value of a counter. A missing or empty znode stands for 0.
 fn parse(path: &Path, data: Option<Bytes>) -> Result<i64, Error> {
     let Some(data) = data.filter(|data| !data.is_empty()) else { return Ok(0) };
     let number = str::from_utf8(&data).ok().and_then(|text| text.trim().parse().ok());

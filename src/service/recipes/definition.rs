@@ -1,4 +1,9 @@
-//! The record in a recipe's znode of its kind and size, by which conflicting uses are detected.
+//! Creates the znodes that a recipe needs, and detects conflicting uses of its path.
+//!
+//! The data of a recipe's znode is a *marker* that names the kind of recipe, and may be followed by
+//! a size, as in `quorate:barrier 12`. The fixed znodes that belong to it are its *parts*. A caller
+//! that finds another marker or size fails with [`Error::Conflict`] (docs/design/recipes.md,
+//! "Znodes").
 
 use std::{fmt, str, sync::Arc};
 
@@ -29,10 +34,18 @@ pub(super) struct Definition {
     pub(super) parts: Vec<(Path, Bytes)>,
 }
 
+/// The parts of a [`Definition`], divided by whether they exist.
+struct Parts<'a> {
+    /// The path of each existing part, and the number of its children.
+    present: Vec<(&'a Path, u64)>,
+    missing: Vec<&'a (Path, Bytes)>,
+}
+
 impl Definition {
     /// Creates the missing znodes, and returns the data at `path`. Fails if they serve another use.
     ///
-    /// This is not cancelled, because a container is only deleted after it has had a child.
+    /// This runs on the host, and goes on if the result is dropped. Stopping halfway could leave a
+    /// container that has never had a child, which the cluster would never delete.
     pub(super) fn ensure(&self, service: &Arc<Inner>) -> Completion<Bytes> {
         self.ensure_with(Writer::Service(Arc::clone(service)))
     }
@@ -51,8 +64,10 @@ impl Definition {
 
     /// Returns the data of a new znode at `path`.
     pub(super) fn data(&self) -> Bytes {
-        let size = self.size.map_or(String::new(), |size| size.to_string());
-        format!("{}{size}", self.marker).into()
+        match self.size {
+            Some(size) => format!("{}{size}", self.marker).into(),
+            None => self.marker.to_owned().into(),
+        }
     }
 
     /// Returns the transaction that creates all znodes, and fails if any of them exists.
@@ -68,22 +83,15 @@ impl Definition {
         Ok(Txn::all(ops).guard(is_absent).with_parents(self.is_container))
     }
 
-    /// Takes one step. Returns `None` if the znodes must be read again.
+    /// Reads the znodes, and creates those that are missing. Returns the data at `path`, or `None`
+    /// if the znodes must be read again.
     async fn try_ensure(&self, writer: &Writer) -> Result<Option<Bytes>, Error> {
         let service = &writer.service()?;
-        // The marker is written before the parts, so it must be read after them.
-        let mut present = Vec::new();
-        let mut missing = Vec::new();
-        let exists =
-            |(path, _): &(Path, Bytes)| service.client.exists(path, Consistency::Linearizable);
-        let reads: Vec<_> = self.parts.iter().map(exists).collect();
-        for (part, read) in self.parts.iter().zip(reads) {
-            match read.await? {
-                Some(stat) => present.push((&part.0, stat.children)),
-                None => missing.push(part),
-            }
-        }
+        // The marker is written before the parts, so it must be read after them. Otherwise the
+        // parts of a recipe that is just being created would look like foreign znodes.
+        let Parts { present, missing } = self.read_parts(service).await?;
         let (stored, stat) = service.read(self.path.clone()).await?.unzip();
+
         let (data, txn) = match stored.filter(|data| !data.is_empty()) {
             Some(data) if !self.accepts(&data) => {
                 return Err(conflict(&self.path, &data, describe(&self.data())));
@@ -91,8 +99,11 @@ impl Definition {
             Some(data) if missing.is_empty() => return Ok(Some(data)),
             Some(data) => (data, Txn::all([])),
             None => {
-                if let Some((part, _)) = present.first().filter(|_| !self.is_shared) {
-                    return Err(foreign(part, &self.data()));
+                // Without a marker, an existing part was not created by this recipe.
+                if !self.is_shared {
+                    if let Some((part, _)) = present.first() {
+                        return Err(foreign(part, &self.data()));
+                    }
                 }
                 if let Some(stat) = &stat {
                     check_unused(service, &self.path, stat, &self.data()).await?;
@@ -109,19 +120,24 @@ impl Definition {
                 (self.data(), Txn::all([mark]))
             }
         };
+
         let mut ops = self.create_parts(&missing)?;
-        // An empty container could expire before the caller uses it. On a long link, the caller
-        // would then create the parts in turn for ever.
-        for (part, _) in present.iter().filter(|(_, children)| self.is_container && *children == 0)
-        {
-            ops.extend(restart_grace(part)?);
+        for (part, children) in &present {
+            // An empty container could expire before the caller uses it. On a long link, the caller
+            // would then create the parts in turn for ever.
+            if self.is_container && *children == 0 {
+                ops.extend(restart_grace(part)?);
+            }
         }
         let txn = ops.into_iter().fold(txn, Txn::then);
         let Err(error) = writer.txn(txn).await else { return Ok(Some(data)) };
+
         match (error.op_cause(), self.path.parent()) {
+            // The parent of a new recipe is missing too.
             (Some(OpError::NoNode { .. }), Some(parent)) if stat.is_none() => {
                 writer.create_all(parent, Bytes::new(), CreateMode::Container).await.map(|_| None)
             }
+            // The znodes have changed since they were read.
             (
                 Some(
                     OpError::NodeExists { .. }
@@ -132,6 +148,24 @@ impl Definition {
             ) => Ok(None),
             _ => Err(error),
         }
+    }
+
+    /// Reads which of the parts exist. All reads are sent before the first is awaited.
+    async fn read_parts(&self, service: &Inner) -> Result<Parts<'_>, Error> {
+        let mut reads = Vec::with_capacity(self.parts.len());
+        for (path, _) in &self.parts {
+            reads.push(service.client.exists(path, Consistency::Linearizable));
+        }
+
+        let mut present = Vec::new();
+        let mut missing = Vec::new();
+        for (part, read) in self.parts.iter().zip(reads) {
+            match read.await? {
+                Some(stat) => present.push((&part.0, stat.children)),
+                None => missing.push(part),
+            }
+        }
+        Ok(Parts { present, missing })
     }
 
     /// Returns whether `data` is that of this recipe, with a size that the caller accepts.
@@ -157,7 +191,8 @@ impl Definition {
     }
 }
 
-/// Returns the operations after which a container has had a child, and has only just become empty.
+/// Returns the operations that create and delete a child of `container`. The cluster deletes an
+/// empty container a grace period after its last child, so this starts that period anew.
 fn restart_grace(container: &Path) -> Result<[Op; 2], Error> {
     let child = container.join("first")?;
     Ok([
@@ -235,7 +270,8 @@ pub(super) fn foreign(path: &Path, marker: &[u8]) -> Error {
     }
 }
 
-/// Quotes a marker or a number. Other data may be large or secret.
+/// Describes `data` for an error. Only a marker or a number is quoted, because other data may be
+/// large or secret.
 fn describe(data: &[u8]) -> String {
     match str::from_utf8(data) {
         Ok(text) if (is_marker(data) && data.len() < 256) || text.parse::<i32>().is_ok() => {

@@ -63,8 +63,9 @@ impl Service {
         F: FnMut(Term) -> J,
         J: Future,
     {
-        let begin = |job: &mut Option<F>, term| job.as_mut().map(|job| job(term));
-        WhileHeld::new(self.candidacy(path, Bytes::new()), Kind::Leadership, job, begin)
+        WhileHeld::new(self.candidacy(path, Bytes::new()), Kind::Leadership, job, |job, term| {
+            job.as_mut().map(|job| job(term))
+        })
     }
 
     /// Runs `job` on this thread whenever this instance is the leader. Waits as
@@ -126,8 +127,9 @@ impl Service {
         F: FnOnce(Term) -> J + Clone,
         J: Future,
     {
-        let begin = |job: &mut Option<F>, term| job.clone().map(|job| job(term));
-        WhileHeld::new(self.candidacy(path, value.into()), Kind::Leadership, job, begin)
+        WhileHeld::new(self.candidacy(path, value.into()), Kind::Leadership, job, |job, term| {
+            job.clone().map(|job| job(term))
+        })
     }
 
     /// Like [`lead_blocking`](Self::lead_blocking), and publishes `value` as
@@ -191,16 +193,12 @@ impl Service {
     /// Fails as [`follow`](Self::follow) does.
     #[doc(alias = "getLeader", alias = "observe", alias = "current_leader")]
     pub fn follow_leader(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
-        let select = |znodes: &Znodes| {
-            let candidates =
-                znodes.iter().filter_map(|(path, data)| Some((sequence(path.name())?, data)));
-            candidates.min().map(|(_, data)| data.clone())
-        };
         with_path(path, |path| {
-            Followed::load(self.client(), path, Scope::EphemeralChildren, select)
+            Followed::load(self.client(), path, Scope::EphemeralChildren, leader_value)
         })
     }
 
+    /// Returns the request to campaign at `path`, with `data` in the candidate's znode.
     pub(super) fn candidacy(&self, path: impl AsRef<str>, data: Bytes) -> Request {
         Request {
             data,
@@ -208,4 +206,10 @@ impl Service {
             ..self.queue(path, Role::Candidate)
         }
     }
+}
+
+/// Returns the data of the candidate with the lowest sequence number.
+fn leader_value(znodes: &Znodes) -> Option<Bytes> {
+    let candidates = znodes.iter().filter_map(|(path, data)| Some((sequence(path.name())?, data)));
+    candidates.min().map(|(_, data)| data.clone())
 }

@@ -1,4 +1,7 @@
 //! Unique ids, reserved in blocks.
+//!
+//! The znode stores the first id that no source has reserved. A source raises that number by a
+//! block, and then hands out the ids of the block from memory.
 
 use std::{
     fmt,
@@ -84,8 +87,10 @@ pub struct Ids {
     lacks_anchor: Arc<AtomicBool>,
 }
 
+/// The state that the clones of a source share.
 #[derive(Default)]
 struct State {
+    /// The ids of the current block that have not been handed out.
     reserved: Range<u64>,
     /// The result of the reservation in progress, which all callers wait for.
     reserving: Option<Latch<Result<(), Error>>>,
@@ -119,8 +124,13 @@ impl Ids {
                     state.waiting += 1;
                     state.reserving.get_or_insert_with(|| ids.start_reserving()).clone()
                 };
+
+                // This sleep ends only if the host stops, and with it the task that reserves.
                 let stopped = ids.service.client.sleep(Duration::MAX);
-                reserving.wait().until(stopped).await.unwrap_or(Err(Error::stopped(false)))?;
+                match reserving.wait().until(stopped).await {
+                    Ok(reserved) => reserved?,
+                    Err(()) => return Err(Error::stopped(false)),
+                }
             }
         })
     }
@@ -140,6 +150,7 @@ impl Ids {
         result
     }
 
+    /// Reserves a block from the ids that the current cluster may issue.
     async fn reserve(&self) -> Result<Range<u64>, Error> {
         let mut allotment = self.allotment().await?;
         loop {
@@ -176,28 +187,41 @@ impl Ids {
         if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
             check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }
-        let change = |old: Option<Bytes>| {
-            let start = match old.filter(|old| !old.is_empty()) {
-                Some(old) => parse(&old).ok_or_else(|| conflict(&path, &old, "a source of ids"))?,
-                None => 0,
-            };
-            let start = start.max(self.first).max(allotment.start);
-            if self.first > allotment.end {
-                let limit = format!("below {}, in this cluster with an anchor", allotment.end);
-                return Err(Error::invalid("first id", self.first, limit));
-            }
-            let left = allotment.end.saturating_sub(start);
-            let size = u64::from(self.block);
-            if size > left {
-                let limit = format!("at most the {left} ids that are left");
-                return Err(Error::invalid("block size", self.block, limit));
-            }
-            let needed = self.state.lock().waiting.next_multiple_of(size).max(size);
-            let end = start + if needed <= left { needed } else { size };
-            let block = start..end + u64::from(Mutant::BlocksOverlap.active());
-            Ok((format!("{MARKER}{end}").into(), block))
+
+        let writer = Writer::Service(Arc::clone(&self.service));
+        writer.modify(&path, |old| self.next_block(&path, old, allotment)).await?
+    }
+
+    /// Chooses the block that follows the stored value `old`. Returns the data to store, and the
+    /// block.
+    fn next_block(
+        &self,
+        path: &Path,
+        old: Option<Bytes>,
+        allotment: &Range<u64>,
+    ) -> Result<(Bytes, Range<u64>), Error> {
+        let start = match old.filter(|old| !old.is_empty()) {
+            Some(old) => parse(&old).ok_or_else(|| conflict(path, &old, "a source of ids"))?,
+            None => 0,
         };
-        Writer::Service(Arc::clone(&self.service)).modify(&path, change).await?
+        let start = start.max(self.first).max(allotment.start);
+        if self.first > allotment.end {
+            let limit = format!("below {}, in this cluster with an anchor", allotment.end);
+            return Err(Error::invalid("first id", self.first, limit));
+        }
+
+        let left = allotment.end.saturating_sub(start);
+        let size = u64::from(self.block);
+        if size > left {
+            let limit = format!("at most the {left} ids that are left");
+            return Err(Error::invalid("block size", self.block, limit));
+        }
+
+        // One write serves all waiting callers, even if they need several blocks.
+        let needed = self.state.lock().waiting.next_multiple_of(size).max(size);
+        let end = start + if needed <= left { needed } else { size };
+        let block = if Mutant::BlocksOverlap.active() { start..end + 1 } else { start..end };
+        Ok((format!("{MARKER}{end}").into(), block))
     }
 }
 

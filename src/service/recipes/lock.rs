@@ -294,14 +294,20 @@ impl Recipe for Queue {
             if self.role != Role::Reader {
                 attempt.give_up_early(&self.path, self.is_taken(attempt)).await?;
             }
+
             let place = attempt.join(self.role, &self.path);
             let mut place = Tracked::new(attempt.inner(), &self.path, place);
-            // A stale read can only miss a recipe that has just been created, and does it no harm.
+            // This read detects a path that another kind of recipe uses. A stale read can only miss
+            // a recipe that has just been created, and does that recipe no harm.
             let stored = attempt.inner().client.get(&self.path, Consistency::Local);
+
+            // Wait only until the contender holds the lock or is known to be behind another, so
+            // that a conflict is reported before a long wait.
             let blocked = place.blocked();
-            let held = (&mut *place).until(blocked).await.ok().transpose()?;
-            let claim =
-                held.map(|held| Tracked::new(attempt.inner(), &self.path, Claim::from(held)));
+            let claim = match (&mut *place).until(blocked).await {
+                Ok(held) => Some(Tracked::new(attempt.inner(), &self.path, Claim::from(held?))),
+                Err(_) => None,
+            };
             match stored.await {
                 Ok((data, _)) if is_marker(&data) => {
                     return Err(conflict(&self.path, &data, "a lock or an election"));
@@ -312,6 +318,7 @@ impl Recipe for Queue {
             if let Some(claim) = claim {
                 return Ok(claim.into_inner());
             }
+
             attempt.set_blocked(true);
             Ok((&mut *place).await?.into())
         })

@@ -69,7 +69,7 @@ use crate::{
     task::Until,
 };
 
-/// A way to become a holder.
+/// The steps by which one kind of recipe acquires its [`Claim`].
 pub(super) trait Recipe: Send + Sync {
     /// Returns the path that errors name.
     fn path(&self) -> &Path;
@@ -91,9 +91,11 @@ pub(super) struct Request {
     pub(super) service: Service,
     /// The recipe, or the error in its arguments.
     recipe: Result<Arc<dyn Recipe>, Error>,
+    /// The data for the claim's znodes.
     data: Bytes,
+    /// The limit on the wait for other holders.
     timeout: Option<Duration>,
-    /// `None` for a lock or permits.
+    /// The kind of job that reports show. It is `None` for a lock or permits.
     role: Option<reporter::Role>,
     /// Set when the call first has to wait for another holder.
     pub(super) on_blocked: Option<Latch<()>>,
@@ -160,15 +162,10 @@ impl Request {
         let role = self.role(&*recipe);
         let recovery = Recovery::new(&self.service, role, recipe.path());
         let wait = Arc::new(recovery.wait());
+
         let acquire = async {
             loop {
-                let attempt = async {
-                    let attempt = Attempt::new(&self.service, self.data.clone()).await?;
-                    let wait = Some(Arc::clone(&wait));
-                    let timeout = timeout.clone();
-                    let on_blocked = self.on_blocked.clone();
-                    recipe.acquire(&Attempt { timeout, wait, on_blocked, ..attempt }).await
-                };
+                let attempt = self.acquire_in_session(&*recipe, timeout.as_ref(), &wait);
                 let acquired = attempt.until(service.closing.wait()).await?;
                 wait.set_blocked(false);
                 match acquired {
@@ -176,14 +173,15 @@ impl Request {
                         claim.holder = meter.as_ref().map(|meter| meter.count(&HOLDERS));
                         let waited = service.client.now().saturating_sub(start);
                         let path = recipe.path();
-                        if let Some(guard) =
-                            JobGuard::new(&self.service, path, claim, role, waited)?
-                        {
-                            if let Some(meter) = &meter {
-                                meter.record(&WAIT, waited);
-                            }
-                            return Ok(guard);
+                        let Some(guard) = JobGuard::new(&self.service, path, claim, role, waited)?
+                        else {
+                            // The claim is no longer held, so no job may start under it.
+                            continue;
+                        };
+                        if let Some(meter) = &meter {
+                            meter.record(&WAIT, waited);
                         }
+                        return Ok(guard);
                     }
                     Err(error @ Error::NotAcquired { .. }) => return Err(error),
                     Err(error) => {
@@ -193,10 +191,25 @@ impl Request {
                 }
             }
         };
+
         let acquire = pin!(acquire);
         let acquire = wait.observe(acquire);
         let Some(timeout) = &timeout else { return acquire.await };
         acquire.until(timeout.expired(&self.service, recipe.path())).await?
+    }
+
+    /// Makes one attempt to get a claim, in the service's current session.
+    async fn acquire_in_session(
+        &self,
+        recipe: &dyn Recipe,
+        timeout: Option<&Timeout>,
+        wait: &Arc<Wait>,
+    ) -> Result<Claim, Error> {
+        let mut attempt = Attempt::new(&self.service, self.data.clone()).await?;
+        attempt.wait = Some(Arc::clone(wait));
+        attempt.timeout = timeout.cloned();
+        attempt.on_blocked = self.on_blocked.clone();
+        recipe.acquire(&attempt).await
     }
 
     fn role(&self, recipe: &dyn Recipe) -> reporter::Role {
@@ -208,7 +221,9 @@ impl Request {
 pub(super) struct Claim {
     /// The znode that fences the holder's writes. It is deleted last.
     fence: Held,
+    /// The further znodes of the same transaction, such as a job's other permits.
     others: Vec<Held>,
+    /// Counts the call in the metric of holders.
     holder: Option<Counted>,
 }
 
@@ -228,6 +243,7 @@ impl Claim {
                 _ => {}
             }
         }
+
         let mut others = Vec::new();
         for held in adopting {
             others.push(held.await?);
@@ -236,8 +252,8 @@ impl Claim {
         Ok(Some(Self { fence, others, holder: None }))
     }
 
-    /// Makes the loss of any znode end the claim, and not only that of its fence. That does not
-    /// suit a membership, which outlives the znode of its probation.
+    /// Makes the loss of any znode end the claim, and not only the loss of its fence. The member of
+    /// a group does not call this, because it stays a member when its probation znode is deleted.
     fn require_all(&self) {
         for other in &self.others {
             other.ownership().bind_to(self.fence.ownership());
@@ -269,7 +285,7 @@ pub(super) struct Attempt {
     /// The data for the claim's znodes.
     data: Bytes,
     timeout: Option<Timeout>,
-    /// `None` if the recipe runs no job.
+    /// The record by which the service warns of a long wait. `None` if the recipe runs no job.
     wait: Option<Arc<Wait>>,
     /// See [`Request::on_blocked`].
     on_blocked: Option<Latch<()>>,
@@ -292,8 +308,8 @@ impl Attempt {
         &self.service.inner
     }
 
-    /// Reports whether the recipe waits for other holders. Only then does its timeout take effect,
-    /// and only otherwise is a long wait logged.
+    /// Records whether the recipe waits for other holders, rather than for the cluster. The call's
+    /// timeout applies to the first kind of wait, and the warning of a long wait to the second.
     fn set_blocked(&self, is_blocked: bool) {
         if let Some(timeout) = &self.timeout {
             timeout.set_blocked(is_blocked);
@@ -308,21 +324,22 @@ impl Attempt {
         }
     }
 
-    /// Fails if the timeout is over once `is_taken` has shown that the caller would have to wait.
+    /// Ends a call with a very short timeout before it joins the queue, if `is_taken` shows that
+    /// it would have to wait and its timeout is over.
     ///
-    /// Callers that give up at once must not queue, or their znodes would refuse each other.
+    /// Such callers must not queue, because each would find the znodes of the others ahead of it,
+    /// and give up on a lock that nobody holds.
     async fn give_up_early(
         &self,
         path: &Path,
         is_taken: impl Future<Output = Result<bool, Error>>,
     ) -> Result<(), Error> {
         let client = self.service.client();
-        match &self.timeout {
-            Some(timeout) if timeout.is_brief(client) && is_taken.await? => {
-                timeout.check(client, path)
-            }
-            _ => Ok(()),
+        let Some(timeout) = &self.timeout else { return Ok(()) };
+        if timeout.is_brief(client) && is_taken.await? {
+            timeout.check(client, path)?;
         }
+        Ok(())
     }
 
     /// Joins the queue at `path`.

@@ -45,7 +45,8 @@ impl Timeout {
         self.duration <= client.shared().write_latency.allowance(1)
     }
 
-    /// Fails if the timeout is over. For a caller that has found `path` taken, and has not joined.
+    /// Fails if the timeout is over. This is for a caller that has found `path` taken, and has not
+    /// joined its queue.
     pub(super) fn check(&self, client: &Client, path: &Path) -> Result<(), Error> {
         if client.now() < self.expires_at { Ok(()) } else { Err(self.error(path)) }
     }
@@ -62,14 +63,7 @@ impl Timeout {
         let client = service.client();
         client.sleep(self.duration).await;
         // A free lock is acquired even if its requests take longer than the timeout.
-        let requests_time_out = async {
-            client.sleep(client.call_timeout()).await;
-            let latency = &client.shared().write_latency;
-            if latency.is_recent(client.now()) {
-                client.sleep(latency.allowance(FURTHER_WRITES_MAX)).await;
-            }
-        };
-        let waited = self.blocked_at_batch(service).until(requests_time_out).await;
+        let waited = self.blocked_at_batch(service).until(requests_time_out(client)).await;
         if client.is_stopped() {
             Error::stopped(false)
         } else if waited.is_ok() || self.is_blocked() {
@@ -79,11 +73,12 @@ impl Timeout {
         }
     }
 
-    /// Waits for the first batch that finds the caller blocked.
+    /// Waits until the caller is blocked at one of the times at which waiters give up together.
     async fn blocked_at_batch(&self, service: &Service) {
         loop {
             self.on_blocked.wait_for(|| self.is_blocked().then_some(())).await;
-            // Such a caller has joined only because it saw no queue, so it cannot prolong one.
+            // A caller with a zero timeout has joined only because it saw no queue. It cannot keep
+            // a queue overloaded, so it need not wait for a batch.
             if self.duration.is_zero() {
                 return;
             }
@@ -100,6 +95,16 @@ impl Timeout {
 
     fn error(&self, path: &Path) -> Error {
         Error::NotAcquired { path: path.clone(), timeout: self.duration }
+    }
+}
+
+/// Waits for as long as the cluster may take to report whether a lock is free. That is the request
+/// timeout, and some more time if writes are slow but have succeeded recently.
+async fn requests_time_out(client: &Client) {
+    client.sleep(client.call_timeout()).await;
+    let latency = &client.shared().write_latency;
+    if latency.is_recent(client.now()) {
+        client.sleep(latency.allowance(FURTHER_WRITES_MAX)).await;
     }
 }
 

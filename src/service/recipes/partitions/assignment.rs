@@ -13,23 +13,24 @@ use crate::{
 /// The owners of all partitions at one time. It is cheap to get and to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Assignment(
-    /// The claims, preceded by their parent.
+    /// The znode `owners`, which sorts first and stores the count, and the claims below it.
     Znodes,
 );
 
 impl Assignment {
     pub(super) fn follow(client: &Client, path: impl AsRef<str>) -> Completion<Followed<Self>> {
-        let select = |znodes: &Znodes| Self(Arc::clone(znodes));
         match Paths::new(path) {
-            Ok(paths) => Followed::load(client, paths.owners, Scope::Subtree, select),
+            Ok(paths) => Followed::load(client, paths.owners, Scope::Subtree, |znodes| {
+                Self(Arc::clone(znodes))
+            }),
             Err(error) => Completion::ready(Err(error)),
         }
     }
 
     /// Returns the number of partitions, or 0 before the first instance has joined.
     pub fn count(&self) -> u32 {
-        let count = self.0.first_key_value().and_then(|(path, data)| parse_count(path, data).ok());
-        count.map_or(0, |count| count.value)
+        let Some((owners, data)) = self.0.first_key_value() else { return 0 };
+        parse_count(owners, data).map_or(0, |count| count.value)
     }
 
     /// Returns the [address](super::Partitioning::address) of a partition's owner, or `None` while

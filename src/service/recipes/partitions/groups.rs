@@ -1,5 +1,9 @@
-//! The state that the groups of one service share: the partitions that it owns, and the load of
-//! each instance over all of them.
+//! The state that all groups of one service share. A *group* is the set of instances that call
+//! `partitions` with one path.
+//!
+//! The state has the terms of the partitions that this service owns, for `partition_term`. It also
+//! has the *load* of each instance, which is the number of its partitions in all groups. With the
+//! loads, a planner avoids giving the larger shares of all groups to the same instances.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +14,7 @@ use crate::{path::Path, service::Term, task::Notify};
 
 #[derive(Default)]
 pub(in crate::service) struct Groups {
+    /// The terms of the running jobs, by the path of the group and the partition.
     terms: RwLock<BTreeMap<Path, BTreeMap<u32, Term>>>,
     loads: Mutex<Loads>,
     loads_changed: Notify,
@@ -21,11 +26,12 @@ pub(in crate::service) struct Groups {
 struct Loads {
     by_group: BTreeMap<Path, BTreeMap<u64, usize>>,
     total: BTreeMap<u64, usize>,
+    /// Grows with each change of a load.
     version: u64,
 }
 
-/// The entry of a running job. Dropping it also ends the term, although the job's thread may still
-/// have its guard.
+/// The registration of a running job in [`Groups`]. Dropping it removes the entry and ends the
+/// term, even if the job's thread still has its guard.
 pub(super) struct Owned<'a> {
     groups: &'a Groups,
     group: &'a Path,
@@ -34,6 +40,7 @@ pub(super) struct Owned<'a> {
 }
 
 impl Groups {
+    /// Registers `term` as that of a partition's job, until the result is dropped.
     pub(super) fn own<'a>(&'a self, group: &'a Path, partition: u32, term: &Term) -> Owned<'a> {
         let mut terms = self.terms.write();
         let replaced = terms.entry(group.clone()).or_default().insert(partition, term.clone());
@@ -57,18 +64,9 @@ impl Groups {
         for (name, load) in loads(plan) {
             *new.entry(session_of(name).unwrap_or(0)).or_default() += load;
         }
+
         let mut state = self.loads.lock();
-        let old = state.by_group.remove(group).unwrap_or_default();
-        let has_changed = old != new;
-        for (session, load) in &new {
-            *state.total.entry(*session).or_default() += load;
-        }
-        for (session, load) in old {
-            let total = state.total.remove(&session).expect("the old load was counted") - load;
-            state.total.extend((total > 0).then_some((session, total)));
-        }
-        state.by_group.extend((!new.is_empty()).then(|| (group.clone(), new)));
-        state.version += u64::from(has_changed);
+        let has_changed = state.replace(group, new);
         drop(state);
         if has_changed {
             self.loads_changed.notify_all();
@@ -87,6 +85,31 @@ impl Groups {
     pub(super) fn loads_changed(&self) -> impl Future<Output = ()> {
         let seen = self.loads.lock().version;
         self.loads_changed.wait_for(move || (self.loads.lock().version != seen).then_some(()))
+    }
+}
+
+impl Loads {
+    /// Replaces the loads of `group`, and updates the totals. Returns whether any load has changed.
+    fn replace(&mut self, group: &Path, new: BTreeMap<u64, usize>) -> bool {
+        let old = self.by_group.remove(group).unwrap_or_default();
+        let has_changed = old != new;
+        for (session, load) in &new {
+            *self.total.entry(*session).or_default() += load;
+        }
+        for (session, load) in old {
+            let total = self.total.remove(&session).expect("the old load was counted") - load;
+            if total > 0 {
+                self.total.insert(session, total);
+            }
+        }
+
+        if !new.is_empty() {
+            self.by_group.insert(group.clone(), new);
+        }
+        if has_changed {
+            self.version += 1;
+        }
+        has_changed
     }
 }
 

@@ -1,4 +1,8 @@
-//! One instance's membership in a group, in which it runs the partitions that the plan gives it.
+//! One instance's membership in a group, which is the main loop of a `partitions` call.
+//!
+//! The instance joins by creating an ephemeral znode, follows the plan, and runs one [`Task`] for
+//! each partition that the plan gives it. It joins again whenever it loses that znode. In this
+//! module, a *member* is a member of the group, and need not be a member of the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry, btree_set::Difference},
@@ -29,7 +33,7 @@ use super::{
 };
 use crate::{
     client::{Error, state::followed::Scope},
-    op::OpError,
+    op::{Guard, OpError},
     path::Path,
     request::Consistency,
     service::{
@@ -47,6 +51,7 @@ use crate::{
     task::Until,
 };
 
+/// One call of `partitions`. As a [`Recipe`], it acquires the znode of the membership.
 #[derive(Clone)]
 pub(super) struct GroupMember {
     pub(super) service: Service,
@@ -65,7 +70,8 @@ struct Tasks<F> {
     assigned: BTreeMap<u32, Latch<()>>,
 }
 
-/// Records that a call whose future is dropped has not failed.
+/// Leaves the group in order when dropped, so that a cancelled call does not count as a failure
+/// and put the next call of this instance on probation.
 struct LeaveOnDrop<'a>(&'a GroupMember);
 
 impl GroupMember {
@@ -96,15 +102,18 @@ impl GroupMember {
         let _running = service.drain.delay()?;
         let leave = LeaveOnDrop(&self);
         let member = &self;
-        let mut task = move |request, partition, revoked| {
+        let mut new_task = move |request, partition, revoked| {
             Task { member, request, partition, revoked }.run(start.clone())
         };
         let mut tasks = Tasks { running: FuturesUnordered::new(), assigned: BTreeMap::new() };
+
         let mut exit = loop {
-            match self.take_part(&mut tasks, &mut task).until(service.drain.begun.wait()).await {
+            let membership = self.take_part(&mut tasks, &mut new_task);
+            match membership.until(service.drain.begun.wait()).await {
+                // The membership has ended, and the next round joins again.
                 Ok(Ok(())) => {
                     self.log_moves(&tasks, &BTreeSet::new());
-                    tasks.revoke(|_| true);
+                    tasks.revoke_all();
                     // A drained instance has not failed, so it returns without probation.
                     if service.fitness.is_drained(&self.paths.root) {
                         self.presence.leave(&self.service);
@@ -114,14 +123,19 @@ impl GroupMember {
                     self.presence.fail();
                     break exit;
                 }
+                // The service is shutting down.
                 Err(reason) => break Exit::Failed(reason),
             }
         };
         drop(leave);
-        tasks.revoke(|_| true);
+
+        tasks.revoke_all();
         while let Some(ended) = tasks.running.next().await {
-            if matches!(ended, Err(Exit::Panicked(_))) && !matches!(exit, Exit::Panicked(_)) {
-                exit = ended.err().unwrap_or(exit);
+            // The first panic takes precedence over any other result, so that it is not swallowed.
+            if let Err(panicked @ Exit::Panicked(_)) = ended {
+                if !matches!(exit, Exit::Panicked(_)) {
+                    exit = panicked;
+                }
             }
         }
         match exit {
@@ -136,7 +150,7 @@ impl GroupMember {
     async fn take_part<T, F>(
         &self,
         tasks: &mut Tasks<F>,
-        task: &mut impl FnMut(Request, u32, Latch<()>) -> F,
+        new_task: &mut impl FnMut(Request, u32, Latch<()>) -> F,
     ) -> Result<(), Exit<T>>
     where
         F: Future<Output = Result<(), Exit<T>>>,
@@ -145,9 +159,11 @@ impl GroupMember {
         let membership = acquire_while_fit(&request).until(tasks.first_exit()).await?;
         let membership = membership.map_err(Exit::Failed)?;
         let fence = membership.term().fence();
+
         let plan = Followed::value(self.service.client(), self.paths.plan.clone());
         let mut ended = pin!(self.maintain(membership.term(), plan.clone()));
-        // The plan gives partitions even to a member whose call is no longer polled.
+        // The plan gives partitions even to a member whose call is no longer polled. This wait
+        // makes the service warn of such a call.
         let wait = Recovery::new(&self.service, Role::Membership, &self.paths.root).wait();
         wait.set_blocked(true);
         loop {
@@ -155,23 +171,35 @@ impl GroupMember {
             let next_plan = or(wait.observe(changed), ended.as_mut().map_ok(|()| None));
             let next_plan = next_plan.until(tasks.first_exit()).await?.map_err(Exit::Failed)?;
             let Some(data) = next_plan else { return Ok(()) };
+
             let share = share_of(&data.unwrap_or_default(), fence.path.name());
             self.log_moves(tasks, &share);
             tasks.revoke(|partition| !share.contains(&partition));
-            for partition in share {
-                if let Entry::Vacant(entry) = tasks.assigned.entry(partition) {
-                    let path = self.paths.owners.join(&partition.to_string());
-                    let path = path.map_err(|error| Exit::Failed(error.into()))?;
-                    let request =
-                        self.request(Owner { path, membership: fence.clone() }, Role::Partition);
-                    let revoked = entry.insert(Latch::new()).clone();
-                    tasks.running.push(task(request, partition, revoked));
-                }
-            }
+            self.start_tasks(tasks, new_task, share, &fence).map_err(Exit::Failed)?;
         }
     }
 
-    /// Does a member's duties. Returns `Ok` when it must join again.
+    /// Starts a task for each partition in `share` that has none.
+    fn start_tasks<F>(
+        &self,
+        tasks: &mut Tasks<F>,
+        new_task: &mut impl FnMut(Request, u32, Latch<()>) -> F,
+        share: BTreeSet<u32>,
+        membership: &Guard,
+    ) -> Result<(), Error> {
+        for partition in share {
+            let Entry::Vacant(entry) = tasks.assigned.entry(partition) else { continue };
+            let path = self.paths.owners.join(&partition.to_string())?;
+            let owner = Owner { path, membership: membership.clone() };
+            let request = self.request(owner, Role::Partition);
+            let revoked = entry.insert(Latch::new()).clone();
+            tasks.running.push(new_task(request, partition, revoked));
+        }
+        Ok(())
+    }
+
+    /// Does the background work of a member: it revises the plan, ends probations, refreshes its
+    /// presence and checks its permissions. Returns `Ok` when the member must join again.
     async fn maintain(&self, term: &Term, plan: Followed<Option<Bytes>>) -> Result<(), Error> {
         let Self { service, paths, options, .. } = self;
         let scope = Scope::EphemeralChildren;
@@ -179,6 +207,7 @@ impl GroupMember {
             Followed::<Znodes>::start(service.client(), paths.members.clone(), scope, Arc::clone);
         let count = Followed::value(service.client(), paths.owners.clone());
         let recovery = &Recovery::new(service, Role::Membership, &paths.root);
+
         let upkeep = try_join3(
             end_probations(service, recovery, term, members.clone()),
             self.presence.maintain(service, term),
@@ -210,16 +239,10 @@ impl GroupMember {
     /// Logs the difference between the current tasks and a new `share`.
     fn log_moves<F>(&self, tasks: &Tasks<F>, share: &BTreeSet<u32>) {
         let before: BTreeSet<u32> = tasks.assigned.keys().copied().collect();
-        let list = |partitions: Difference<'_, u32>| {
-            let mut words: Vec<String> =
-                partitions.take(LOGGED_MAX + 1).map(u32::to_string).collect();
-            words.iter_mut().skip(LOGGED_MAX).for_each(|word| "...".clone_into(word));
-            words.join(",")
-        };
         if before != *share {
             slog::info!(self.service.client().shared().logger(), "partitions are moving";
-                "path" => %self.paths.root, "arriving" => list(share.difference(&before)),
-                "leaving" => list(before.difference(share)), "assigned" => share.len());
+                "path" => %self.paths.root, "arriving" => abbreviate(share.difference(&before)),
+                "leaving" => abbreviate(before.difference(share)), "assigned" => share.len());
         }
     }
 
@@ -231,6 +254,7 @@ impl GroupMember {
         }
     }
 
+    /// Creates the group's znodes if they are missing, and then the znode of this member.
     async fn join(&self, attempt: &Attempt) -> Result<Claim, Error> {
         let Paths { root, members, plan, owners } = self.paths.clone();
         let count = self.options.count;
@@ -247,15 +271,19 @@ impl GroupMember {
             ],
         };
         definition.ensure(attempt.inner()).await?;
+
         let (stored, _) = attempt.inner().read(owners.clone()).await?.ok_or(Error::PlaceLost)?;
         let stored = parse_count(&owners, &stored)?;
-        if count != stored.value && !(stored.is_set && count < stored.value) {
+        // After `grow_partitions`, an instance with the old number in its source can still join.
+        let has_grown = stored.is_set && count < stored.value;
+        if count != stored.value && !has_grown {
             return Err(Error::Conflict {
                 path: definition.path,
                 found: format!("{} partitions", stored.value),
                 expected: format!("{count} (`grow_partitions` raises the number)"),
             });
         }
+
         let txn = self.presence.join(attempt, &members, &self.options).await?;
         match attempt.claim(txn).await {
             // The group was deleted, or an instance with the same identity came or went meanwhile.
@@ -267,7 +295,8 @@ impl GroupMember {
             {
                 Err(Error::PlaceLost)
             }
-            claimed => claimed?.1.ok_or(Error::PlaceLost),
+            Err(error) => Err(error),
+            Ok((_, claim)) => claim.ok_or(Error::PlaceLost),
         }
     }
 }
@@ -293,8 +322,20 @@ impl<T, F: Future<Output = Result<(), Exit<T>>>> Tasks<F> {
         pending().await
     }
 
+    /// Tells the tasks of the selected partitions to end. They stay in `running` until their jobs
+    /// have had their notice.
     fn revoke(&mut self, is_revoked: impl Fn(u32) -> bool) {
-        self.assigned.retain(|partition, revoked| !(is_revoked(*partition) && revoked.set(())));
+        self.assigned.retain(|partition, revoked| {
+            if !is_revoked(*partition) {
+                return true;
+            }
+            revoked.set(());
+            false
+        });
+    }
+
+    fn revoke_all(&mut self) {
+        self.revoke(|_| true);
     }
 }
 
@@ -304,6 +345,15 @@ impl Drop for LeaveOnDrop<'_> {
             self.0.presence.leave(&self.0.service);
         }
     }
+}
+
+/// Lists the first [`LOGGED_MAX`] of `partitions` for a log record, and "..." if there are more.
+fn abbreviate(mut partitions: Difference<'_, u32>) -> String {
+    let mut words: Vec<String> = partitions.by_ref().take(LOGGED_MAX).map(u32::to_string).collect();
+    if partitions.next().is_some() {
+        words.push("...".to_owned());
+    }
+    words.join(",")
 }
 
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);

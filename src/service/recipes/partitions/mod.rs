@@ -2,6 +2,10 @@
 //!
 //! The oldest member writes a plan, and each member claims the partitions that the plan gives it.
 //! Safety rests on the claims alone, so an outdated plan only costs time.
+//!
+//! This file has the public API. A call runs a `member`, which starts an `owner` for each of its
+//! partitions, and a `planner`. The planner reads the `roster` of members, leaves out those on
+//! `probation`, and revises the `plan` with a `strategy`.
 
 mod assignment;
 mod failure;
@@ -104,8 +108,8 @@ impl Service {
         J: Future<Output: Send> + Send + 'a,
     {
         let member = GroupMember::new(self, path, partitioning.into());
-        let start = move |partition, run: Arc<JobGuard>| async move {
-            Ok(Some(job(partition, run.term().clone()).await))
+        let start = move |partition, guard: Arc<JobGuard>| async move {
+            Ok(Some(job(partition, guard.term().clone()).await))
         };
         Operation::new(self.client(), async move { member?.run(start).await })
     }
@@ -135,14 +139,15 @@ impl Service {
         let client = self.client();
         let job = &job;
         thread::scope(|scope| {
-            let start = move |partition, run: Arc<JobGuard>| {
+            let start = move |partition, guard: Arc<JobGuard>| {
                 // The output may borrow from the caller, which the result of a promise cannot.
                 let output = Arc::new(Mutex::new(None));
                 let slot = Arc::clone(&output);
                 let (returned, promise) = client.promise();
                 let thread = thread::Builder::new().name(format!("partition-{partition}"));
+                // The thread owns the guard, so the claim is released only once the job returns.
                 let spawned = thread.spawn_scoped(scope, move || {
-                    let result = run.term().catch(|| job(partition, run.term().clone()));
+                    let result = guard.term().catch(|| job(partition, guard.term().clone()));
                     *slot.lock() = result;
                     promise.fill(Ok(()));
                 });
@@ -224,22 +229,26 @@ impl Writer {
         Operation::new(&client, async move {
             let owners = paths?.owners;
             check_range("number of partitions", count, COUNT_MAX)?;
-            let change = |old: Option<Bytes>| {
-                let old = old.ok_or_else(|| Error::Conflict {
-                    path: owners.clone(),
-                    found: "nothing".into(),
-                    expected: "the partitions of a running `partitions` call".into(),
-                })?;
-                let current = parse_count(&owners, &old)?.value;
-                if count < current {
-                    let allowed = format!("at least the current {current}");
-                    return Err(Error::invalid("number of partitions", count, allowed));
-                }
-                Ok((format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into(), ()))
-            };
-            self.modify(&owners, change).await?
+            self.modify(&owners, |old| Ok((grown_count(&owners, old, count)?, ()))).await?
         })
     }
+}
+
+/// Returns the data for `owners` that raises the number of partitions in `old` to `count`.
+fn grown_count(owners: &Path, old: Option<Bytes>, count: u32) -> Result<Bytes, Error> {
+    let Some(old) = old else {
+        return Err(Error::Conflict {
+            path: owners.clone(),
+            found: "nothing".into(),
+            expected: "the partitions of a running `partitions` call".into(),
+        });
+    };
+    let current = parse_count(owners, &old)?.value;
+    if count < current {
+        let allowed = format!("at least the current {current}");
+        return Err(Error::invalid("number of partitions", count, allowed));
+    }
+    Ok(format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into())
 }
 
 /// The options of [`Service::partitions`].

@@ -40,36 +40,41 @@ impl Recipe for Owner {
     }
 
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
-        Box::pin(async move {
-            let client = &attempt.inner().client;
-            loop {
-                let create = attempt.create(self.path.clone(), CreateMode::Ephemeral);
-                let error =
-                    match attempt.claim(Txn::all([create]).guard(self.membership.clone())).await {
-                        Ok((_, claim)) => return claim.ok_or(Error::PlaceLost),
-                        Err(error) => error,
-                    };
-                match error.op_cause() {
-                    Some(OpError::NodeExists { .. }) => {}
-                    // The member is about to join again.
-                    Some(OpError::GuardFailed { .. } | OpError::NoNode { .. }) => {
-                        return Err(Error::PlaceLost);
-                    }
-                    _ => return Err(error),
+        Box::pin(self.claim(attempt))
+    }
+}
+
+impl Owner {
+    async fn claim(&self, attempt: &Attempt) -> Result<Claim, Error> {
+        let client = &attempt.inner().client;
+        loop {
+            let create = attempt.create(self.path.clone(), CreateMode::Ephemeral);
+            let txn = Txn::all([create]).guard(self.membership.clone());
+            let error = match attempt.claim(txn).await {
+                Ok((_, claim)) => return claim.ok_or(Error::PlaceLost),
+                Err(error) => error,
+            };
+            match error.op_cause() {
+                // The previous owner has not released the partition yet.
+                Some(OpError::NodeExists { .. }) => {}
+                // The member is about to join again.
+                Some(OpError::GuardFailed { .. } | OpError::NoNode { .. }) => {
+                    return Err(Error::PlaceLost);
                 }
-                let followed = Followed::value(client, self.path.clone());
-                if client
-                    .exists(&self.path, Consistency::Local)
-                    .await?
-                    .is_some_and(|stat| stat.owner.is_none())
-                {
-                    return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
-                }
-                attempt.set_blocked(true);
-                or(deleted(client, &self.path, &followed), client.sleep(RECHECK_INTERVAL)).await;
-                attempt.set_blocked(false);
+                _ => return Err(error),
             }
-        })
+
+            let followed = Followed::value(client, self.path.clone());
+            // A persistent znode is no claim, and waiting for its deletion would never end.
+            let stat = client.exists(&self.path, Consistency::Local).await?;
+            if stat.is_some_and(|stat| stat.owner.is_none()) {
+                return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
+            }
+
+            attempt.set_blocked(true);
+            or(deleted(client, &self.path, &followed), client.sleep(RECHECK_INTERVAL)).await;
+            attempt.set_blocked(false);
+        }
     }
 }
 
@@ -91,9 +96,11 @@ pub(super) struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// Runs the job, in as many terms as it takes, until the partition is revoked. The future of
-    /// `start` returns `None` after a panic. A job on another thread keeps its guard, to delay the
-    /// release.
+    /// Runs the job, in as many terms as it takes, until the partition is revoked.
+    ///
+    /// `start` begins the job of one term. Its future returns the job's output, or `None` after a
+    /// panic. A job on another thread keeps the guard that `start` gets, so that the partition is
+    /// not released while that thread runs.
     pub(super) async fn run<T, J: Future<Output = Result<Option<T>, Error>>>(
         self,
         start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
@@ -106,6 +113,7 @@ impl Task<'_> {
             if std::mem::take(&mut is_first_term) {
                 meter.increment(&MOVES);
             }
+
             let began = service.now();
             let released = guard.released();
             let term = guard.term().clone();
@@ -115,30 +123,39 @@ impl Task<'_> {
                 // The job could not be started.
                 Err(error) => {
                     let retry = recovery.retry(error).until(self.revoked.wait());
-                    retry.await.unwrap_or(Ok(())).map_err(Exit::Failed)?;
+                    if let Ok(Err(error)) = retry.await {
+                        return Err(Exit::Failed(error));
+                    }
                     continue;
                 }
             };
+
             let Some(supervisor) = supervisor else {
-                // The other jobs get their notice without waiting for the release.
+                // Without a policy, a job that fails or returns ends the call. That is checked
+                // first, so that the other jobs get their notice without waiting for the release.
                 self.raise(term.take_failure())?;
-                output.map(Exit::Returned).map_or(Ok(()), Err)?;
+                if let Some(output) = output {
+                    return Err(Exit::Returned(output));
+                }
                 let released = released.await;
                 // A thread can panic after its term has ended.
                 self.raise(term.take_failure())?;
                 check_released(released).map_err(Exit::Failed)?;
                 continue;
             };
-            let has_returned = output.is_some();
+
             check_released(released.await).map_err(Exit::Failed)?;
-            let cause = term.take_failure().map(|failure| failure.cause());
-            if let Some(cause) = cause.or(has_returned.then_some(FailureCause::Returned)) {
-                let ran_for = service.now().saturating_sub(began);
-                meter.increment(&FAILURES);
-                let subject = Subject::Partition(self.partition);
-                let delay = supervisor.restart(subject, cause, &mut streak, ran_for);
-                or(service.client().sleep(delay), self.revoked.wait()).await;
-            }
+            let cause = match term.take_failure() {
+                Some(failure) => failure.cause(),
+                None if output.is_some() => FailureCause::Returned,
+                // The job was asked to stop, or has lost its claim. Neither is a failure.
+                None => continue,
+            };
+            let ran_for = service.now().saturating_sub(began);
+            meter.increment(&FAILURES);
+            let subject = Subject::Partition(self.partition);
+            let delay = supervisor.restart(subject, cause, &mut streak, ran_for);
+            or(service.client().sleep(delay), self.revoked.wait()).await;
         }
         Ok(())
     }
@@ -148,60 +165,64 @@ impl Task<'_> {
         if self.is_revoked() {
             return Ok(None);
         }
-        let guard = self.request.clone().acquire().until(self.revoked.wait()).await;
-        let Some(mut guard) = guard.ok().transpose()? else { return Ok(None) };
+        let acquired = self.request.clone().acquire().until(self.revoked.wait()).await;
+        let Ok(guard) = acquired else { return Ok(None) };
+        let mut guard = guard?;
+
         let revoked = self.revoked.clone();
-        let mutant = Mutant::MovesUnderJob.active().then(|| guard.term().clone());
+        let term = guard.term().clone();
         let cause = async move {
             revoked.wait().await;
-            if let Some(term) = mutant {
+            if Mutant::MovesUnderJob.active() {
                 // The deliberate bug needs no result.
                 drop(term.txn(Op::Delete { path: term.fence().path, version: None }.into()));
             }
         };
         guard.stop_on(cause, self.member.options.notice);
-        Ok((!self.is_revoked()).then_some(guard))
+
+        // No job starts for a partition that was revoked just as its claim was granted.
+        if self.is_revoked() {
+            return Ok(None);
+        }
+        Ok(Some(guard))
     }
 
-    /// A job can see the notice of a shutdown before its member has revoked the partition.
+    /// Returns whether this instance must give up the partition. A shutdown counts too, because a
+    /// job can see its notice before the member has revoked the partition.
     fn is_revoked(&self) -> bool {
         self.revoked.get().is_some() || self.member.service.inner.drain.begun.get().is_some()
     }
 
-    /// Ends the call, which does not restart its jobs, if this one has failed.
+    /// Publishes and logs the job's `failure`, if any, and returns the exit that ends the call.
+    /// This is for a call without a failure policy.
     fn raise<T>(&self, failure: Option<Failure>) -> Result<(), Exit<T>> {
-        if let Some(failure) = &failure {
-            let job = FailedJob::Partition(self.partition);
-            failure.publish(&self.member.service, &self.member.paths.root, job);
-        }
+        let Some(failure) = failure else { return Ok(()) };
+        let GroupMember { service, paths, .. } = self.member;
+        failure.publish(service, &paths.root, FailedJob::Partition(self.partition));
         match failure {
-            None => Ok(()),
             // The other jobs get their notice before the panic is resumed.
-            Some(Failure::Panic(payload)) => {
-                Failure::log_end(
-                    &self.member.service,
-                    &self.member.paths.root,
-                    &panic_cause(&payload),
-                );
+            Failure::Panic(payload) => {
+                Failure::log_end(service, &paths.root, &panic_cause(&payload));
                 Err(Exit::Panicked(payload))
             }
-            Some(failure) => {
-                Err(Exit::Failed(failure.raise(&self.member.service, &self.member.paths.root)))
-            }
+            failure => Err(Exit::Failed(failure.raise(service, &paths.root))),
         }
     }
 
-    /// Runs the job once. Returns its output if it has ended of its own accord.
+    /// Runs the job once. Returns its output if it has returned without being asked to stop.
     async fn run_term<T, J: Future<Output = Result<Option<T>, Error>>>(
         &self,
-        run: Arc<JobGuard>,
+        guard: Arc<JobGuard>,
         start: impl FnOnce(u32, Arc<JobGuard>) -> J,
     ) -> Result<Option<T>, Error> {
         let GroupMember { service, paths, meter, .. } = self.member;
-        let _owned = service.inner.groups.own(&paths.root, self.partition, run.term());
+        let _owned = service.inner.groups.own(&paths.root, self.partition, guard.term());
         let _counted = meter.count(&OWNED);
-        let output = run.run(|| start(self.partition, Arc::clone(&run))).await;
-        Ok(output.transpose()?.flatten().filter(|_| !self.is_revoked()))
+        let output = guard.run(|| start(self.partition, Arc::clone(&guard))).await;
+        match output.transpose()?.flatten() {
+            Some(output) if !self.is_revoked() => Ok(Some(output)),
+            Some(_) | None => Ok(None),
+        }
     }
 }
 

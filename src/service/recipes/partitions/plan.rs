@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
-    mem, str,
+    str,
 };
 
 use bytes::Bytes;
@@ -24,8 +24,10 @@ pub(super) struct Plan<'a>(BTreeMap<&'a str, Vec<u32>>);
 
 /// The way in which a plan is revised.
 pub(super) enum Placement<'a> {
-    /// The default, with the number of partitions that a member has in other groups.
+    /// The default strategy. The function returns the number of partitions that the member with
+    /// this name has in other groups.
     Balanced(&'a dyn Fn(&str) -> usize),
+    /// The application's strategy.
     Custom(&'a Strategy),
 }
 
@@ -60,18 +62,20 @@ impl<'a> Plan<'a> {
                     eligible.iter().map(|member| load_elsewhere(member.name)).collect();
                 rebalance(&mut shares, count, &elsewhere);
             }
-            Placement::Custom(strategy) => shares = apply(*strategy, &eligible, &shares, count)?,
+            Placement::Custom(strategy) => {
+                shares = apply_strategy(*strategy, &eligible, &shares, count)?
+            }
         }
+
+        // A member that is not eligible still gets a line, without partitions.
         let shares: BTreeMap<_, _> =
             eligible.iter().map(|member| member.name).zip(shares).collect();
-        let line = |member: &Member<'_>| {
-            let mut line = member.name.to_owned();
-            for partition in shares.get(member.name).into_iter().flatten() {
-                write!(line, " {partition}").expect("writing to a String cannot fail");
-            }
-            line
-        };
-        Ok(members.iter().map(line).collect::<Vec<_>>().join("\n").into())
+        let mut lines = Vec::with_capacity(members.len());
+        for member in members {
+            let share = shares.get(member.name).map_or(&[][..], Vec::as_slice);
+            lines.push(encode_line(member.name, share));
+        }
+        Ok(lines.join("\n").into())
     }
 
     /// Returns the members that may own partitions, each with those that it has so far.
@@ -83,19 +87,13 @@ impl<'a> Plan<'a> {
         members: &'m [Member<'m>],
         count: u32,
     ) -> Vec<(&'m Member<'m>, Vec<u32>)> {
-        let names: BTreeSet<&str> = members.iter().map(|member| member.name).collect();
-        let departed =
-            self.0.iter().filter(|(name, share)| !names.contains(*name) && !share.is_empty());
-        let mut vacant: BTreeMap<_, _> =
-            departed.filter_map(|(name, share)| Some((identity_of(name)?, share))).collect();
+        let mut vacant = self.vacant_shares(members);
+        // The members are sorted by age, so the last of each identity remains in the map.
         let newest: BTreeMap<_, _> =
             members.iter().map(|member| (identity_of(member.name), member.name)).collect();
         let is_any_proven = members.iter().any(Member::is_proven);
-        // A plan that was edited by hand may list a partition twice.
+
         let mut is_taken = vec![false; count as usize];
-        let mut take = |partition: &u32| {
-            is_taken.get_mut(*partition as usize).is_some_and(|taken| !mem::replace(taken, true))
-        };
         let mut eligible = Vec::new();
         for member in members {
             let identity = identity_of(member.name);
@@ -104,23 +102,57 @@ impl<'a> Plan<'a> {
                 if newest.get(&identity) != Some(&member.name) {
                     continue;
                 }
-                if matches!(member.probation, Some((_, Probation::FirstFailure))) {
-                    share = share.or_else(|| vacant.remove(identity?));
+                // After a single failure, an instance takes over the share of its predecessor.
+                let may_inherit = matches!(member.probation, Some((_, Probation::FirstFailure)));
+                if may_inherit && share.is_none() {
+                    if let Some(identity) = identity {
+                        share = vacant.remove(identity);
+                    }
                 }
                 if share.is_none() && is_any_proven {
                     continue;
                 }
             }
-            eligible
-                .push((member, share.into_iter().flatten().copied().filter(&mut take).collect()));
+            let share = share.map_or(&[][..], Vec::as_slice);
+            eligible.push((member, take_free(share, &mut is_taken)));
         }
         assert!(!eligible.is_empty(), "a proven member or the newest one is eligible");
         eligible
     }
+
+    /// Returns the shares of the members that have left the group, by their identities.
+    fn vacant_shares(&self, members: &[Member<'_>]) -> BTreeMap<&str, &Vec<u32>> {
+        let names: BTreeSet<&str> = members.iter().map(|member| member.name).collect();
+        let departed =
+            self.0.iter().filter(|(name, share)| !names.contains(*name) && !share.is_empty());
+        departed.filter_map(|(name, share)| Some((identity_of(name)?, share))).collect()
+    }
+}
+
+/// Returns the partitions of `share` that exist and are not taken yet, and marks them as taken. A
+/// plan that was edited by hand may list a partition twice.
+fn take_free(share: &[u32], is_taken: &mut [bool]) -> Vec<u32> {
+    let mut free = Vec::new();
+    for &partition in share {
+        let Some(taken) = is_taken.get_mut(partition as usize) else { continue };
+        if !*taken {
+            *taken = true;
+            free.push(partition);
+        }
+    }
+    free
+}
+
+fn encode_line(name: &str, share: &[u32]) -> String {
+    let mut line = name.to_owned();
+    for partition in share {
+        write!(line, " {partition}").expect("writing to a String cannot fail");
+    }
+    line
 }
 
 /// Returns the shares that the application's strategy chooses.
-fn apply(
+fn apply_strategy(
     strategy: &Strategy,
     members: &[&Member<'_>],
     shares: &[Vec<u32>],
@@ -128,7 +160,9 @@ fn apply(
 ) -> Result<Vec<Vec<u32>>, Error> {
     let mut owners = vec![None; count as usize];
     for (index, share) in shares.iter().enumerate() {
-        share.iter().for_each(|partition| owners[*partition as usize] = Some(index));
+        for partition in share {
+            owners[*partition as usize] = Some(index);
+        }
     }
     let addresses = members.iter().map(|member| member.address.clone()).collect();
     let assigned = strategy(&Group::new(addresses, owners));
@@ -136,19 +170,24 @@ fn apply(
         let allowed = format!("the number of partitions, {count}");
         return Err(Error::invalid("length of the strategy's result", assigned.len(), allowed));
     }
+
     let mut shares = vec![Vec::new(); members.len()];
     for (partition, index) in (0..count).zip(assigned) {
-        let allowed = || format!("below the number of members, {}", members.len());
-        let invalid = || Error::invalid("member index from the strategy", index, allowed());
-        shares.get_mut(index).ok_or_else(invalid)?.push(partition);
+        let Some(share) = shares.get_mut(index) else {
+            let allowed = format!("below the number of members, {}", members.len());
+            return Err(Error::invalid("member index from the strategy", index, allowed));
+        };
+        share.push(partition);
     }
     Ok(shares)
 }
 
 /// Returns the partitions of one member, without parsing the other lines.
 pub(super) fn share_of(data: &[u8], name: &str) -> BTreeSet<u32> {
-    let line = lines(data).find_map(|line| line.strip_prefix(name));
-    line.into_iter().flat_map(|line| line.split(' ')).filter_map(parse_partition).collect()
+    let Some(share) = lines(data).find_map(|line| line.strip_prefix(name)) else {
+        return BTreeSet::new();
+    };
+    share.split(' ').filter_map(parse_partition).collect()
 }
 
 /// Returns the number of partitions of each member that has any, without parsing them.

@@ -1,4 +1,7 @@
 //! The task with which each member keeps the plan up to date.
+//!
+//! Every member runs a planner, but normally only the oldest one writes. A write is guarded by the
+//! plan that it replaces, so two planners that act at once cannot overwrite each other.
 
 use std::{future::pending, time::Duration};
 
@@ -47,63 +50,75 @@ impl Planner<'_> {
         self.count.changed().await?;
         self.members.changed().await?;
         drop(loading);
+
         let own = self.term.fence().path;
         loop {
             let Some((old, stored)) = self.plan.get().zip(self.count.get()) else {
+                // The group was deleted. The member joins again, which creates it anew.
                 return self.service.sleep(RETRY_DELAY).await;
             };
             let count = parse_count(&self.paths.owners, &stored)?.value;
             self.groups().set_plan(&self.paths.root, &old);
+
             let znodes = self.members.get();
             let members = roster(&znodes);
             let Some(rank) = members.iter().position(|member| member.name == own.name()) else {
+                // The followed list does not show this member's own znode.
                 let _wait = self.recovery.wait();
                 self.changed().await?;
                 continue;
             };
-            let turn = self.service.sleep(TAKEOVER_DELAY * rank as u32);
-            if let Err(changed) = turn.until(self.changed()).await {
+            let takeover = self.service.sleep(TAKEOVER_DELAY * rank as u32);
+            if let Err(changed) = takeover.until(self.changed()).await {
                 changed?;
                 continue;
             }
-            // Only one member may make optional moves, because each sees other groups.
-            let evens_out = rank == 0 && self.options.strategy.is_none();
+
+            // Only the oldest member moves partitions to even out the loads across groups. Members
+            // take part in different groups, so they could disagree and undo each other's moves.
+            let balances_groups = rank == 0 && self.options.strategy.is_none();
             let loads_changed = self.groups().loads_changed();
-            if let Some(txn) = self.revise(&old, &members, count, evens_out)? {
+            if let Some(txn) = self.revise(&old, &members, count, balances_groups)? {
                 self.write(txn).await?;
                 continue;
             }
+
             let reconsider = async {
-                if !evens_out {
+                if !balances_groups {
                     return pending().await;
                 }
                 loads_changed.await;
-                // An instance joins or leaves its groups at about the same time.
+                // An instance joins or leaves all its groups at about the same time, so further
+                // loads are likely to change.
                 self.service.client().sleep(SETTLE_DELAY).await;
             };
-            self.changed().until(reconsider).await.unwrap_or(Ok(()))?;
+            if let Ok(changed) = self.changed().until(reconsider).await {
+                changed?;
+            }
         }
     }
 
-    /// Returns the transaction that replaces the plan `old`, if that is outdated.
+    /// Returns the transaction that replaces the plan `old`, if that is outdated. The transaction
+    /// also deletes the znodes of the probations that are over.
     fn revise(
         &self,
         old: &Bytes,
         members: &[Member<'_>],
         count: u32,
-        evens_out: bool,
+        balances_groups: bool,
     ) -> Result<Option<Txn>, Error> {
         let Paths { root, plan: path, .. } = self.paths;
         let plan = Plan::parse(old).ok_or_else(|| conflict(path, old, "a plan of partitions"))?;
         let probations = members.iter().filter_map(|member| member.probation);
-        let ended: Vec<_> = probations
+        let deletions: Vec<_> = probations
             .filter(|(_, probation)| *probation == Probation::Over)
             .map(|(path, _)| Op::Delete { path: path.clone(), version: None })
             .take(DELETES_MAX)
             .collect();
-        if ended.is_empty() && !evens_out && plan.covers(members, count) {
+        if deletions.is_empty() && !balances_groups && plan.covers(members, count) {
             return Ok(None);
         }
+
         let data = if let Some(strategy) = &self.options.strategy {
             plan.revise(members, count, &Placement::Custom(&**strategy))?
         } else {
@@ -113,13 +128,14 @@ impl Planner<'_> {
             self.groups().set_plan(root, &data);
             data
         };
-        if ended.is_empty() && data == old {
+        if deletions.is_empty() && data == old {
             return Ok(None);
         }
+
         let check = Check::Value { is: Relation::Equal, to: old.clone() };
         let set = Op::Set { path: path.clone(), data, version: None };
         Ok(Some(
-            Txn::all([set].into_iter().chain(ended)).guard(Guard { path: path.clone(), check }),
+            Txn::all([set].into_iter().chain(deletions)).guard(Guard { path: path.clone(), check }),
         ))
     }
 
@@ -156,6 +172,7 @@ impl Drop for Planner<'_> {
 
 /// The time that a member leaves to each older one to revise the plan.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
+/// The time for which the oldest member waits after the loads in other groups have changed.
 const SETTLE_DELAY: Duration = Duration::from_millis(500);
 /// The most probations that one revision ends. The next revision ends the rest.
 const DELETES_MAX: usize = 32;

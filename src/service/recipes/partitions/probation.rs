@@ -1,7 +1,11 @@
 //! The identity of an instance, and its probation after a failure (docs/design/recipes.md,
 //! "Probation").
 //!
-//! Both affect only the plan. No claim ends because of them.
+//! An instance in a crash loop would get a full share at each start, and so interrupt the jobs of
+//! healthy instances again and again. The group therefore recognizes an instance that has failed,
+//! and withholds its share until it has run for a while.
+//!
+//! Identity and probation affect only the plan. No claim ends because of them.
 
 use std::{convert::Infallible, str, time::Duration};
 
@@ -30,19 +34,24 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Presence(Mutex<Option<Entry>>);
 
-/// The content of that znode.
+/// The path and the data of the znode of a [`Presence`].
 #[derive(Clone)]
 struct Entry {
     path: Path,
     /// The number of failures that have followed each other closely.
     failures: u32,
+    /// See [`Identity::process`].
     process: u64,
+    /// The id of the service that has made the call.
     service: u64,
 }
 
+/// The name by which a group recognizes an instance after a restart.
 struct Identity {
+    /// A hash of the name, which is a part of the names of the instance's znodes.
     hash: String,
-    /// Tells the processes of a member apart, if the identity is that member's. Otherwise 0.
+    /// If the name is the id of a cluster member, a number that differs for each start of that
+    /// member. Otherwise 0.
     process: u64,
 }
 
@@ -55,19 +64,23 @@ impl Presence {
         options: &Partitioning,
     ) -> Result<Txn, Error> {
         let call = attempt.unique_name();
-        let create = |name: String| {
-            Ok::<Op, Error>(attempt.create(members.join(&name)?, CreateMode::Ephemeral))
-        };
         let Some(Identity { hash, process }) = Identity::of(&attempt.service, options).await?
         else {
-            return Ok(Txn::all([create(format!("{call}{MEMBER_SUFFIX}"))?]));
+            let member = members.join(&format!("{call}{MEMBER_SUFFIX}"))?;
+            return Ok(Txn::all([attempt.create(member, CreateMode::Ephemeral)]));
         };
+
         let path = members.join(&format!("{hash}-instance"))?;
         let found = attempt.inner().read(path.clone()).await?;
         let mut entry = Entry { path, failures: 0, process, service: attempt.inner().id };
-        let earlier = found.as_ref().and_then(|(data, _)| entry.earlier_failures(data));
-        let earlier = earlier.filter(|_| !Mutant::TrustsRestarts.active());
-        entry.failures = earlier.map_or(0, |failures| failures.saturating_add(1));
+        let mut earlier = found.as_ref().and_then(|(data, _)| entry.earlier_failures(data));
+        if Mutant::TrustsRestarts.active() {
+            earlier = None;
+        }
+        if let Some(earlier) = earlier {
+            entry.failures = earlier.saturating_add(1);
+        }
+
         let mut ops = vec![if found.is_some() { entry.set() } else { entry.create() }];
         if let Some(earlier) = earlier {
             let probation =
@@ -79,12 +92,14 @@ impl Presence {
                 acl: None,
             });
         }
-        ops.push(create(format!("{call}-{hash}{MEMBER_SUFFIX}"))?);
+        let member = members.join(&format!("{call}-{hash}{MEMBER_SUFFIX}"))?;
+        ops.push(attempt.create(member, CreateMode::Ephemeral));
         *self.0.lock() = Some(entry);
         Ok(Txn::all(ops))
     }
 
-    /// Keeps the znode from expiring. An instance that has run for this long starts afresh.
+    /// Rewrites the znode periodically, so that it does not expire. Each rewrite also resets the
+    /// number of failures, because the instance has then run for a whole interval.
     pub(super) async fn maintain(
         &self,
         service: &Service,
@@ -116,8 +131,10 @@ impl Presence {
     }
 }
 
-/// Ends the probation of this member when it has lasted long enough, and at once that of newer
-/// members with the same identity: this one runs, so they are not its successors.
+/// Ends the probation of this member when it has lasted long enough.
+///
+/// Also ends at once the probation of newer members with the same identity, its *twins*. They took
+/// this member's presence for that of a failed predecessor, but this member is still running.
 pub(super) async fn end_probations(
     service: &Service,
     recovery: &Recovery,
@@ -130,27 +147,28 @@ pub(super) async fn end_probations(
     loop {
         let roster = roster(&znodes);
         let is_twin = |member: &&Member<'_>| identity_of(member.name) == identity_of(own.name());
-        // The oldest speaks for all of them.
+        // Only the oldest twin ends the probations of the others.
         let is_oldest = roster.iter().find(is_twin).is_some_and(|twin| twin.name == own.name());
+
+        // The time after which to look again, even if the members do not change.
         let mut wait = Duration::MAX;
-        let mut ended = Vec::new();
+        let mut writes = Vec::new();
         for member in roster.iter().filter(is_twin).filter(|member| !member.is_proven()) {
             let Some((path, probation)) = member.probation else { continue };
             let is_over = if member.name == own.name() {
-                // Both outlast the session of the predecessor, so that an instance never has two
-                // shares.
-                let ttls = if probation == Probation::FirstFailure { 2 } else { 4 };
-                wait = (joined_at + term.ttl() * ttls).saturating_sub(service.now());
+                let ends_at = joined_at + probation_length(probation, term.ttl());
+                wait = ends_at.saturating_sub(service.now());
                 wait.is_zero()
             } else {
                 is_oldest
             };
             if is_over {
                 let data = Probation::Over.data();
-                ended.push(term.txn(Op::Set { path: path.clone(), data, version: None }.into()));
+                writes.push(term.txn(Op::Set { path: path.clone(), data, version: None }.into()));
             }
         }
-        for write in ended {
+
+        for write in writes {
             match write.await {
                 Err(error) if !error.is_no_node() => recovery.retry(error).await?,
                 // A znode that is gone belonged to a member that has left, or is proven.
@@ -158,6 +176,7 @@ pub(super) async fn end_probations(
             }
             wait = RECHECK_DELAY;
         }
+
         if wait == Duration::MAX {
             members.changed().await?;
         } else if let Ok(changed) = members.changed().until(service.client().sleep(wait)).await {
@@ -165,6 +184,13 @@ pub(super) async fn end_probations(
         }
         znodes = members.get();
     }
+}
+
+/// Returns the length of a probation. It outlasts the session of the predecessor, so that an
+/// instance never has two shares.
+fn probation_length(probation: Probation, session_ttl: Duration) -> Duration {
+    let ttls = if probation == Probation::FirstFailure { 2 } else { 4 };
+    session_ttl * ttls
 }
 
 impl Entry {
@@ -176,7 +202,7 @@ impl Entry {
         let process: u64 = words.next()?.parse().ok()?;
         let service: u64 = words.next()?.parse().ok()?;
         let is_sibling = self.process != 0 && process == self.process && service != self.service;
-        (!is_sibling).then_some(failures)
+        if is_sibling { None } else { Some(failures) }
     }
 
     fn data(&self) -> Bytes {
@@ -184,7 +210,7 @@ impl Entry {
     }
 
     fn create(&self) -> Op {
-        let mode = CreateMode::Ttl(MEMORY);
+        let mode = CreateMode::Ttl(PRESENCE_TTL);
         Op::Create { path: self.path.clone().into(), data: self.data(), mode, acl: None }
     }
 
@@ -194,6 +220,7 @@ impl Entry {
 }
 
 impl Identity {
+    /// Returns the identity from the options, or else that of the cluster member or the machine.
     async fn of(service: &Service, options: &Partitioning) -> Result<Option<Self>, Error> {
         let client = service.client();
         let mut given = [&options.identity, &options.address].into_iter();
@@ -201,8 +228,11 @@ impl Identity {
             return Ok(Some(Self::new(name, 0)));
         }
         if client.is_remote() {
-            let name = (!client.signal().is_simulated()).then(host_name);
-            return Ok(name.map(|name| Self::new(&name, 0)));
+            // A simulation must not depend on the machine that runs it.
+            if client.signal().is_simulated() {
+                return Ok(None);
+            }
+            return Ok(Some(Self::new(&host_name(), 0)));
         }
         let status = client.status().await?;
         let name = format!("member {}", status.id);
@@ -223,6 +253,7 @@ fn host_name() -> Vec<u8> {
 }
 
 /// The time for which a failure is remembered. Supervisors delay a restart by up to 5 minutes.
-const MEMORY: Duration = Duration::from_secs(600);
+const PRESENCE_TTL: Duration = Duration::from_secs(600);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(180);
+/// The time after a write that ends a probation, after which its effect is checked.
 const RECHECK_DELAY: Duration = Duration::from_millis(100);

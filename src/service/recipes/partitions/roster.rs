@@ -9,20 +9,23 @@ use bytes::Bytes;
 
 use crate::{path::Path, service::snapshots::Znodes};
 
+/// One member of a group.
 pub(super) struct Member<'a> {
+    /// The name of the member's znode.
     pub(super) name: &'a str,
     pub(super) address: &'a Bytes,
-    /// The znode that records its probation, and the state of that.
+    /// The path and the state of the member's probation znode, if it has one.
     pub(super) probation: Option<(&'a Path, Probation)>,
 }
 
 /// The state of a member whose instance has failed recently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Probation {
-    /// It may take the place of its predecessor.
+    /// The instance has failed once. The member may take over the share of its predecessor.
     FirstFailure,
+    /// The instance has failed several times in a row.
     RepeatedFailure,
-    /// It has proved itself, and the plan does not reflect that yet.
+    /// The probation has ended, but the plan does not reflect that yet.
     Over,
 }
 
@@ -44,6 +47,7 @@ pub(super) fn roster(znodes: &Znodes) -> Vec<Member<'_>> {
 }
 
 impl Member<'_> {
+    /// Returns whether the member is not on probation, or no longer.
     pub(super) fn is_proven(&self) -> bool {
         self.probation.is_none_or(|(_, probation)| probation == Probation::Over)
     }
@@ -69,6 +73,7 @@ pub(super) fn is_member(name: &str) -> bool {
     name.ends_with(MEMBER_SUFFIX)
 }
 
+/// Returns the hashed identity in the name of a member, if it has one.
 pub(super) fn identity_of(name: &str) -> Option<&str> {
     Some(name.strip_suffix(MEMBER_SUFFIX)?.split_once('-')?.1)
 }

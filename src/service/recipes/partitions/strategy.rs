@@ -45,13 +45,17 @@ impl Group {
                 share.push(partition);
             }
         }
+
         let count = self.owners.len();
         // The larger shares go to those who have most, which saves a move for each.
         let sizes = share_sizes(shares.len(), count, |member| Reverse(shares[member].len()));
         resize(&mut shares, &sizes, count);
+
         let mut owners = vec![0; count];
         for (member, share) in shares.iter().enumerate() {
-            share.iter().for_each(|partition| owners[*partition as usize] = member);
+            for partition in share {
+                owners[*partition as usize] = member;
+            }
         }
         owners
     }
@@ -64,10 +68,17 @@ pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]
     let smaller = count / shares.len();
     // A larger share saves a move if the member has it already. Among equals it goes to the least
     // loaded, and then to the newest, which a rolling update stops last.
-    let rank =
-        |member: usize| (shares[member].len() <= smaller, elsewhere[member], Reverse(member));
-    let mut sizes = share_sizes(shares.len(), count, rank);
-    let mut by_load: Vec<_> = (0..shares.len()).collect();
+    let mut sizes = share_sizes(shares.len(), count, |member| {
+        (shares[member].len() <= smaller, elsewhere[member], Reverse(member))
+    });
+    balance_across_groups(&mut sizes, smaller, elsewhere);
+    resize(shares, &sizes, count);
+}
+
+/// Moves larger shares from the most loaded members to the least loaded ones, where their loads in
+/// all groups differ enough. Each of the `sizes` is `smaller`, or one more.
+fn balance_across_groups(sizes: &mut [usize], smaller: usize, elsewhere: &[usize]) {
+    let mut by_load: Vec<_> = (0..sizes.len()).collect();
     by_load.sort_by_key(|member| (elsewhere[*member], Reverse(*member)));
     let (givers, takers): (Vec<usize>, Vec<usize>) =
         by_load.into_iter().partition(|member| sizes[*member] > smaller);
@@ -79,7 +90,6 @@ pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]
             sizes.swap(giver, taker);
         }
     }
-    resize(shares, &sizes, count);
 }
 
 /// Returns sizes that differ by at most one. The members of the lowest `rank` get the larger ones.
@@ -87,18 +97,23 @@ fn share_sizes<K: Ord>(members: usize, count: usize, rank: impl Fn(usize) -> K) 
     let mut ranked: Vec<_> = (0..members).collect();
     ranked.sort_by_key(|member| rank(*member));
     let mut sizes = vec![count / members; members];
-    ranked.iter().take(count % members).for_each(|member| sizes[*member] += 1);
+    for member in ranked.iter().take(count % members) {
+        sizes[*member] += 1;
+    }
     sizes
 }
 
-/// Brings each share to its size. A member gives up the partitions that it got last, so in a
-/// rolling update it passes on those that it was only minding, and they then stay.
+/// Brings each share to its size. A member gives up the partitions that it got last. In a rolling
+/// update, it thus passes on those that it took over from a stopped member, and keeps its own.
 fn resize(shares: &mut [Vec<u32>], sizes: &[usize], count: usize) {
     let mut is_kept = vec![false; count];
     for (share, size) in shares.iter_mut().zip(sizes) {
         share.truncate(*size);
-        share.iter().for_each(|partition| is_kept[*partition as usize] = true);
+        for partition in share {
+            is_kept[*partition as usize] = true;
+        }
     }
+
     let mut free =
         (0..).zip(is_kept).filter(|(_, is_kept)| !is_kept).map(|(partition, _)| partition);
     for (share, size) in shares.iter_mut().zip(sizes) {
@@ -153,7 +168,9 @@ mod tests {
             rebalance(&mut shares, count, &vec![0; before.len()]);
             for (new, old) in shares.iter().zip(&before) {
                 let gained = new.iter().filter(|partition| !old.contains(partition));
-                gained.for_each(|partition| moves[*partition as usize] += 1);
+                for partition in gained {
+                    moves[*partition as usize] += 1;
+                }
                 assert!(new.len().abs_diff(count as usize / before.len()) <= 1);
             }
         }

@@ -1,7 +1,9 @@
 //! A fair semaphore in the layouts of Curator and kazoo (docs/design/recipes.md, "Semaphore").
 //!
 //! Permits are ephemeral znodes, which one transaction creates if there is room. A caller that has
-//! to wait gets a place in the mutex, and exchanges it for permits once the limit covers it.
+//! to wait creates a *place* instead, which is a sequential znode in the queue that Curator and
+//! kazoo use as their *mutex*. It exchanges the place for permits once the limit *covers* it, which
+//! means that the limit is enough for all permits, all earlier places and this one.
 
 mod monitor;
 mod queue;
@@ -93,31 +95,30 @@ impl Writer {
             let service = self.service()?;
             let semaphore = Semaphore::new(layout, path?, limit, 1)?;
             let definition = &semaphore.znodes.definition;
-            if service.read(definition.path.clone()).await?.is_none_or(|(data, _)| data.is_empty())
-            {
+            let stored = service.read(definition.path.clone()).await?;
+            if stored.is_none_or(|(data, _)| data.is_empty()) {
                 definition.ensure_with(self.clone()).await?;
             }
-            let change = |old: Option<Bytes>| {
-                old.map(|old| semaphore.limit(&old)).transpose()?;
-                let limit = Size { value: limit, is_set: layout == Layout::Curator };
-                Ok((format!("{}{limit}", definition.marker).into(), ()))
-            };
-            self.modify(&definition.path, change).await?
+            self.modify(&definition.path, |old| Ok((semaphore.with_limit(old, limit)?, ()))).await?
         })
     }
 }
 
+/// The recipe that acquires some permits of one semaphore.
 struct Semaphore {
     layout: Layout,
     znodes: Znodes,
+    /// The number of permits to acquire.
     count: u32,
     /// The data of the semaphore's znode at the last arrival.
     last_stored: Mutex<Bytes>,
 }
 
+/// The znodes of a semaphore, in either layout.
 #[derive(Clone)]
 struct Znodes {
     definition: Definition,
+    /// The parent of the places.
     mutex: Path,
     /// The parent of the permits.
     permits: Path,
@@ -128,15 +129,16 @@ impl Semaphore {
         check_range("semaphore limit", limit, i32::MAX as u32)?;
         check_range("number of permits", count, limit.min(COUNT_MAX))?;
         let (marker, mutex, permits) = match layout {
-            Layout::Curator => {
-                let part = |part: operating::Part| path.join(part.name());
-                (SEMAPHORE_MARKER, part(operating::Part::Locks)?, part(operating::Part::Leases)?)
-            }
+            Layout::Curator => (
+                SEMAPHORE_MARKER,
+                path.join(operating::Part::Locks.name())?,
+                path.join(operating::Part::Leases.name())?,
+            ),
             Layout::Kazoo => ("", parse_path(format!("{path}-__lock__"))?, path.clone()),
         };
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
         let parts = parts.map(|part| (part.clone(), Bytes::new())).collect();
-        // A kazoo client creates the znodes only once.
+        // A kazoo client creates the znodes only once, so the cluster must not delete them.
         let is_container = layout == Layout::Curator;
         let definition =
             Definition { path, marker, size: Some(limit), is_container, is_shared: true, parts };
@@ -145,9 +147,20 @@ impl Semaphore {
     }
 
     fn limit(&self, data: &[u8]) -> Result<Size, Error> {
-        let unexpected =
-            || conflict(self.path(), data, format!("a semaphore in the {:?} layout", self.layout));
-        Size::parse(self.znodes.definition.marker, data).ok_or_else(unexpected)
+        Size::parse(self.znodes.definition.marker, data).ok_or_else(|| {
+            conflict(self.path(), data, format!("a semaphore in the {:?} layout", self.layout))
+        })
+    }
+
+    /// Returns the data that replaces `old` to set a new `limit`. Fails if `old` is not the data of
+    /// a semaphore.
+    fn with_limit(&self, old: Option<Bytes>, limit: u32) -> Result<Bytes, Error> {
+        if let Some(old) = old {
+            self.limit(&old)?;
+        }
+        // In kazoo's layout the data must remain a plain number, which kazoo's clients read.
+        let limit = Size { value: limit, is_set: self.layout == Layout::Curator };
+        Ok(format!("{}{limit}", self.znodes.definition.marker).into())
     }
 
     /// Returns the limit in `stored`, unless it is too low for this call.
@@ -157,9 +170,11 @@ impl Semaphore {
         Ok(limit)
     }
 
+    /// Acquires the permits, at once if they are free, and otherwise by way of a place.
     async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
         attempt.await_releases(self.path()).await;
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
+
         let claim = match self.create_if_absent(attempt).await? {
             Some(permits) => permits,
             None => self.arrive(attempt).await?,
@@ -168,6 +183,8 @@ impl Semaphore {
         if claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str()) {
             return Ok(claim);
         }
+
+        // The claim is a place in the mutex, and not yet a permit.
         let place = Tracked::new(attempt.inner(), self.path(), claim);
         let permits = self.exchange(attempt, &place).await?;
         // The exchange has deleted the place.
@@ -192,6 +209,7 @@ impl Semaphore {
         let stored = client.get(&definition.path, Consistency::Linearizable);
         let taken = client.exists(permits, Consistency::Linearizable);
         let places = client.list(List::of(mutex.clone()), Consistency::Linearizable);
+
         let stored = match stored.await {
             Ok((stored, _)) if definition.accepts(&stored) => stored,
             Err(error) if !error.is_no_node() => return Err(error),
@@ -202,6 +220,7 @@ impl Semaphore {
             Err(error) if error.is_no_node() => Vec::new(),
             page => page?.children,
         };
+
         let places = places.iter().filter_map(|child| Key::new(Part::Mutex, &child.name));
         let requested: u64 = places.map(|place| place.demand()).sum();
         let taken = taken.await?.map_or(0, |stat| stat.children);
@@ -218,6 +237,7 @@ impl Semaphore {
         if !matches!(service.client.exists(self.path(), Consistency::Local).await, Ok(None)) {
             return Ok(None);
         }
+
         let mut txn = self.znodes.definition.creation()?;
         for permit in self.create_permits(attempt)? {
             txn = txn.then(permit);
@@ -241,6 +261,7 @@ impl Semaphore {
                     *self.last_stored.lock() = stored;
                     return Ok(claim);
                 }
+                // The stored limit differs from the expected one, or a znode is missing.
                 Err(error) if error.failed_guard().is_some() => {
                     stored = self.znodes.definition.ensure(attempt.inner()).await?;
                 }
@@ -249,6 +270,8 @@ impl Semaphore {
         }
     }
 
+    /// Returns the transaction of [`arrive`](Self::arrive). Both of its branches fail unless the
+    /// semaphore's znode has the data `stored`.
     fn arrival(&self, attempt: &Attempt, stored: &Bytes) -> Result<Txn, Error> {
         let Znodes { mutex, permits, .. } = &self.znodes;
         let checks = [self.is_unchanged(stored), exists(mutex), exists(permits)].map(Op::Check);
@@ -267,11 +290,15 @@ impl Semaphore {
         let waiter = Waiter::new(attempt.inner(), &self.znodes, place);
         loop {
             let covered = self.wait_until_covered(attempt, &waiter);
-            let stored =
-                covered.until(place.states().lost()).await.unwrap_or(Err(Error::PlaceLost))?;
+            let stored = match covered.until(place.states().lost()).await {
+                Ok(stored) => stored?,
+                Err(()) => return Err(Error::PlaceLost),
+            };
             if Mutant::OnePermitAtATime.active() {
                 client.sleep(RETRY_DELAY).await;
             }
+
+            // The guards count the permits again, so a wrong copy cannot exceed the limit.
             let txn = Txn::all(self.create_permits(attempt)?)
                 .then(Op::Delete { path: place.path().clone(), version: None })
                 .guard(place.fence())
@@ -281,9 +308,12 @@ impl Semaphore {
                 Ok(claim) => return Ok(claim),
                 Err(error) => error,
             };
+
             match error.failed_guard() {
                 None => return Err(error),
+                // The first guard is the fence of the place.
                 Some(0) => return Err(Error::PlaceLost),
+                // The copy was wrong about the limit or the permits.
                 Some(_) => waiter.request_listing(),
             }
             // The cluster may have deleted the empty parent of the permits.
@@ -304,6 +334,7 @@ impl Semaphore {
                     definition.ensure(attempt.inner()).await?;
                     return Err(Error::PlaceLost);
                 }
+                // A limit that was lowered below this call's count would never cover its place.
                 self.sufficient_limit(stored)?;
             }
             if let Standing::Covered(stored) = standing {
@@ -316,15 +347,16 @@ impl Semaphore {
     }
 
     fn create_permits(&self, attempt: &Attempt) -> Result<Vec<Op>, Error> {
-        let create = |_| {
+        let mut creations = Vec::with_capacity(self.count as usize);
+        for _ in 0..self.count {
             let id = attempt.unique_name();
             let (name, mode) = match self.layout {
                 Layout::Curator => (format!("_c_{id}-lease-"), CreateMode::EphemeralSequential),
                 Layout::Kazoo => (id, CreateMode::Ephemeral),
             };
-            Ok(attempt.create(self.znodes.permits.join(&name)?, mode))
-        };
-        (0..self.count).map(create).collect()
+            creations.push(attempt.create(self.znodes.permits.join(&name)?, mode));
+        }
+        Ok(creations)
     }
 
     fn is_unchanged(&self, stored: &Bytes) -> Guard {
@@ -355,7 +387,7 @@ impl Recipe for Semaphore {
 
 /// Returns the number of permits that may be held under `limit`.
 fn capacity(limit: u32) -> u64 {
-    u64::from(limit) + u64::from(Mutant::ExtraPermit.active())
+    if Mutant::ExtraPermit.active() { u64::from(limit) + 1 } else { u64::from(limit) }
 }
 
 fn has_fewer_children(path: &Path, than: u64) -> Guard {

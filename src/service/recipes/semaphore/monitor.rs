@@ -43,6 +43,7 @@ pub(in crate::service) struct Monitor {
     _task: Mutex<Completion<()>>,
 }
 
+/// The state that the task shares with the waiters.
 #[derive(Default)]
 struct State {
     /// `None` while the znodes are being listed.
@@ -51,11 +52,13 @@ struct State {
     failure: Option<Error>,
     waiters: BTreeMap<Key, Notify>,
     /// The first waiter, while the task waits for its milestone and does not update `replica`.
-    distant_from: Option<Key>,
-    /// Set when a waiter finds that the copy is wrong. Each listing gets a new one.
-    doubt: Option<Latch<()>>,
+    first_distant_waiter: Option<Key>,
+    /// Set by a waiter that finds the copy wrong, to make the task list the znodes again. Each
+    /// listing gets a new latch.
+    listing_request: Option<Latch<()>>,
 }
 
+/// The copy of a semaphore: one listing, and the events since then.
 struct Replica {
     queue: Queue,
     /// The data of the semaphore's znode, and the zxid at which it was read.
@@ -69,16 +72,21 @@ struct Replica {
     departures: u64,
 }
 
-/// The progress of the queue after which a distant waiter comes near.
+/// The point in the queue's progress at which a distant waiter comes close to being covered, so
+/// that the task must follow the whole queue again.
 struct Milestone {
+    /// The milestone is reached when this place is deleted.
     place: Path,
+    /// The zxid of the listing that has shown `place`.
     listed_at: Zxid,
+    /// The zxid at which the limit was read. A later change of the limit also ends the wait.
     stored_at: Zxid,
-    /// The number of deleted places that amounts to the same, in case the owner of `place` is dead.
+    /// The milestone is also reached at this count of deleted places, because the owner of `place`
+    /// may be dead while the queue moves past it.
     departures: u64,
 }
 
-/// The interest of one caller in its own place.
+/// The registration of one caller with the [`Monitor`], which reports the standing of its place.
 pub(super) struct Waiter {
     monitor: Registered<Monitor>,
     key: Key,
@@ -89,22 +97,29 @@ pub(super) struct Waiter {
 /// The situation of a waiter, with the data of the semaphore's znode, which has the limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Standing {
+    /// The limit is enough for the permits, the earlier places and the waiter's place.
     Covered(Bytes),
+    /// The waiter must wait for a release.
     Uncovered(Bytes),
-    /// It is newer than the copy, and behind a waiter that is far from being covered.
+    /// The waiter's place is newer than the copy, and is behind a waiter that is far from being
+    /// covered.
     Distant,
 }
 
 impl Waiter {
     pub(super) fn new(service: &Inner, znodes: &Znodes, place: &Ownership) -> Self {
-        let start = || Monitor::start(&service.client, znodes.clone());
-        let monitor = service.semaphores.get_or_create(&znodes.mutex, start);
+        let monitor = service
+            .semaphores
+            .get_or_create(&znodes.mutex, || Monitor::start(&service.client, znodes.clone()));
         let key = Key::new(Part::Mutex, place.path().name()).expect("a place is a contender");
         let changed = Notify::default();
+
         let mut state = monitor.state.lock();
         state.waiters.insert(key.clone(), changed.clone());
-        let is_overlooked = state.distant_from.as_ref().is_some_and(|first| key < *first);
+        // The milestone was chosen for a later place, so this one may be covered before then.
+        let is_overlooked = state.first_distant_waiter.as_ref().is_some_and(|first| key < *first);
         drop(state);
+
         let waiter = Self { monitor, key, czxid: place.token(), changed };
         if is_overlooked {
             waiter.request_listing();
@@ -114,29 +129,37 @@ impl Waiter {
 
     /// Waits until the waiter's standing is known, and differs from `seen`.
     pub(super) async fn changed(&self, seen: Option<&Standing>) -> Result<Standing, Error> {
-        let check = || {
-            let state = self.monitor.state.lock();
-            if let Some(error) = &state.failure {
-                return Some(Err(error.clone()));
-            }
-            let replica = state.replica.as_ref()?;
-            let standing = if replica.complete_to < self.czxid {
-                state.distant_from.as_ref().map(|_| Standing::Distant)?
-            } else if replica.queue.is_covered(&self.key)? {
+        self.changed.wait_for(|| self.new_standing(seen)).await
+    }
+
+    /// Returns the waiter's standing, or `None` if it is unknown or equal to `seen`.
+    fn new_standing(&self, seen: Option<&Standing>) -> Option<Result<Standing, Error>> {
+        let state = self.monitor.state.lock();
+        if let Some(error) = &state.failure {
+            return Some(Err(error.clone()));
+        }
+
+        let replica = state.replica.as_ref()?;
+        // A copy that has not reached the waiter's own place may miss an earlier one.
+        let standing = if replica.complete_to >= self.czxid {
+            if replica.queue.is_covered(&self.key)? {
                 Standing::Covered(replica.stored.clone())
             } else {
                 Standing::Uncovered(replica.stored.clone())
-            };
-            (seen != Some(&standing)).then_some(Ok(standing))
+            }
+        } else if state.first_distant_waiter.is_some() {
+            Standing::Distant
+        } else {
+            return None;
         };
-        self.changed.wait_for(check).await
+        if seen == Some(&standing) { None } else { Some(Ok(standing)) }
     }
 
     /// Makes the task list the znodes again, because the copy is wrong about this waiter.
     pub(super) fn request_listing(&self) {
-        let doubt = self.monitor.state.lock().doubt.take();
-        if let Some(doubt) = doubt {
-            doubt.set(());
+        let request = self.monitor.state.lock().listing_request.take();
+        if let Some(request) = request {
+            request.set(());
         }
     }
 }
@@ -155,6 +178,7 @@ impl Monitor {
     }
 }
 
+/// The task on the host that keeps the copy current.
 struct Task {
     client: Client,
     znodes: Znodes,
@@ -168,6 +192,14 @@ struct Cursor {
     permits: QueueFollower,
 }
 
+/// The reason why the task has stopped following the queue, and must start over.
+enum Restart {
+    /// The task has waited for a milestone, and that wait is over.
+    AfterMilestone,
+    /// A watch has ended, or the host has stopped.
+    AfterWatchEnded,
+}
+
 impl Task {
     async fn run(self) -> Result<(), Error> {
         loop {
@@ -175,20 +207,21 @@ impl Task {
             {
                 let mut state = self.state.lock();
                 state.replica = None;
-                state.distant_from = None;
+                state.first_distant_waiter = None;
             }
             match result {
-                Ok(true) => {}
+                Ok(Restart::AfterMilestone) => {}
+                Ok(Restart::AfterWatchEnded) => self.client.sleep(RETRY_DELAY).await,
                 Err(error) if !error.is_transient() => {
                     self.publish(|state| state.failure = Some(error));
                     return Ok(());
                 }
                 Err(error) => {
-                    // No waiter sees this error, so its warning could not name the cause.
+                    // No waiter sees this error. It is recorded so that the warning of a long wait
+                    // can name the cause.
                     self.client.shared().retried.record(error, self.client.now());
                     self.client.sleep(RETRY_DELAY).await;
                 }
-                Ok(false) => self.client.sleep(RETRY_DELAY).await,
             }
             if self.client.is_stopped() {
                 return Ok(());
@@ -196,54 +229,68 @@ impl Task {
         }
     }
 
-    /// Keeps the copy current until a request fails or a watch ends.
-    /// Returns `true` after waiting for a milestone instead.
-    async fn follow(&self) -> Result<bool, Error> {
-        let path = &self.znodes.definition.path;
+    /// Keeps the copy current until a request fails or a watch ends. If all waiters are distant,
+    /// waits for a milestone instead.
+    async fn follow(&self) -> Result<Restart, Error> {
         let mut cursor = Cursor {
             zxid: Zxid::ZERO,
             places: QueueFollower::new(self.znodes.mutex.clone()),
             permits: QueueFollower::new(self.znodes.permits.clone()),
         };
-        let mut watchers = Vec::new();
-        let outside = Some(&self.znodes.mutex).filter(|mutex| !path.contains(mutex));
-        for root in [path].into_iter().chain(outside) {
-            let watch = Watch::of(Filter::Subtree(root.clone()), CREDIT);
-            let watcher = self.client.watch_with(watch).await?.without_view();
-            cursor.zxid = cursor.zxid.max(watcher.view().zxid());
-            watchers.push(watcher);
-        }
+        let mut watchers = self.start_watches(&mut cursor).await?;
+
         while !self.client.is_stopped() {
             let replica = self.load(&mut cursor).await?;
-            let doubt = Latch::new();
+            let listing_request = Latch::new();
             self.publish(|state| {
                 state.replica = Some(replica);
-                state.doubt = Some(doubt.clone());
+                state.listing_request = Some(listing_request.clone());
             });
+
             if let Some(milestone) = self.choose_milestone() {
+                // Without these watches, a release no longer sends events to this client.
                 drop(watchers);
-                return self
-                    .reach(milestone)
-                    .until(doubt.wait())
-                    .await
-                    .unwrap_or(Ok(()))
-                    .map(|()| true);
+                if let Ok(reached) = self.reach(milestone).until(listing_request.wait()).await {
+                    reached?;
+                }
+                return Ok(Restart::AfterMilestone);
             }
+
             // An ACL can also hide a deletion, which only another listing reveals.
             let reload_at = self.client.now() + REPLICA_AGE_MAX;
-            while self.client.now() < reload_at && doubt.get().is_none() {
-                let quiet = or(self.client.sleep(RECHECK_INTERVAL), doubt.wait());
+            while self.client.now() < reload_at && listing_request.get().is_none() {
+                let quiet = or(self.client.sleep(RECHECK_INTERVAL), listing_request.wait());
                 let Ok(events) = next_events(&mut watchers).until(quiet).await else { break };
-                let Some(events) = events? else { return Ok(false) };
+                let Some(events) = events? else { return Ok(Restart::AfterWatchEnded) };
                 if !self.apply(&events, &mut cursor) {
                     break;
                 }
             }
         }
-        Ok(false)
+        Ok(Restart::AfterWatchEnded)
     }
 
-    /// Returns the milestone of the first waiter and marks all as distant, if it has one.
+    /// Watches all znodes of the semaphore, and advances `cursor` to the start of the watches.
+    async fn start_watches(&self, cursor: &mut Cursor) -> Result<Vec<Watcher>, Error> {
+        let path = &self.znodes.definition.path;
+        let mut roots = vec![path];
+        // In kazoo's layout, the mutex is a sibling of the semaphore's znode.
+        if !path.contains(&self.znodes.mutex) {
+            roots.push(&self.znodes.mutex);
+        }
+
+        let mut watchers = Vec::new();
+        for root in roots {
+            let watch = Watch::of(Filter::Subtree(root.clone()), CREDIT);
+            let watcher = self.client.watch_with(watch).await?.without_view();
+            cursor.zxid = cursor.zxid.max(watcher.view().zxid());
+            watchers.push(watcher);
+        }
+        Ok(watchers)
+    }
+
+    /// If even the first waiter is far from being covered, marks all waiters as distant and returns
+    /// the milestone of the first.
     fn choose_milestone(&self) -> Option<Milestone> {
         let mut state = self.state.lock();
         let first = state.waiters.keys().next()?.clone();
@@ -255,7 +302,7 @@ impl Task {
             stored_at: replica.stored_at,
             departures: replica.departures + position,
         };
-        state.distant_from = Some(first);
+        state.first_distant_waiter = Some(first);
         drop(state);
         // Waiters that are newer than the listing now have a standing.
         self.publish(|_| {});
@@ -266,9 +313,12 @@ impl Task {
     async fn reach(&self, milestone: Milestone) -> Result<(), Error> {
         let watch = self.client.watch(Filter::Node(milestone.place), Some(milestone.listed_at));
         let mut watcher = match watch.await {
+            // The place may have been deleted in the part of the history that is gone.
             Err(Error::Submit(SubmitError::Compacted { .. })) => return Ok(()),
             watcher => watcher?.without_view(),
         };
+
+        // Any result of the watch ends the wait. Until then, the other two conditions are polled.
         while watcher.next_async().until(self.client.sleep(MILESTONE_INTERVAL)).await.is_err() {
             let mutex = self.client.exists(&self.znodes.mutex, Consistency::Local);
             let stored = self.client.exists(&self.znodes.definition.path, Consistency::Local);
@@ -287,6 +337,7 @@ impl Task {
         let at_least = cursor.zxid;
         let persistent = List::of(permits.clone()).only(Children::Persistent).limit(1);
         let persistent = self.client.list(persistent, Consistency::AtLeast(at_least));
+
         // In this order, a place that becomes a permit meanwhile is counted twice, not missed. The
         // limit is read last, so that no waiter sees one that is older than its place.
         let mut keys = Vec::new();
@@ -299,19 +350,24 @@ impl Task {
             Some(ReadOutcome::Node { data, .. }) => data,
             _ => Bytes::new(),
         };
+
         // A persistent znode would take a permit for ever. If this listing alone has failed, the
         // next load looks again.
         if let Some(child) = persistent.await.ok().and_then(|mut page| page.children.pop()) {
             return Err(foreign(&permits.join(&child.name)?, &definition.data()));
         }
+
         let limit = Size::parse(definition.marker, &stored).map_or(0, |size| size.value);
         let mut queue = Queue::new(capacity(limit));
-        keys.into_iter().for_each(|key| queue.insert(key));
+        for key in keys {
+            queue.insert(key);
+        }
         queue.settle(|_| {});
         Ok(Replica { queue, stored, stored_at, listed_at, complete_to: listed_at, departures })
     }
 
-    /// Adds the children of one part to `keys`, and returns the [departures] until the first page.
+    /// Adds the children of one part to `keys`. Returns the [`departures`] of their parent at the
+    /// time of the first page.
     async fn list(
         &self,
         part: Part,
@@ -351,7 +407,12 @@ impl Task {
         let State { replica: slot, waiters, .. } = &mut *state;
         let replica = slot.as_mut().expect("events are applied only after a listing");
         let mut woken = Vec::new();
-        let mut wake = |key: &Key| woken.extend(waiters.get(key).cloned());
+        let mut wake = |key: &Key| {
+            if let Some(waiter) = waiters.get(key) {
+                woken.push(waiter.clone());
+            }
+        };
+
         let mut is_current = true;
         for event in events {
             cursor.zxid = cursor.zxid.max(event.zxid);
@@ -363,7 +424,10 @@ impl Task {
         }
         replica.queue.settle(wake);
         drop(state);
-        woken.iter().for_each(Notify::notify_all);
+
+        for waiter in &woken {
+            waiter.notify_all();
+        }
         true
     }
 
@@ -373,7 +437,9 @@ impl Task {
         change(&mut state);
         let waiters: Vec<_> = state.waiters.values().cloned().collect();
         drop(state);
-        waiters.iter().for_each(Notify::notify_all);
+        for waiter in &waiters {
+            waiter.notify_all();
+        }
     }
 }
 
@@ -393,8 +459,10 @@ impl Replica {
         self.complete_to = cursor.places.complete_to();
         match (change, Key::new(part, event.path.name())) {
             (Change::Parent | Change::Unrelated, _) => {
+                // A later change of the semaphore's own znode may have changed the limit.
                 return event.path != znodes.definition.path || event.zxid <= self.stored_at;
             }
+            // A hidden place could be ahead of a waiter. A hidden permit is harmless.
             (Change::JoinedAfterGap, _) if part == Part::Mutex => return false,
             (Change::Joined | Change::JoinedAfterGap, Some(key)) => {
                 if part == Part::Mutex {
@@ -411,6 +479,7 @@ impl Replica {
 
 /// Returns a number that grows by one with each deletion of a child.
 fn departures(parent: &Stat) -> u64 {
+    // `cversion` counts creations and deletions, and `children` is their difference.
     parent.cversion.saturating_sub(parent.children) / 2
 }
 

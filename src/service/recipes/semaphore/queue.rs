@@ -10,6 +10,8 @@ use crate::{
     recipes::{Layout, layout::sequence},
 };
 
+/// The permits and places of a semaphore, divided by whether the limit covers them.
+///
 /// Invariant: every key in `covered` sorts before every key in `uncovered`.
 #[derive(Debug)]
 pub(super) struct Queue {
@@ -66,10 +68,11 @@ impl Queue {
             self.uncovered.insert(key, demand);
         }
         while let Some(next) = self.uncovered.first_entry() {
-            let is_place = |(key, _): (&Key, _)| key.part == Part::Mutex;
-            if self.used + next.get() > self.limit
-                || (Mutant::OnePermitAtATime.active()
-                    && self.covered.last_key_value().is_some_and(is_place))
+            if self.used + next.get() > self.limit {
+                break;
+            }
+            if Mutant::OnePermitAtATime.active()
+                && self.covered.last_key_value().is_some_and(|(key, _)| key.part == Part::Mutex)
             {
                 break;
             }
@@ -80,8 +83,11 @@ impl Queue {
         }
     }
 
-    /// If `place` is far from being covered, returns an earlier place and that one's position among
-    /// the uncovered znodes. At least so many places must go before `place` can be covered.
+    /// Returns the place that a waiter at `place` can watch instead of following the whole queue,
+    /// or `None` if `place` is close to being covered.
+    ///
+    /// The number is the position of the returned place among the uncovered places, from 1. At
+    /// least that many places must be deleted before `place` can be covered.
     pub(super) fn milestone(&self, place: &Key) -> Option<(&Key, u64)> {
         let distance = usize::try_from(self.limit.max(NEAR_PLACES)).ok()?;
         let ahead = self.uncovered.range(..place).rev().map(|(key, _)| key);
@@ -92,9 +98,12 @@ impl Queue {
     /// Returns whether a znode is covered, or `None` if it is unknown.
     pub(super) fn is_covered(&self, key: &Key) -> Option<bool> {
         if self.covered.contains_key(key) {
-            return Some(true);
+            Some(true)
+        } else if self.uncovered.contains_key(key) {
+            Some(false)
+        } else {
+            None
         }
-        self.uncovered.contains_key(key).then_some(false)
     }
 }
 
@@ -116,10 +125,9 @@ impl Key {
         if self.part == Part::Permits {
             return 1;
         }
-        let count = self.name.split_once(COUNT_MARK).and_then(|(_, rest)| {
-            rest.split(|character: char| !character.is_ascii_digit()).next()?.parse::<u32>().ok()
-        });
-        count.map_or(1 << 33, u64::from)
+        let Some((_, rest)) = self.name.split_once(COUNT_MARK) else { return FOREIGN_DEMAND };
+        let digits = rest.split(|character: char| !character.is_ascii_digit()).next();
+        digits.and_then(|digits| digits.parse::<u32>().ok()).map_or(FOREIGN_DEMAND, u64::from)
     }
 }
 
@@ -133,6 +141,8 @@ pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
 
 /// A place with fewer uncovered ones ahead is never far from being covered.
 const NEAR_PLACES: u64 = 16;
+/// The demand of a place that states no number of permits. It exceeds every limit.
+const FOREIGN_DEMAND: u64 = 1 << 33;
 const COUNT_MARK: &str = "-permits-";
 
 #[cfg(test)]
@@ -163,7 +173,9 @@ mod tests {
         let before = place(Layout::Curator, 1, 1);
         let foreign = Key::new(Part::Mutex, "_c_ff-lock-0000000002").unwrap();
         let behind = place(Layout::Curator, 1, 3);
-        [&behind, &foreign, &before].into_iter().for_each(|key| queue.insert(key.clone()));
+        for key in [&behind, &foreign, &before] {
+            queue.insert(key.clone());
+        }
         assert_eq!(settled(&mut queue), [before]);
         queue.remove(&foreign);
         assert_eq!(settled(&mut queue), [behind]);
@@ -173,7 +185,9 @@ mod tests {
     fn a_new_permit_takes_precedence_over_the_last_covered_place() {
         let mut queue = Queue::new(3);
         let places = [place(Layout::Kazoo, 2, 1), place(Layout::Kazoo, 1, 2)];
-        places.iter().for_each(|key| queue.insert(key.clone()));
+        for key in &places {
+            queue.insert(key.clone());
+        }
         assert_eq!(settled(&mut queue), places);
         for _ in 0..2 {
             queue.insert(Key::new(Part::Permits, "0123").unwrap());

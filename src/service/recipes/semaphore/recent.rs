@@ -1,4 +1,7 @@
 //! The semaphores that a service has used lately (docs/design/recipes.md, "New names").
+//!
+//! A caller first reads whether its semaphore exists, which costs a remote client a round trip. It
+//! skips that read for a path in this list.
 
 use std::{collections::VecDeque, time::Duration};
 
