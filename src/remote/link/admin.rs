@@ -137,6 +137,16 @@ impl Link {
         }
     }
 
+    /// Discards a chunk for a request that has timed out, and asks for the rest of the response.
+    ///
+    /// The protocol cannot cancel a response. Until its last chunk, the member keeps the image in
+    /// memory, and the request counts against the window of the connection on both sides.
+    pub(super) fn discard_late_chunk(&mut self, number: u64, last: bool) {
+        if !last {
+            self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });
+        }
+    }
+
     /// Fails the requests that have made no progress within the request timeout.
     pub(super) fn time_out_admin_requests(&mut self) {
         let now = self.now;

@@ -456,8 +456,7 @@ impl Link {
         }
 
         match what {
-            // The admin request has timed out.
-            ServerPayload::Chunk { .. } => {}
+            ServerPayload::Chunk { last, .. } => self.discard_late_chunk(number, last),
             ServerPayload::State(state) => self.handle_state(state),
             ServerPayload::Reply { zxid, result } => self.handle_reply(number, zxid, result),
             ServerPayload::Found { zxid, outcome } => self.handle_found(number, zxid, outcome),

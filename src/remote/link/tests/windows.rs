@@ -149,6 +149,29 @@ fn watches_and_admin_requests_count_against_the_window() {
 }
 
 #[test]
+fn the_rest_of_an_image_that_has_timed_out_is_fetched_so_that_the_member_frees_it() {
+    let mut link = link();
+    fail_over(&mut link);
+    let Ticket(number) = link.admin_request(AdminRequest::Image);
+    assert!(numbers(&mut link).contains(&number));
+    // The member stays responsive, but sends no chunk.
+    for second in 1..=10 {
+        link.begin_turn(Duration::from_secs(second));
+        tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
+        link.tick();
+    }
+    let events: Vec<_> = std::iter::from_fn(|| link.next_event()).collect();
+    assert!(format!("{events:?}").contains("TimedOut"), "{events:?}");
+
+    for last in [false, false, true] {
+        tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last });
+        let more = ClientMessage { number, what: ClientPayload::More };
+        assert_eq!(all_sent(&mut link).contains(&more), !last);
+        assert!(link.next_event().is_none(), "the caller already has its result");
+    }
+}
+
+#[test]
 fn no_message_about_a_watch_overtakes_its_request() {
     let mut link = link();
     fail_over(&mut link);
