@@ -285,6 +285,7 @@ impl Gateways {
         };
         routes.unwatch(gateway.watch, node);
         for (number, client) in gateway.clients {
+            self.closed_load += client.load;
             client.leave(ConnectionId::gateway(id, number), routes);
         }
     }

@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Client, Consistency, Path, tree::Filter};
+use quorate::{
+    Client, Consistency, Path, Zxid,
+    client::{ClientKind, GatewayRequest},
+    tree::{Filter, Identities, Secret},
+};
 use testkit::ports;
 
 use super::world::{SECOND, World};
@@ -35,6 +39,33 @@ fn a_server_names_its_workers_and_forgets_their_routes() {
     assert!(Arc::strong_count(&world.routes) > 1);
     world.workers.clear();
     world.until(|world| Arc::strong_count(&world.routes) == 1);
+}
+
+#[test]
+fn the_load_of_a_server_still_counts_the_clients_of_a_gateway_that_has_ended() {
+    let mut world = World::ready();
+    let worker = world.start_worker("worker");
+    let server = world.finish(worker.status()).unwrap().id;
+    let writes_of = |world: &mut World, kind| {
+        let clients = world.finish(worker.client_loads()).unwrap().clients;
+        let rows = clients.iter().filter(|client| client.kind == kind);
+        rows.map(|client| client.load.writes).sum::<u64>()
+    };
+    let gateway = world.client(server).gateway(|| {});
+    let open = GatewayRequest::Open {
+        secret: Secret::from_bytes([7; 16]),
+        ttl: 10 * SECOND,
+        identities: Identities::none(),
+        seen: Zxid::ZERO,
+    };
+    gateway.send(vec![(1, open)]);
+    world.run_for(SECOND);
+    assert_eq!(writes_of(&mut world, ClientKind::Gateway), 1);
+
+    drop(gateway);
+    world.run_for(SECOND);
+    assert_eq!(writes_of(&mut world, ClientKind::Gateway), 0);
+    assert_eq!(writes_of(&mut world, ClientKind::Closed), 1);
 }
 
 #[test]
