@@ -1108,7 +1108,7 @@ pub struct PinRecord {
 /// The reason why the sender rejects the receiver's messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refused {
-    /// 1 wiped, 2 rolled back, 3 removed, 4 not a member, 5 other bootstrap, 6 other version.
+    /// 1 wiped, 2 rolled back, 3 removed, 4 not a member, 5 other bootstrap.
     #[prost(uint32, tag = "1")]
     pub reason: u32,
     /// The store and boot that the sender has pinned, for the receiver's status.
