@@ -1,6 +1,8 @@
 //! The checks of a node's invariants (docs/design/run-loop.md, "Invariants").
 //!
-//! Those that guard the disk and the applied state run in every build. The simulator runs the rest.
+//! The checks that guard the disk and the applied state run in every build, before a write is
+//! issued or an entry is applied. A bug then stops the node instead of damaging its store. The
+//! remaining checks scan the node's memory, and run only in tests and in the simulator.
 
 use crate::{
     consensus::{Consensus, RaftWrite},
@@ -15,6 +17,7 @@ pub(super) struct LogEnd {
     /// The index of the last entry, or of the snapshot if no entry follows it.
     index: u64,
     term: u64,
+    /// The member that got the vote in `term`, or 0.
     vote: u64,
 }
 
@@ -24,14 +27,15 @@ impl Node {
     pub(super) fn admit_write(&mut self, raft: Option<&RaftWrite>) -> Result<(), String> {
         self.disk.check_next_write()?;
         if let Some(to) = self.disk.next.compact_to {
-            let covers = |step: &SnapshotWrite| match step {
-                SnapshotWrite::Install { index, .. } => *index >= to,
-                _ => false,
-            };
-            let is_covered = self.disk.next.snapshot.iter().any(covers);
+            let mut steps = self.disk.next.snapshot.iter();
+            let is_covered = steps
+                .any(|step| matches!(step, SnapshotWrite::Install { index, .. } if *index >= to));
             ensure!(is_covered, "the log would be compacted to index {to} without a snapshot");
         }
-        raft.map_or(Ok(()), |raft| self.log_end.advance(raft, self.consensus.applied_index()))
+        if let Some(raft) = raft {
+            self.log_end.advance(raft, self.consensus.applied_index())?;
+        }
+        Ok(())
     }
 
     /// Checks that the entry at `index` is the next one to apply.
@@ -61,7 +65,9 @@ impl Node {
     /// Checks the invariants of all parts. Also fails if a violation has stopped the node.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
-        self.violation.clone().map_or(Ok(()), Err)?;
+        if let Some(violation) = &self.violation {
+            return Err(violation.clone());
+        }
         self.disk.check_invariants()?;
         self.log.check_invariants()?;
         self.fragments.check_invariants()?;
@@ -71,29 +77,33 @@ impl Node {
         self.check_claims()?;
         self.reads.rounds.check_invariants()?;
         self.freshness.check_invariants()?;
-        let mut sent = self.transfers.outgoing.values().chain(self.transfers.states.values());
-        sent.try_for_each(|outgoing| outgoing.check_invariants())
+        for outgoing in self.transfers.outgoing.values().chain(self.transfers.states.values()) {
+            outgoing.check_invariants()?;
+        }
+        Ok(())
     }
 }
 
 #[cfg(any(feature = "tcp", feature = "sim"))]
 impl Ended {
-    /// Returns whether a violated invariant has stopped the node. That says nothing about its
-    /// store.
+    /// Returns whether a violated invariant has stopped the node. Unlike other errors of consensus,
+    /// this is no evidence that the node's store is damaged.
     pub(crate) fn is_violation(&self) -> bool {
         matches!(self, Self::Consensus { why } if why.starts_with(VIOLATED))
     }
 }
 
+/// The prefix by which the message of a violation is recognized.
 const VIOLATED: &str = "an internal invariant is violated";
 
 impl LogEnd {
+    /// Returns the state with which Raft was opened.
     pub(super) fn of(consensus: &Consensus) -> Self {
         Self { index: consensus.last_index(), term: consensus.term(), vote: consensus.vote() }
     }
 
-    /// Moves past `write`. Fails if it leaves a gap, replaces an entry up to `applied`, or takes
-    /// back a term or a vote.
+    /// Updates the state to include `write`. Fails if the write leaves a gap in the log, replaces
+    /// an entry up to `applied`, or takes back a term or a vote.
     fn advance(&mut self, write: &RaftWrite, applied: u64) -> Result<(), String> {
         if let Some(index) = write.install.as_ref().map(|meta| meta.index) {
             ensure!(index >= applied, "snapshot {index} would replace applied entry {applied}");

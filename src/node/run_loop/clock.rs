@@ -10,6 +10,7 @@ use crate::{
     time::{Now, as_micros},
 };
 
+/// The time as a node knows it.
 #[derive(Debug)]
 pub(in crate::node) struct Clock {
     /// The time that the driver last reported. Invariant: `mono` never decreases. Asserted in
@@ -19,8 +20,8 @@ pub(in crate::node) struct Clock {
     pub(in crate::node) tick: u64,
     /// The last log index at the latest tick.
     pub(in crate::node) last_index: u64,
-    /// The time up to which leases have been charged. A host keeps it within one tick of the
-    /// arrival of any input.
+    /// The time up to which elapsed time has been counted against leases. A host keeps it within
+    /// one tick of the arrival of any input.
     pub(in crate::node) counted_until: Duration,
 }
 
@@ -39,9 +40,11 @@ impl Clock {
 }
 
 impl Config {
-    /// Returns the longest time between two ticks that is a slow loop and not a pause. It is the
-    /// longest election timeout, so a leader that takes more may have been replaced. Of a pause,
-    /// only this much counts against leases.
+    /// Returns the longest gap between two ticks that is attributed to a slow loop. A longer gap
+    /// is treated as a pause of the process, of which only this much counts against leases.
+    ///
+    /// The limit equals the longest election timeout, so a leader that exceeds it may have been
+    /// replaced.
     pub(crate) fn turn_time_max(&self) -> Duration {
         self.election_timeout().saturating_mul(2)
     }
@@ -67,7 +70,9 @@ impl Node {
     pub(in crate::node) fn count_time(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.clock.counted_until);
         self.clock.counted_until += passed;
-        // The owner of a bare node does not say when its input has arrived.
+
+        // The caller of a bare node does not report when its input has arrived. A renewal may have
+        // arrived at the very end of a long gap, so counting all of the gap would end it early.
         let counts_all = self.mistakes.is_hosted && !Mutant::CountsOneTick.active();
         let counted_max =
             if counts_all { self.config.turn_time_max() } else { self.config.tick_interval };

@@ -1,8 +1,9 @@
 //! The node's view of its disk: the next write, the writes in flight, and the disk usage.
 //!
 //! Writes become durable in the order in which they were issued, and each is confirmed with a
-//! token. The node is blocked by a barrier, by too many writes in flight, and by a write that takes
-//! too long.
+//! token. The node is blocked, and accepts no input, in three cases: a barrier is in flight (a
+//! write such as a vote, on which any later step could depend), too many writes are in flight, or a
+//! write takes too long (docs/design/run-loop.md, "Writes behind the loop").
 
 use std::{
     collections::VecDeque,
@@ -26,6 +27,7 @@ use crate::{
     wire::{LogEntry, SnapshotMeta},
 };
 
+/// The writes that a node is preparing or waiting for, and the state of its disk.
 #[derive(Debug)]
 pub(in crate::node) struct Disk {
     /// The contents of the next write, apart from the Raft state.
@@ -37,21 +39,25 @@ pub(in crate::node) struct Disk {
     /// The member and boot whose tokens are valid.
     owner: (NodeId, Boot),
     election_ticks: u64,
-    /// The ticks that the last commits took, newest first.
+    /// The ticks that the last commits to the disk (writes of entries) took, newest first.
     commit_ticks: VecDeque<u64>,
     /// The writes in flight. Invariant: oldest first, and only the last one can be a barrier.
     /// Checked by `check_invariants`, and in every build by `check_next_write`.
-    out: VecDeque<InFlightWrite>,
+    in_flight: VecDeque<InFlightWrite>,
     /// A write held back until the next `Ready`, so that earlier outputs do not wait for it.
     pub(in crate::node) held: Option<(Write, Effects)>,
-    last_number: u64,
+    /// The number of the last write that was issued. Writes are numbered from 1.
+    last_write_number: u64,
+    /// Shared with all tokens. A token sets it if it is dropped without having been returned.
     token_dropped: Arc<AtomicBool>,
     /// While the node is blocked, the times at which this was first and last observed.
     blocked: Option<(Duration, Duration)>,
-    /// Whether the node stays blocked after a write that has hung, because it is about to stop.
+    /// Whether the node stays blocked even if its hung write completes. The driver sets this when
+    /// the member has been allowed to stop.
     pub(in crate::node) is_withdrawn: bool,
 }
 
+/// A write that has been issued and not yet confirmed.
 #[derive(Debug)]
 struct InFlightWrite {
     number: u64,
@@ -73,9 +79,11 @@ pub(in crate::node) struct Effects {
     pub(in crate::node) own_snapshot: bool,
     /// Raft must be notified once the write is durable.
     pub(in crate::node) raft: bool,
+    /// The write replaces the member's local record.
     pub(in crate::node) local_record: bool,
     /// The write completes the incoming snapshot.
     pub(in crate::node) staged: bool,
+    /// The leader's snapshot that the write installs. The node then switches to its state.
     pub(in crate::node) install: Option<SnapshotMeta>,
 }
 
@@ -88,9 +96,9 @@ impl Disk {
             owner,
             election_ticks: election_ticks.into(),
             commit_ticks: VecDeque::new(),
-            out: VecDeque::new(),
+            in_flight: VecDeque::new(),
             held: None,
-            last_number: 0,
+            last_write_number: 0,
             token_dropped: Arc::new(AtomicBool::new(false)),
             blocked: None,
             is_withdrawn: false,
@@ -100,8 +108,12 @@ impl Disk {
     /// Records whether the node is blocked at `now`. The node's own clock stops while it is
     /// blocked.
     pub(in crate::node) fn update_blocked(&mut self, now: Duration, tick: u64) {
-        let first = self.blocked.map_or(now, |(first, _)| first);
-        self.blocked = self.is_blocked(tick).then_some((first, now));
+        if !self.is_blocked(tick) {
+            self.blocked = None;
+            return;
+        }
+        let since = self.blocked.map_or(now, |(since, _)| since);
+        self.blocked = Some((since, now));
     }
 
     /// Returns the time for which the node has been blocked by one write.
@@ -110,50 +122,63 @@ impl Disk {
     }
 
     /// Issues the held write, if any, with its token.
-    pub(in crate::node) fn hand_out(&mut self, tick: u64) -> Option<(Write, Token)> {
+    pub(in crate::node) fn issue_held(&mut self, tick: u64) -> Option<(Write, Token)> {
         let (write, effects) = self.held.take()?;
-        self.last_number += 1;
-        let number = self.last_number;
+        self.last_write_number += 1;
+        let number = self.last_write_number;
         let bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
-        let was_queued = !self.out.is_empty();
-        self.out.push_back(InFlightWrite { number, tick, was_queued, bytes, effects });
+        let was_queued = !self.in_flight.is_empty();
+        self.in_flight.push_back(InFlightWrite { number, tick, was_queued, bytes, effects });
         let (node, boot) = self.owner;
         Some((write, Token::new(node, boot, number, self.token_dropped.clone())))
     }
 
-    /// Consumes a token, and returns the effects of its write.
+    /// Consumes a token, and returns the effects of its write. Fails unless that is the oldest
+    /// write in flight.
     pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
-        let ours = (token.node, token.boot) == self.owner;
-        let first = self.out.front().map(|out| out.number).filter(|_| ours);
-        if first.is_some_and(|first| (first + 1..=self.last_number).contains(&token.number)) {
+        if (token.node, token.boot) != self.owner {
+            self.blocked = None;
+            return Err(Misuse::ForeignToken);
+        }
+        let number = token.number;
+        let oldest = self.in_flight.front().map(|write| write.number);
+        if oldest.is_some_and(|oldest| oldest < number && number <= self.last_write_number) {
             // Earlier writes may not be durable, so the token is dropped, which stops the node.
             return Err(Misuse::ForeignToken);
         }
-        let matches = first == Some(token.number);
-        if ours {
-            token.spend();
+
+        token.spend();
+        self.blocked = None;
+        if oldest != Some(number) {
+            return Err(Misuse::ForeignToken);
         }
-        // The clock stands still during a barrier, also for the writes before it.
-        let is_timed = self.out.back().is_some_and(|last| !last.effects.barrier);
-        let oldest = if matches { self.out.pop_front() } else { None };
-        if let Some(done) = oldest.as_ref().filter(|done| done.bytes > 0 && is_timed) {
+        Ok(self.complete_oldest(tick))
+    }
+
+    /// Removes the oldest write in flight, records how long it took, and returns its effects.
+    fn complete_oldest(&mut self, tick: u64) -> Effects {
+        // The clock stands still during a barrier, so the writes before it cannot be timed either.
+        let is_timed = self.in_flight.back().is_some_and(|last| !last.effects.barrier);
+        let done = self.in_flight.pop_front().expect("the token belongs to a write in flight");
+        if done.bytes > 0 && is_timed {
             let ticks = tick - done.tick;
+            // A queued write that took no time has probably shared the fsync of its predecessor.
             if ticks > 0 || !done.was_queued {
                 self.commit_ticks.push_front(ticks);
                 self.commit_ticks.truncate(COMMITS_KEPT);
             }
         }
-        if let Some(next) = self.out.front_mut().filter(|_| matches) {
+
+        if let Some(next) = self.in_flight.front_mut() {
             // Time in the queue does not show that the disk has stalled.
             next.tick = tick;
         }
-        self.blocked = None;
-        oldest.map(|out| out.effects).ok_or(Misuse::ForeignToken)
+        done.effects
     }
 
     /// Discards the writes in flight, after a disk failure or a dropped token.
     pub(in crate::node) fn forget_writes(&mut self) {
-        self.out.clear();
+        self.in_flight.clear();
     }
 
     /// Fails if the node cannot accept input now.
@@ -169,9 +194,9 @@ impl Disk {
 
     /// Checks that another write may be issued behind those in flight.
     pub(in crate::node) fn check_next_write(&self) -> Result<(), String> {
-        let next = self.last_number + 1;
+        let next = self.last_write_number + 1;
         ensure!(self.held.is_none(), "write {next} would be replaced before it was issued");
-        if let Some(InFlightWrite { number, effects, .. }) = self.out.back() {
+        if let Some(InFlightWrite { number, effects, .. }) = self.in_flight.back() {
             ensure!(number + 1 == next, "write {next} would follow write {number}");
             ensure!(!effects.barrier, "write {next} would be issued behind a barrier");
         }
@@ -183,8 +208,8 @@ impl Disk {
     }
 
     pub(in crate::node) fn is_blocked(&self, tick: u64) -> bool {
-        let barrier = self.out.back().is_some_and(|out| out.effects.barrier);
-        let is_backed_up = self.out.len() >= WRITES_IN_FLIGHT_MAX;
+        let barrier = self.in_flight.back().is_some_and(|write| write.effects.barrier);
+        let is_backed_up = self.in_flight.len() >= WRITES_IN_FLIGHT_MAX;
         barrier || is_backed_up || self.is_stalled(tick) || self.is_withdrawn
     }
 
@@ -200,14 +225,15 @@ impl Disk {
     /// stall on a disk that is always slow. A disk whose commits all take an election timeout gets
     /// no such allowance, because its member should not lead.
     pub(in crate::node) fn stall_ticks(&self) -> u64 {
-        // A commit seems short if the clock stood still meanwhile, so the fastest is no measure.
+        // A commit seems short if the clock stood still meanwhile, so the median is used as the
+        // usual time, and not the minimum.
         let mut commits = Vec::from(self.commit_ticks.clone());
         commits.sort_unstable();
-        let usual = commits.get(commits.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+        let median = commits.get(commits.len().saturating_sub(1) / 2).copied().unwrap_or(0);
         let is_too_slow = commits.first().is_some_and(|fastest| *fastest >= self.election_ticks);
-        // However short a commit is, it may span a tick.
+        // One tick is subtracted, because even the shortest commit may span a tick.
         let allowance =
-            if is_too_slow { 0 } else { usual.min(self.election_ticks).saturating_sub(1) };
+            if is_too_slow { 0 } else { median.min(self.election_ticks).saturating_sub(1) };
         self.election_ticks + SYNCS_PER_WRITE_MAX * allowance
     }
 
@@ -219,7 +245,7 @@ impl Disk {
     /// Returns `true` if the leader may propose. Otherwise commands are batched into a larger
     /// entry.
     pub(in crate::node) fn has_room(&self) -> bool {
-        self.out.len() < PROPOSALS_AHEAD
+        self.in_flight.len() < PROPOSALS_AHEAD
     }
 
     /// Returns the number of entry bytes that the log can accept. On a full disk, the remaining
@@ -229,20 +255,22 @@ impl Disk {
         let Some(room) = self.usage.log_room_bytes else {
             return usize::MAX;
         };
-        let out: usize = self.out.iter().map(|out| out.bytes).sum();
+        let in_flight_bytes: usize = self.in_flight.iter().map(|write| write.bytes).sum();
         // Halved, because even a short entry occupies a whole sector.
         let room = room.saturating_sub(RESERVED_LOG_BYTES) / 2;
-        usize::try_from(room).unwrap_or(usize::MAX).saturating_sub(out)
+        usize::try_from(room).unwrap_or(usize::MAX).saturating_sub(in_flight_bytes)
     }
 
     /// Returns the length of the longest prefix of `entries` that fits in the log.
     pub(in crate::node) fn fitting(&self, entries: &[LogEntry]) -> usize {
-        let mut room = Some(self.room_for_entries());
-        let fits = |entry: &&LogEntry| {
-            room = room.and_then(|room| room.checked_sub(entry.data.len()));
-            room.is_some()
-        };
-        entries.iter().take_while(fits).count()
+        let mut room = self.room_for_entries();
+        for (count, entry) in entries.iter().enumerate() {
+            if entry.data.len() > room {
+                return count;
+            }
+            room -= entry.data.len();
+        }
+        entries.len()
     }
 
     /// Returns `true` if a snapshot of about `bytes` bytes may be staged.
@@ -250,30 +278,35 @@ impl Disk {
         tick >= self.stages_at && self.usage.free_bytes.is_none_or(|free| free > bytes as u64)
     }
 
+    /// Returns the number of writes that have been issued during this boot.
     pub(in crate::node) fn writes_issued(&self) -> u64 {
-        self.last_number
+        self.last_write_number
     }
 
+    /// Returns the number of writes in flight.
     pub(in crate::node) fn writes_out(&self) -> usize {
-        self.out.len()
+        self.in_flight.len()
     }
 
+    /// Returns `true` if a write of this member's own snapshot is in flight.
     pub(in crate::node) fn writes_own_snapshot(&self) -> bool {
-        self.out.iter().any(|out| out.effects.own_snapshot)
+        self.in_flight.iter().any(|write| write.effects.own_snapshot)
     }
 
     /// Returns the number of ticks for which the disk has been working on the oldest write.
     pub(in crate::node) fn waited(&self, tick: u64) -> u64 {
-        self.out.front().map_or(0, |out| tick - out.tick)
+        self.in_flight.front().map_or(0, |write| tick - write.tick)
     }
 
     #[cfg(any(test, feature = "sim"))]
     pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
-        check_consecutive("the writes in flight", self.out.iter().map(|out| out.number))?;
-        let issued = self.last_number;
-        let newest = self.out.back().map_or(issued, |out| out.number);
+        check_consecutive("the writes in flight", self.in_flight.iter().map(|write| write.number))?;
+        let issued = self.last_write_number;
+        let newest = self.in_flight.back().map_or(issued, |write| write.number);
         ensure!(newest == issued, "the newest write in flight is {newest} instead of {issued}");
-        for InFlightWrite { number, effects, .. } in self.out.iter().rev().skip(1).take(SCAN_MAX) {
+        for InFlightWrite { number, effects, .. } in
+            self.in_flight.iter().rev().skip(1).take(SCAN_MAX)
+        {
             ensure!(!effects.barrier, "write {number} is a barrier, but not the last in flight");
         }
         Ok(())
@@ -313,7 +346,7 @@ mod tests {
         let mut disk = Disk::new(owner, 10, Write::default());
         for _ in 0..2 {
             disk.held = Some((Write::default(), effects()));
-            disk.hand_out(0).expect("it is held").1.spend();
+            disk.issue_held(0).expect("it is held").1.spend();
         }
         disk
     }
@@ -324,9 +357,9 @@ mod tests {
             two_writes_in_flight,
             Disk::check_invariants,
             &[
-                ("not consecutive", |disk| disk.out.swap(0, 1)),
-                ("is 2 instead of 3", |disk| disk.last_number += 1),
-                ("write 1 is a barrier", |disk| disk.out[0].effects.barrier = true),
+                ("not consecutive", |disk| disk.in_flight.swap(0, 1)),
+                ("is 2 instead of 3", |disk| disk.last_write_number += 1),
+                ("write 1 is a barrier", |disk| disk.in_flight[0].effects.barrier = true),
             ],
         );
     }
@@ -337,8 +370,8 @@ mod tests {
             two_writes_in_flight,
             Disk::check_next_write,
             &[
-                ("3 would follow write 1", |disk| disk.out.swap(0, 1)),
-                ("behind a barrier", |disk| disk.out[1].effects.barrier = true),
+                ("3 would follow write 1", |disk| disk.in_flight.swap(0, 1)),
+                ("behind a barrier", |disk| disk.in_flight[1].effects.barrier = true),
                 ("would be replaced", |disk| disk.held = Some((Write::default(), effects()))),
             ],
         );

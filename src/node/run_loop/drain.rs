@@ -1,4 +1,9 @@
-//! Draining a node: outgoing messages, writes, and the handling of their completion.
+//! Draining a node: outgoing messages, writes, and the handling of their completion
+//! (docs/design/run-loop.md, "The contract").
+//!
+//! Inputs mostly just record work. [`Node::ready`] does that work, and returns the messages, the
+//! write and the outputs that result. [`Node::confirm`] then releases whatever depended on the
+//! write being durable. This file also has the ways in which a node stops.
 
 use std::mem;
 
@@ -55,23 +60,61 @@ impl Node {
         if self.is_blocked() {
             return None;
         }
+        // The previous batch had outputs, so its write was held back until now.
         let tick = self.clock.tick;
-        if let Some(write) = self.disk.hand_out(tick) {
+        if let Some(write) = self.disk.issue_held(tick) {
             return Some(Ready { write: Some(write), ..Ready::default() });
         }
-        self.release_early();
-        if !self.is_out() {
-            self.answer_from_snapshot();
-            self.follow_leader();
-            self.ask_to_compare();
-            self.send_pending_change();
-            self.lead();
-            self.follow();
-        }
+
+        self.process_requests();
         let writes_out = self.disk.writes_out();
         let raft = self.drain_consensus(ahead);
         let went_ahead = self.disk.writes_out() > writes_out;
+        self.serve_applied_state();
+        self.collect_write(raft);
+
+        let outputs = self.take_outputs();
+        // Outputs depend only on durable state, so they need not wait for the next fsync.
+        let write = if outputs.is_empty() { self.disk.issue_held(tick) } else { None };
+        // A boot must be recorded durably before it sends any message.
+        let may_send = self.identity.may_send();
+        let messages = if may_send { mem::take(&mut self.drain.messages) } else { Vec::new() };
+        let garbage = mem::take(&mut self.drain.garbage);
+
+        let is_empty =
+            messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
+        // In these cases the next call may have work even though this batch is empty.
+        let is_drained = is_empty
+            && !went_ahead
+            && !self.may_answer_from_snapshot()
+            && !self.may_release_early();
+        if is_drained {
+            self.drain.is_due = false;
+            self.drain.budget = Budget::default();
+            return None;
+        }
+        Some(Ready { messages, write, outputs, garbage })
+    }
+
+    /// Moves the pending requests on: proposes them on the leader, and forwards them elsewhere.
+    fn process_requests(&mut self) {
+        self.release_early();
+        if self.is_out() {
+            return;
+        }
+        self.answer_from_snapshot();
+        self.follow_leader();
+        self.propose_comparison();
+        self.send_pending_change();
+        self.lead();
+        self.follow();
+    }
+
+    /// Serves watches, reads and the local snapshot from the state that has been applied.
+    fn serve_applied_state(&mut self) {
         self.freshness.applied(self.log.applied);
+        // After a snapshot was installed, a read must not show a change before the watches have
+        // delivered its event.
         if self.watches.is_resuming() && !self.is_out() {
             self.catch_up_watches();
         }
@@ -82,36 +125,23 @@ impl Node {
             self.catch_up_watches();
             self.continue_snapshot();
         }
-        self.collect_write(raft);
-        let outputs = self.take_outputs();
-        // Outputs depend only on durable state, so they need not wait for the next fsync.
-        let write = if outputs.is_empty() { self.disk.hand_out(tick) } else { None };
-        // A boot must be recorded durably before it sends any message.
-        let may_send = self.identity.may_send();
-        let messages = if may_send { mem::take(&mut self.drain.messages) } else { Vec::new() };
-        let garbage = mem::take(&mut self.drain.garbage);
-        let quiet =
-            messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
-        if quiet && !went_ahead && !self.may_answer_from_snapshot() && !self.may_release_early() {
-            self.drain.is_due = false;
-            self.drain.budget = Budget::default();
-            return None;
-        }
-        Some(Ready { messages, write, outputs, garbage })
     }
 
     fn catch_up_watches(&mut self) {
         self.watches.catch_up(&self.namespace, &mut self.drain.budget, &mut self.drain.outputs);
     }
 
-    /// Takes the outputs for the next [`Ready`]. A host takes shared lists of events itself.
+    /// Takes the outputs for the next [`Ready`].
+    ///
+    /// A list of events that several watches share is expanded into outputs for each watch, except
+    /// under a host, which takes such lists itself.
     fn take_outputs(&mut self) -> Vec<Output> {
         if self.mistakes.is_hosted || !self.watches.sharing.has_queued() {
             return mem::take(&mut self.drain.outputs);
         }
-        // A node that is out does not ask for another drain.
-        let is_bounded = !self.is_out();
-        let budget = is_bounded.then_some(&mut self.drain.budget);
+        // A stopped or quarantined node does not request another drain, so it must deliver all
+        // events now, whatever the budget.
+        let budget = if self.is_out() { None } else { Some(&mut self.drain.budget) };
         self.watches.sharing.unshare(&mut self.drain.outputs, budget)
     }
 
@@ -149,6 +179,7 @@ impl Node {
         let effects = self.disk.redeem(token, self.clock.tick)?;
         if effects.raft && self.ended.is_none() {
             let acknowledged = self.consensus.persisted();
+            // A quarantined member must neither vote nor acknowledge entries.
             if !self.is_quarantined() {
                 for (to, message) in acknowledged {
                     self.send(to, Body::Raft(message));
@@ -160,7 +191,7 @@ impl Node {
             self.identity.persisted();
         }
         if effects.staged {
-            self.staged();
+            self.on_snapshot_staged();
         }
         if let Some(meta) = effects.install {
             self.install(&meta);
@@ -169,8 +200,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the time for which one write has blocked the node. A withdrawal alone does not
-    /// count.
+    /// Returns the time for which one write has blocked the node. This is zero if no write is in
+    /// flight, even if the node is still blocked by [`set_withdrawn`](Self::set_withdrawn).
     #[cfg(feature = "driver")]
     pub(crate) fn blocked_for(&self) -> std::time::Duration {
         let is_writing = self.disk.writes_out() > 0;
@@ -226,19 +257,23 @@ impl Node {
         if self.ended.is_some() {
             return;
         }
-        // With an anchor, every orderly stop ends like this. The instance reports any other cause.
+
+        // With an anchor, every orderly stop ends in a removal or a succession, so these are not
+        // logged as errors. If they have another cause, the instance reports it.
         let is_routine = self.namespace.ancestry().is_anchored
             && matches!(ended, Ended::Removed { .. } | Ended::Succeeded);
         if !is_routine && !self.rejoins_after(&ended) {
             slog::error!(self.config.logger, "this member has stopped"; "why" => %ended);
         }
-        let only_refused = matches!(ended, Ended::TokenDropped | Ended::DiskFailed { .. });
-        if only_refused {
+        // No message may be sent once the contents of the disk are unknown.
+        if matches!(ended, Ended::TokenDropped | Ended::DiskFailed { .. }) {
             self.drain.messages.clear();
         }
+
         self.change_ended(&ended);
         self.ended = Some(ended);
         self.leadership = None;
+
         let zxid = self.namespace.zxid();
         self.end_early();
         self.pending.fail_all(zxid, &mut self.drain.outputs);
@@ -290,28 +325,28 @@ impl Node {
         }
         let Some(mut batch) = self.consensus.drain() else {
             self.check_consensus();
+            // An earlier drain may have left committed entries because its budget ran out.
             if !self.is_out() {
                 self.apply_committed();
             }
             return None;
         };
+
         for (to, message) in batch.messages {
             self.send(to, Body::Raft(message));
         }
         for (to, meta) in batch.snapshots_needed {
             self.offer_snapshot(to, &meta);
         }
-        if let Some(ahead) = ahead.filter(|_| !batch.committed.is_empty() && self.may_go_ahead()) {
-            self.collect_write(
-                batch.write.take_if(|write| !write.barrier && write.install.is_none()),
-            );
-            let messages = mem::take(&mut self.drain.messages);
-            ahead(Ready {
-                messages,
-                write: self.disk.hand_out(self.clock.tick),
-                ..Ready::default()
-            });
+        if let Some(ahead) = ahead {
+            if !batch.committed.is_empty() && self.may_go_ahead() {
+                // A barrier is never issued early. It would block the node while the caller
+                // delivers responses, to which clients may react with new requests at once.
+                let write = batch.write.take_if(|write| !write.barrier && write.install.is_none());
+                ahead(self.take_early_batch(write));
+            }
         }
+
         self.unapplied.extend(batch.committed);
         self.apply_committed();
         if self.violation.is_some() {
@@ -324,6 +359,15 @@ impl Node {
         batch.write
     }
 
+    /// Returns the queued messages and the write of `raft`, for the caller to start on while the
+    /// committed entries are applied.
+    fn take_early_batch(&mut self, raft: Option<RaftWrite>) -> Ready {
+        self.collect_write(raft);
+        let messages = mem::take(&mut self.drain.messages);
+        let write = self.disk.issue_held(self.clock.tick);
+        Ready { messages, write, ..Ready::default() }
+    }
+
     /// Returns `true` if the next write would contain only Raft state and would not block the node.
     fn may_go_ahead(&self) -> bool {
         self.identity.may_send()
@@ -332,32 +376,36 @@ impl Node {
             && self.disk.has_room()
     }
 
-    /// Assembles the next write.
+    /// Combines the pending snapshot steps, the local record and `raft` into the next write, and
+    /// holds it until it is issued.
     fn collect_write(&mut self, raft: Option<RaftWrite>) {
         let has_failed = matches!(self.ended, Some(Ended::TokenDropped | Ended::DiskFailed { .. }));
         if has_failed || self.violation.is_some() {
             return;
         }
         if let Err(violation) = self.admit_write(raft.as_ref()) {
-            return self.end_with_violation(violation);
+            self.end_with_violation(violation);
+            return;
         }
+
         let mut write = mem::take(&mut self.disk.next);
-        let whole = |step: &SnapshotWrite| matches!(step, SnapshotWrite::Finish { .. });
-        let staged = self.transfers.incoming.is_some() && write.snapshot.iter().any(whole);
+        let staged = self.transfers.incoming.is_some()
+            && write.snapshot.iter().any(|step| matches!(step, SnapshotWrite::Finish { .. }));
         let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
         let barrier = !(write.is_empty() || own_snapshot) || self.identity.needs_barrier();
         let record = self.identity.take_record();
         let local_record = record.is_some();
         write.local = record.or(write.local);
-        let raft_waits = raft.is_some();
+
         let mut effects = Effects {
             barrier,
             own_snapshot,
-            raft: raft_waits,
+            raft: raft.is_some(),
             local_record,
             staged,
             install: None,
         };
+
         if let Some(raft) = raft {
             effects.barrier |= raft.barrier || raft.install.is_some();
             self.log.schedule.growth.add(&raft.entries);
@@ -368,6 +416,8 @@ impl Node {
             }
             effects.install = raft.install;
         }
+
+        // Raft expects a confirmation of each of its writes, even of an empty one.
         if effects.raft || !write.is_empty() {
             self.disk.held = Some((write, effects));
         }

@@ -18,9 +18,13 @@ impl Node {
         if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }
     }
 
+    /// Returns the ticks until a leader must advance the replicated clock, or `u32::MAX` if this
+    /// member is not the leader or nothing can expire.
     fn ticks_before_renewal(&self) -> u32 {
-        let leadership = self.leadership.as_ref().filter(|_| self.namespace.has_deadlines());
-        let Some(leadership) = leadership else { return u32::MAX };
+        let Some(leadership) = &self.leadership else { return u32::MAX };
+        if !self.namespace.has_deadlines() {
+            return u32::MAX;
+        }
         if leadership.reaper.is_active() {
             return 0;
         }

@@ -1,4 +1,9 @@
 //! Construction of a node from the state that its log has recovered.
+//!
+//! The initial state has one of three sources. A used store has a snapshot. A founder with a new
+//! store builds the bootstrap snapshot, which is identical on all founders, and persists it with
+//! its first write (docs/design/identity.md, "Founding"). A member that joins starts empty, and
+//! later receives a snapshot from the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -149,23 +154,21 @@ impl Node {
         if restored.record_bytes_max < needed {
             return Err(OpenError::StoreLimit { max: restored.record_bytes_max, needed });
         }
+
         let own = Incarnation { store: restored.store, boot: restored.boot };
         let backup = config.backup.take();
         let was_used = restored.local.is_some();
         let of_backup = backup.as_ref().map(|backup| backup.crc);
-        let begin = |founders| {
-            let mut namespace = match backup.as_ref().filter(|_| !was_used) {
-                Some(backup) => read_backup(&config, backup)?,
-                None => Namespace::new(config.parameters()),
-            };
-            if let Some(start) = &config.anchored {
-                let why = |error| format!("cannot write `/quorate/founded`: {error}");
-                let anchored = namespace.into_anchored(start);
-                namespace = anchored.map_err(|error| OpenError::Backup { why: why(error) })?;
+        // A backup is restored only into a new store. Later starts use the store's own snapshot.
+        let to_restore = if was_used { None } else { backup.as_ref() };
+        let founding = match &config.founders {
+            Some(founders) => {
+                let namespace = founding_namespace(&config, to_restore)?;
+                Some(Founding::new(&config, founders, namespace))
             }
-            Ok::<_, OpenError>(Founding::new(&config, founders, namespace))
+            None => None,
         };
-        let founding = config.founders.as_ref().map(begin).transpose()?;
+
         let bootstrap = founding.as_ref().map_or(0, |founding| founding.crc);
         let founders = config.founders.clone();
         let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders);
@@ -178,6 +181,7 @@ impl Node {
         if identity.repeats_nonce() {
             return Err(OpenError::RepeatedNonce { nonce: own.boot.nonce });
         }
+
         if config.founders.is_none() {
             ignore_unused_bootstrap(&mut restored);
         }
@@ -185,17 +189,22 @@ impl Node {
             identity.set_tail_cut();
         }
         let accepts = config.accept_cut_tail && identity.is_recovering();
-        let raised = accepts.then(|| accept_cut_tail(&config, &mut identity, &mut restored));
-        let is_new = restored.snapshot.is_none();
-        if is_new && (!restored.entries.is_empty() || (was_used && founding.is_some())) {
+        let raised_hard_state =
+            if accepts { accept_cut_tail(&config, &mut identity, &mut restored) } else { None };
+
+        // Entries always follow a snapshot, and a founder stores one with its first write.
+        let needs_snapshot = !restored.entries.is_empty() || (was_used && founding.is_some());
+        if needs_snapshot && restored.snapshot.is_none() {
             return Err(OpenError::NoSnapshot);
         }
+
         let snapshot_bytes = restored.snapshot.as_ref().map_or(0, RestoredSnapshot::bytes);
         let (namespace, membership, next_write) =
             initial_state(&config, &mut restored, founding, &mut identity)?;
-        let hard_state = raised.flatten().or(next_write.hard_state);
+        let hard_state = raised_hard_state.or(next_write.hard_state);
         let next_write = Write { hard_state, ..next_write };
         identity.forget(&membership.removed);
+
         let snapshot = match (&restored.snapshot, &config.founders) {
             (Some(snapshot), _) => SnapshotId { index: snapshot.index, term: snapshot.term },
             (None, Some(_)) => FOUNDING,
@@ -212,6 +221,7 @@ impl Node {
             entries: restored.entries,
             may_vote: !identity.is_recovering(),
         };
+
         let state = (namespace, membership, AppliedLog::new(snapshot.index, schedule));
         let mut node = match restored.backlog {
             None => {
@@ -219,6 +229,8 @@ impl Node {
                 Self::assemble(config, consensus, identity, state, next_write)
             }
             Some(backlog) => {
+                // Applying entries needs a complete node. It is built with a temporary Raft
+                // instance at the snapshot, which the replay replaces with the real one.
                 let at_snapshot = RestoredLog {
                     hard_state: HardState::default(),
                     snapshot: log.snapshot.clone(),
@@ -231,6 +243,7 @@ impl Node {
                 node
             }
         };
+
         let consensus = &node.consensus;
         node.identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
         node.log_end = LogEnd::of(consensus);
@@ -239,6 +252,7 @@ impl Node {
         Ok(node)
     }
 
+    /// Builds a node from its recovered parts. All other parts start empty.
     fn assemble(
         config: Config,
         consensus: Consensus,
@@ -304,7 +318,22 @@ impl Node {
     }
 }
 
-/// Returns a member's initial state, from its snapshot or from the bootstrap of a new cluster.
+/// Returns the state with which a founder would start a new cluster.
+fn founding_namespace(config: &Config, backup: Option<&Backup>) -> Result<Namespace, OpenError> {
+    let namespace = match backup {
+        Some(backup) => read_backup(config, backup)?,
+        None => Namespace::new(config.parameters()),
+    };
+    let Some(start) = &config.anchored else {
+        return Ok(namespace);
+    };
+    namespace.into_anchored(start).map_err(|error| OpenError::Backup {
+        why: format!("cannot write `/quorate/founded`: {error}"),
+    })
+}
+
+/// Returns a member's initial state, from its snapshot or from the bootstrap of a new cluster, and
+/// the write that persists that state if the store does not have it yet.
 fn initial_state(
     config: &Config,
     restored: &mut Restored,
@@ -318,24 +347,29 @@ fn initial_state(
         };
         return Ok((namespace, membership, write));
     };
+
     // Each chunk is freed once it is decoded, so that the tree can reuse its memory.
-    let state = restore(Decoder::new(config.cluster), mem::take(&mut snapshot.chunks).into_iter());
+    let state =
+        decode_chunks(Decoder::new(config.cluster), mem::take(&mut snapshot.chunks).into_iter());
     let index = snapshot.index;
     let (namespace, membership) = state.map_err(|why| OpenError::Snapshot { index, why })?;
     if let Some(other) = namespace.parameters().other_interval(&config.parameters()) {
         return Err(OpenError::OtherParameters(other));
     }
+
     let is_new = restored.entries.is_empty() && !identity.takes_part();
-    let unfounded = founding.filter(|_| is_new);
-    let Some(present) =
-        unfounded.filter(|founding| !founding.is_stored(identity, &namespace, &membership))
-    else {
-        return Ok((namespace, membership, Write::default()));
+    let configured = match founding {
+        Some(founding) if is_new && !founding.is_stored(identity, &namespace, &membership) => {
+            founding
+        }
+        _ => return Ok((namespace, membership, Write::default())),
     };
-    // The bootstrap has not completed, so the current configuration replaces the stored one.
-    let begins = if identity.is_of_backup() { namespace } else { present.namespace };
+
+    // The bootstrap has not completed, so the current configuration replaces the stored one. The
+    // data of a backup is read only at the first start, and so is taken from the stored snapshot.
+    let initial = if identity.is_of_backup() { namespace } else { configured.namespace };
     let founders = config.founders.iter().flatten().copied().collect();
-    let founding = Founding::new(config, &founders, begins);
+    let founding = Founding::new(config, &founders, initial);
     identity.set_bootstrap(founding.crc);
     Ok((founding.namespace, founding.membership, founding.write))
 }
@@ -367,10 +401,9 @@ fn accept_cut_tail(
     );
     identity.set_recovering(false);
     // If the term saturates, `Consensus::open` rejects the hard state like any invalid stored one.
-    let raised = |state: HardState| {
-        HardState::new(state.term.saturating_add(TERMS_SKIPPED), 0, state.commit)
-    };
-    restored.hard_state = restored.hard_state.map(raised);
+    let state = restored.hard_state?;
+    let term = state.term.saturating_add(TERMS_SKIPPED);
+    restored.hard_state = Some(HardState::new(term, 0, state.commit));
     restored.hard_state
 }
 
@@ -397,15 +430,16 @@ impl Founding {
         *membership == self.membership && (limits.is_none() || identity.is_of_backup())
     }
 
+    /// Encodes `namespace` as the bootstrap snapshot of a cluster whose voters are `founders`.
     fn new(config: &Config, founders: &BTreeSet<crate::NodeId>, namespace: Namespace) -> Self {
         let membership = Membership::founding(founders);
         let frozen = namespace.freeze();
         let cluster = config.cluster;
         let source = Source { frozen, cluster, membership: membership.clone() };
         let SnapshotId { index, term } = FOUNDING;
-        let mut local = Local::new(FOUNDING, &source, 1 << 20);
+        let mut local = Local::new(FOUNDING, &source, FOUNDING_CHUNK_BYTES);
         let mut snapshot = Vec::new();
-        while !local.write(1, 1 << 20, &mut snapshot) {}
+        while !local.write(1, FOUNDING_CHUNK_BYTES, &mut snapshot) {}
         let crc = match snapshot.last() {
             Some(SnapshotWrite::Finish { crc, .. }) => *crc,
             _ => 0,
@@ -419,17 +453,18 @@ impl Founding {
 
 /// Returns the initial state of a cluster that is restored from `backup`.
 fn read_backup(config: &Config, backup: &Backup) -> Result<Namespace, OpenError> {
-    let of_backup = |why: String| OpenError::Backup { why };
     let chunks = backup.chunks.iter().cloned();
-    let (namespace, _) = restore(Decoder::of_backup(), chunks).map_err(of_backup)?;
-    let kind = if config.is_rescue { RestoreKind::Rescue } else { RestoreKind::Backup };
-    match namespace.parameters().other_interval(&config.parameters()) {
-        Some(other) => Err(OpenError::OtherParameters(other)),
-        None => namespace.into_restored(kind).map_err(|why| of_backup(why.into())),
+    let (namespace, _) =
+        decode_chunks(Decoder::of_backup(), chunks).map_err(|why| OpenError::Backup { why })?;
+    if let Some(other) = namespace.parameters().other_interval(&config.parameters()) {
+        return Err(OpenError::OtherParameters(other));
     }
+    let kind = if config.is_rescue { RestoreKind::Rescue } else { RestoreKind::Backup };
+    namespace.into_restored(kind).map_err(|why| OpenError::Backup { why: why.into() })
 }
 
-fn restore(
+/// Decodes a whole snapshot.
+fn decode_chunks(
     mut decoder: Decoder,
     chunks: impl Iterator<Item = bytes::Bytes>,
 ) -> Result<(Namespace, Membership), String> {
@@ -459,6 +494,8 @@ fn options(config: &Config) -> Options {
 
 /// The position of the bootstrap snapshot. Raft requires a non-zero index and term.
 pub(super) const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
+/// The chunk size in which the bootstrap snapshot is written.
+const FOUNDING_CHUNK_BYTES: usize = 1 << 20;
 /// The number of terms that a member skips if it may have lost a vote.
 const TERMS_SKIPPED: u64 = 1_000;
 /// The maximum size of the committed entries that one drain applies.

@@ -1,4 +1,6 @@
-//! The output of a node: messages, writes with their tokens, responses and watch events.
+//! The types that a node exchanges with its caller: a batch of messages, writes and outputs
+//! ([`Ready`]), the token that confirms a write, and the state that a store returns after a restart
+//! ([`Restored`]).
 
 use std::{
     fmt,
@@ -91,19 +93,19 @@ impl Write {
     /// Returns `true` if, apart from entries and hard state, the write only adds bytes to a
     /// snapshot that is not in use yet.
     pub(crate) fn only_stages(&self) -> bool {
-        let stages =
-            |step: &_| matches!(step, SnapshotWrite::Begin { .. } | SnapshotWrite::Chunk { .. });
-        self.local.is_none() && self.compact_to.is_none() && self.snapshot.iter().all(stages)
+        self.local.is_none()
+            && self.compact_to.is_none()
+            && self.snapshot.iter().all(SnapshotWrite::only_stages)
     }
 
     /// Returns `true` if the write has steps of a snapshot that the log already covers, and nothing
     /// on which a message could depend.
     pub(in crate::node) fn only_takes_snapshot(&self) -> bool {
-        let keeps_log = |step: &SnapshotWrite| {
-            !matches!(step, SnapshotWrite::Install { reset_log: true, .. } | SnapshotWrite::Discard)
-        };
         let has_state = self.local.is_some() || self.hard_state.is_some();
-        !has_state && !self.snapshot.is_empty() && self.snapshot.iter().all(keeps_log)
+        let resets_or_discards = self.snapshot.iter().any(|step| {
+            matches!(step, SnapshotWrite::Install { reset_log: true, .. } | SnapshotWrite::Discard)
+        });
+        !has_state && !self.snapshot.is_empty() && !resets_or_discards
     }
 
     /// Returns `true` if [`append`](Self::append) may merge `next` into this write.
@@ -112,18 +114,17 @@ impl Write {
     /// consecutive, and their total size must fit in one write. This write may also stage snapshot
     /// bytes.
     pub fn takes(&self, next: &Self) -> bool {
-        let plain = |write: &Self| write.only_stages() && !write.entries.is_empty();
-        let bytes =
-            |write: &Self| write.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
-        let follows = match (self.entries.last(), next.entries.first()) {
-            (Some(last), Some(first)) => last.index.checked_add(1) == Some(first.index),
-            _ => false,
-        };
-        plain(self)
-            && plain(next)
+        let Some(last) = self.entries.last() else { return false };
+        let Some(first) = next.entries.first() else { return false };
+        self.only_stages()
+            && next.only_stages()
             && next.snapshot.is_empty()
-            && follows
-            && bytes(self) + bytes(next) <= APPEND_BYTES_MAX
+            && last.index.checked_add(1) == Some(first.index)
+            && self.entry_data_bytes() + next.entry_data_bytes() <= APPEND_BYTES_MAX
+    }
+
+    fn entry_data_bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.data.len()).sum()
     }
 
     /// Merges the next write into this one, so that they share an fsync. Afterwards, return both
@@ -187,6 +188,13 @@ pub enum SnapshotWrite {
     },
     /// Discards the staged snapshot.
     Discard,
+}
+
+impl SnapshotWrite {
+    /// Returns `true` if the step only starts or extends a snapshot that is not complete yet.
+    fn only_stages(&self) -> bool {
+        matches!(self, Self::Begin { .. } | Self::Chunk { .. })
+    }
 }
 
 impl fmt::Debug for SnapshotWrite {
@@ -259,11 +267,12 @@ impl Restored {
     /// Call this before opening the node with [`Config::joining`](crate::Config::joining), if it
     /// has reported [`Waiting::RestoredPeer`](crate::node::Waiting::RestoredPeer).
     pub fn abandon_bootstrap(&mut self) {
-        let Some(mut record) = self.record().filter(|record| record.founder && !record.founded)
-        else {
+        let Some(mut record) = self.record() else { return };
+        if !record.founder || record.founded {
             return;
-        };
+        }
         let Ok(pins) = Pin::decode_all(record.pins.clone()) else { return };
+
         // Keep only this store's pin: peers may know its earlier boots, but their stores may have
         // been replaced.
         let mut own_pin = Vec::new();
@@ -281,6 +290,7 @@ impl Restored {
         index == Some(super::open::FOUNDING.index) && self.entries.is_empty()
     }
 
+    /// Decodes the local record. Returns `None` if there is none, or if it is malformed.
     pub(in crate::node) fn record(&self) -> Option<crate::proto::LocalRecord> {
         prost::Message::decode(self.local.clone()?).ok()
     }
@@ -298,7 +308,7 @@ impl Restored {
     pub fn has_state(&self) -> bool {
         match self.record() {
             Some(record) if record.founder => record.founded,
-            // A founder that has become a member that joins still has its bootstrap snapshot.
+            // A founder that has abandoned its bootstrap still has the snapshot of that bootstrap.
             Some(_) if self.has_only_bootstrap() => false,
             _ => self.snapshot.is_some() || !self.entries.is_empty(),
         }
@@ -343,7 +353,9 @@ impl fmt::Debug for RestoredSnapshot {
 pub struct Token {
     pub(crate) node: NodeId,
     pub(crate) boot: Boot,
+    /// The number of the write within that boot.
     pub(crate) number: u64,
+    /// The node's flag, which is set if the token is dropped before it is spent.
     dropped: Arc<AtomicBool>,
     spent: bool,
 }
@@ -353,6 +365,7 @@ impl Token {
         Self { node, boot, number, dropped, spent: false }
     }
 
+    /// Consumes the token without stopping the node.
     pub(crate) fn spend(mut self) {
         self.spent = true;
     }
@@ -386,7 +399,9 @@ impl Garbage {
     }
 
     pub(crate) fn add<T: std::any::Any + Send>(&mut self, old: Option<T>) {
-        self.items.extend(old.map(|old| Box::new(old) as Box<dyn std::any::Any + Send>));
+        if let Some(old) = old {
+            self.items.push(Box::new(old));
+        }
     }
 }
 

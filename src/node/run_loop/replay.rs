@@ -25,6 +25,7 @@ impl Backlog {
         Self(AssertUnwindSafe(Arc::new(read)))
     }
 
+    /// Reads the backlog from the store, and passes its pieces to `take` in order.
     pub(crate) fn read(&self, take: &mut dyn FnMut(Vec<LogEntry>)) -> Result<(), OpenError> {
         (*self.0)(take).map_err(|why| OpenError::Read { why })
     }
@@ -52,7 +53,8 @@ impl fmt::Debug for Backlog {
 
 impl Node {
     /// Applies the backlog that follows the snapshot of `log`, and returns the Raft state machine
-    /// for the rest. A node that may not apply entries loads them instead.
+    /// for the rest. A node that may not apply entries, such as a quarantined one, keeps them in
+    /// memory for Raft instead.
     pub(super) fn replay(
         &mut self,
         backlog: &Backlog,
@@ -80,6 +82,8 @@ impl Node {
         log: &mut RestoredLog,
     ) -> Result<(), OpenError> {
         let &LogEntry { index, term, .. } = entries.last().expect("a piece is not empty");
+        // Applying a membership change involves Raft, so each piece gets a Raft instance in which
+        // it is committed.
         let piece = RestoredLog {
             hard_state: HardState::new(log.hard_state.term, log.hard_state.vote, index),
             snapshot: log.snapshot.clone(),
@@ -90,6 +94,8 @@ impl Node {
         self.unapplied.restored_through = index;
         self.unapplied.extend(entries);
         self.apply_committed();
+
+        // The next Raft instance starts after this piece, and does not have its entries.
         self.log.tail = Tail::default();
         log.snapshot = self.membership.meta(index, term);
         Ok(())

@@ -1,4 +1,8 @@
 //! The receiver's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
+//!
+//! The receiver pulls the offset that it needs next, and decodes each chunk as it arrives. A
+//! lagging member also writes the chunks to its disk. A quarantined member uses the same type to
+//! copy the state of a peer, and keeps that copy only in memory.
 
 use bytes::Bytes;
 
@@ -19,10 +23,14 @@ use crate::{
 /// A snapshot that this member receives.
 #[derive(Debug)]
 pub(crate) struct Incoming {
+    /// The member from which the chunks are pulled.
     pub(crate) from: NodeId,
     pub(crate) id: SnapshotId,
+    /// The number of bytes decoded so far, which is the offset of the next chunk.
     pub(crate) offset: u64,
+    /// The checksum of the bytes before `offset`.
     pub(crate) crc: u32,
+    /// `None` once the last chunk has been decoded.
     decoder: Option<Decoder>,
     /// The chunks that have overtaken the one at `offset`. At most a window is kept.
     early: Vec<Chunk>,
@@ -38,9 +46,9 @@ pub(crate) struct Incoming {
     /// The tick at which the last chunk arrived, whether or not it was new.
     arrived_tick: u64,
     /// The most ticks that the link has taken for one chunk, or 0 if that has not been measured.
-    chunk_ticks: u64,
+    slowest_chunk_ticks: u64,
     /// The leader (and its term) that offered a different snapshot and was notified of this one.
-    pub(crate) told: Option<(NodeId, u64)>,
+    pub(crate) notified_leader: Option<(NodeId, u64)>,
 }
 
 /// The result of receiving a chunk.
@@ -70,8 +78,8 @@ impl Incoming {
             progress_tick: tick,
             asked_tick: tick,
             arrived_tick: tick,
-            chunk_ticks: 0,
-            told: None,
+            slowest_chunk_ticks: 0,
+            notified_leader: None,
         }
     }
 
@@ -84,23 +92,22 @@ impl Incoming {
         writes: &mut Vec<SnapshotWrite>,
     ) -> Received {
         let id = SnapshotId { index: chunk.index, term: chunk.term };
-        let is_empty = chunk.bytes.is_empty() && chunk.crc.is_none();
-        if id == self.id {
-            // The link is still delivering, so a repeated pull would only queue more copies.
-            self.asked_tick = tick;
-            if chunk.offset < self.offset {
-                // A needless copy queued behind the previous chunk. Any other gap may be a loss.
-                self.chunk_ticks = self.chunk_ticks.max(tick - self.arrived_tick);
-            }
-            self.arrived_tick = tick;
+        if id != self.id {
+            return Received::Stale;
         }
-        if id != self.id || is_empty || chunk.offset < self.offset || self.decoder.is_none() {
+
+        let is_duplicate = chunk.offset < self.offset;
+        self.record_arrival(is_duplicate, tick);
+
+        let is_empty = chunk.bytes.is_empty() && chunk.crc.is_none();
+        if is_empty || is_duplicate || self.decoder.is_none() {
             return Received::Stale;
         }
         if chunk.offset > self.offset {
             self.keep_early(chunk);
             return Received::Stale;
         }
+
         self.progress_tick = tick;
         let mut received = self.append(chunk, writes);
         while matches!(received, Received::More) {
@@ -115,6 +122,19 @@ impl Incoming {
         received
     }
 
+    /// Updates the timers that decide when a pull is repeated.
+    fn record_arrival(&mut self, is_duplicate: bool, tick: u64) {
+        // The link is still delivering, so a repeated pull would only queue more copies.
+        self.asked_tick = tick;
+        if is_duplicate {
+            // A duplicate was queued behind the previous chunk, so the gap between the two is the
+            // time that the link takes for one chunk. Any other gap may be due to a loss.
+            self.slowest_chunk_ticks = self.slowest_chunk_ticks.max(tick - self.arrived_tick);
+        }
+        self.arrived_tick = tick;
+    }
+
+    /// Buffers a chunk that has arrived before its predecessors, unless the buffer is full.
     fn keep_early(&mut self, chunk: Chunk) {
         self.early.retain(|early| early.offset != chunk.offset);
         let bytes: usize = self.early.iter().map(|early| early.bytes.len()).sum();
@@ -125,7 +145,7 @@ impl Incoming {
         }
     }
 
-    /// Decodes the chunk at `offset`.
+    /// Decodes the chunk that starts at `self.offset`, and adds it to `writes`.
     fn append(&mut self, chunk: Chunk, writes: &mut Vec<SnapshotWrite>) -> Received {
         let Some(decoder) = self.decoder.as_mut() else {
             return Received::Stale;
@@ -136,6 +156,8 @@ impl Incoming {
             return Received::Corrupt(error.to_string());
         }
         writes.push(SnapshotWrite::Chunk { offset: chunk.offset, bytes: chunk.bytes });
+
+        // Only the last chunk has a checksum, which covers the whole snapshot.
         let Some(crc) = chunk.crc else {
             return Received::More;
         };
@@ -153,15 +175,17 @@ impl Incoming {
         Received::Finished
     }
 
-    /// Returns whether the next chunk is overdue by an election timeout. On a narrow link, each
-    /// chunk takes longer than that, and the copies from repeated pulls would fill the link.
-    pub(crate) fn is_silent(&self, tick: u64, election_ticks: u64) -> bool {
-        let expected_ticks = self.chunk_ticks.min(CHUNK_ELECTIONS_MAX * election_ticks);
+    /// Returns whether the next chunk is an election timeout later than expected.
+    ///
+    /// The measured time for one chunk is added to the timeout. On a narrow link, each chunk takes
+    /// longer than an election timeout, and the copies from repeated pulls would fill the link.
+    pub(crate) fn is_overdue(&self, tick: u64, election_ticks: u64) -> bool {
+        let expected_ticks = self.slowest_chunk_ticks.min(CHUNK_ELECTIONS_MAX * election_ticks);
         tick - self.asked_tick >= expected_ticks + election_ticks
     }
 
-    /// Returns the request for the next chunk, to be sent to `from`.
-    pub(crate) fn ask(&mut self, from: NodeId, tick: u64) -> Body {
+    /// Makes `from` the sender, and returns the request for the next chunk to send to it.
+    pub(crate) fn pull_from(&mut self, from: NodeId, tick: u64) -> Body {
         self.from = from;
         self.asked_tick = tick;
         let SnapshotId { index, term } = self.id;
@@ -169,7 +193,7 @@ impl Incoming {
     }
 
     /// Returns the message that reports the snapshot as durable.
-    pub(crate) fn staged_body(&self) -> Body {
+    pub(crate) fn staged_message(&self) -> Body {
         let SnapshotId { index, term } = self.id;
         Body::SnapshotStaged { index, term, crc: self.crc }
     }

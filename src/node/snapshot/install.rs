@@ -9,7 +9,10 @@ use std::mem;
 use crate::{
     id::Zxid,
     namespace::Namespace,
-    node::{Detach, Ended, Node, RequestError, Unknown, verification::digests::EntryDigest},
+    node::{
+        Detach, Ended, Node, RequestError, Unknown, cluster::membership::Membership,
+        verification::digests::EntryDigest,
+    },
     op::Reply,
     wire::SnapshotMeta,
 };
@@ -17,36 +20,49 @@ use crate::{
 impl Node {
     /// Switches to the state of a snapshot, once the manifest refers to it.
     pub(in crate::node) fn install(&mut self, meta: &SnapshotMeta) {
-        let mut incoming =
-            self.transfers.incoming.take().filter(|incoming| incoming.id.index == meta.index);
-        let bytes = incoming.as_ref().map_or(0, |incoming| incoming.offset);
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let staged = incoming.as_mut().and_then(|incoming| incoming.staged.take());
-        let Some((namespace, membership)) = staged.map(|staged| *staged) else {
+        let Some((namespace, membership, bytes)) = self.take_staged(meta.index) else {
             let why = format!("snapshot {} was installed without having been received", meta.index);
-            return self.end(Ended::Consensus { why });
+            self.end(Ended::Consensus { why });
+            return;
         };
-        let before = self.namespace.zxid();
+
+        let previous_zxid = self.namespace.zxid();
         self.unapplied.clear();
         self.membership = membership;
         self.identity.forget(&self.membership.removed);
-        // Keep the current state if it already covers the snapshot.
+        // A state that was copied from a peer to end a quarantine may be newer than the snapshot.
+        // That state is kept, unless it has diverged again.
         if !self.integrity.covers(meta.index) || self.is_quarantined() {
             self.switch_state(meta.index, namespace);
         }
-        // The state on disk is valid again.
+
+        // The snapshot on disk is now the leader's, so an earlier divergence no longer affects it.
         self.integrity.quarantine = None;
         self.identity.set_diverged_at(0);
         self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
         self.consensus.expect_snapshot(None);
         self.consensus.applied(meta.index);
-        self.resume_after_switch(before);
+
+        self.resume_after_switch(previous_zxid);
+        // The snapshot may cover the entry of the change, which this member then never applies.
         if self.pending.change.as_ref().is_some_and(|change| change.sent.is_some()) {
             self.end_change(Err(RequestError::Unknown(Unknown::SnapshotInstalled)));
         }
         if self.membership.removed.contains(&self.config.id) {
             self.end(Ended::Removed { id: self.config.id });
         }
+    }
+
+    /// Ends the incoming transfer. If it has delivered the whole snapshot at `index`, returns the
+    /// decoded state and membership, and the size of the snapshot in bytes.
+    fn take_staged(&mut self, index: u64) -> Option<(Namespace, Membership, usize)> {
+        let incoming = self.transfers.incoming.take()?;
+        if incoming.id.index != index {
+            return None;
+        }
+        let (namespace, membership) = *incoming.staged?;
+        let bytes = usize::try_from(incoming.offset).unwrap_or(usize::MAX);
+        Some((namespace, membership, bytes))
     }
 
     /// Replaces the state with `namespace`, the state at `index`.
@@ -79,8 +95,8 @@ impl Node {
 
     /// Returns whether a snapshot was installed and the watches have caught up.
     pub(in crate::node) fn may_answer_from_snapshot(&self) -> bool {
-        let waits = self.pending.installed_at.is_some() && !self.is_out();
-        waits && !self.watches.wants_catch_up()
+        // The events of a transaction must be delivered before its response.
+        self.pending.installed_at.is_some() && !self.is_out() && !self.watches.wants_catch_up()
     }
 
     /// Answers the commands submitted before the last install, once the watches have caught up.
@@ -94,7 +110,8 @@ impl Node {
                 continue;
             };
             for seq in seqs.into_iter().filter(|&seq| seq <= state.last_seq) {
-                // It was applied before the snapshot was taken.
+                // The command was applied before the snapshot was taken, so its result is known
+                // only if the session still has it cached.
                 let (zxid, result) = match self.namespace.cached_reply(session, seq) {
                     Some(Reply { zxid, result }) => (zxid, result.map_err(RequestError::Op)),
                     None => (zxid, Err(RequestError::Unknown(Unknown::SnapshotInstalled))),
@@ -105,6 +122,7 @@ impl Node {
             self.pending.resend.insert(session);
             self.unblock(session);
         }
+
         for (session, lease) in self.pending.leases() {
             if self.namespace.lease(lease).is_none() {
                 self.end_lease(session, lease);

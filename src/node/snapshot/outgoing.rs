@@ -18,6 +18,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     pub(crate) id: SnapshotId,
+    /// The frozen state, from which `stream` is restarted if the receiver goes back.
     source: Source,
     stream: Stream,
     chunk_bytes: usize,
@@ -32,6 +33,7 @@ pub(crate) struct Outgoing {
     window: Window,
     /// The last tick at which a new offset was pulled.
     progress_tick: u64,
+    /// The last tick at which the snapshot was offered to the peer.
     offered_tick: u64,
     /// Whether Raft is waiting for this snapshot. The log is retained while it is, up to a
     /// deadline. Afterwards the transfer can be resumed only if the log still starts early enough.
@@ -68,24 +70,34 @@ impl Outgoing {
     /// Handles a pull, and returns the chunks to send.
     pub(crate) fn pull(&mut self, offset: u64, tick: u64) -> Vec<Chunk> {
         if self.pulled.is_some_and(|pulled| offset <= pulled) {
-            // A lower offset is an overtaken pull, unless the receiver has started over.
+            // A pull for a lower offset was usually just delayed in the network. If it asks for
+            // the start, or the transfer has paused, the receiver has started over instead.
             let is_overtaken = self.pulled != Some(offset)
                 && offset > 0
                 && tick - self.progress_tick < self.election_ticks / 2;
             if is_overtaken {
                 return Vec::new();
             }
+            // The chunks in flight count as lost, and are sent again with the initial window.
             self.in_flight = 0;
             self.window = Window::new();
         }
+
         if !self.seek(offset) {
             return Vec::new();
         }
-        if self.pulled.replace(offset) != Some(offset) {
+        if self.pulled != Some(offset) {
+            self.pulled = Some(offset);
             self.progress_tick = tick;
         }
+
         let chunks_max = (WINDOW_BYTES_MAX / self.chunk_bytes).min(WINDOW_CHUNKS_MAX);
         self.window.acknowledged(offset, tick, self.election_ticks, chunks_max);
+        self.next_burst(tick)
+    }
+
+    /// Returns the next chunks that the window allows, and counts them as in flight.
+    fn next_burst(&mut self, tick: u64) -> Vec<Chunk> {
         let mut burst = Vec::new();
         while self.in_flight < self.window.chunks && burst.len() < BURST_CHUNKS_MAX {
             if self.in_flight == self.chunks.len() && !self.encode_next() {
@@ -109,7 +121,7 @@ impl Outgoing {
     }
 
     /// Returns whether no new chunk has been pulled for `ticks_max` ticks.
-    pub(crate) fn stalls(&self, tick: u64, ticks_max: u64) -> bool {
+    pub(crate) fn has_stalled(&self, tick: u64, ticks_max: u64) -> bool {
         tick - self.progress_tick >= ticks_max
     }
 
@@ -122,33 +134,37 @@ impl Outgoing {
     /// skips a bounded number of chunks, so a distant offset needs repeated pulls.
     fn seek(&mut self, offset: u64) -> bool {
         if offset < self.first_offset() {
+            // The encoder only moves forward, so it starts again from the first byte.
             self.stream = self.source.stream(self.chunk_bytes);
             self.chunks.clear();
         }
-        let is_acknowledged = |chunk: &Chunk| {
-            chunk.crc.is_none() && chunk.offset + chunk.bytes.len() as u64 <= offset
-        };
-        let acknowledged = self.chunks.partition_point(is_acknowledged);
+
+        let acknowledged = self.chunks.partition_point(|chunk| is_acknowledged(chunk, offset));
         self.chunks.drain(..acknowledged);
         self.in_flight = self.in_flight.saturating_sub(acknowledged).min(self.chunks.len());
+
+        // Encode and discard the chunks that the receiver already has.
         for _ in 0..SKIPPED_CHUNKS_MAX {
             if self.stream.offset() >= offset || !self.encode_next() {
                 break;
             }
-            self.chunks.retain(|chunk| !is_acknowledged(chunk));
+            self.chunks.retain(|chunk| !is_acknowledged(chunk, offset));
         }
-        // An earlier leader may have sent the same snapshot in chunks of another size.
-        let contains_offset = |chunk: &&mut Chunk| {
-            (chunk.offset + 1..=chunk.offset + chunk.bytes.len() as u64).contains(&offset)
-        };
-        if let Some(chunk) = self.chunks.front_mut().filter(contains_offset) {
-            chunk.bytes = chunk.bytes.slice((offset - chunk.offset) as usize..);
-            chunk.offset = offset;
-            self.in_flight = 0;
+
+        // An earlier leader may have sent the same snapshot in chunks of another size, so the
+        // offset can lie inside a chunk.
+        if let Some(chunk) = self.chunks.front_mut() {
+            let end = chunk.offset + chunk.bytes.len() as u64;
+            if chunk.offset < offset && offset <= end {
+                chunk.bytes = chunk.bytes.slice((offset - chunk.offset) as usize..);
+                chunk.offset = offset;
+                self.in_flight = 0;
+            }
         }
         self.first_offset() == offset
     }
 
+    /// Returns the lowest offset that can be served without restarting the encoder.
     fn first_offset(&self) -> u64 {
         self.chunks.front().map_or(self.stream.offset(), |chunk| chunk.offset)
     }
@@ -177,6 +193,12 @@ impl Outgoing {
         ensure!(sent <= count, "{sent} of {count} chunks of snapshot {index} are in flight");
         Ok(())
     }
+}
+
+/// Returns whether a pull for `offset` shows that the receiver has `chunk`. No pull acknowledges
+/// the last chunk, which carries the checksum.
+fn is_acknowledged(chunk: &Chunk, offset: u64) -> bool {
+    chunk.crc.is_none() && chunk.offset + chunk.bytes.len() as u64 <= offset
 }
 
 impl Window {

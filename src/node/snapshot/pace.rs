@@ -1,18 +1,25 @@
 //! The rate at which a local snapshot is written (docs/design/snapshots.md, "Writing").
 //!
-//! A request should wait for one chunk at most, so the chunks of a tick are spread over it. The
-//! node has no clock that is finer than a tick, and counts its writes instead.
+//! The chunks share the disk with the writes of the log. A request should wait for one chunk at
+//! most, so the chunks of each tick are spread over that tick. The node has no clock that is finer
+//! than a tick, and measures the time within a tick by counting its writes.
 
 /// The schedule of a snapshot's chunks. `writes` is always the number of writes issued so far.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
+    /// The rate while the log grows slowly.
     chunks_per_tick: usize,
+    /// The chunks that have been released but not written, at most those of two ticks.
     chunks_due: usize,
+    /// The most chunks that one write takes during this tick.
     chunks_per_write: usize,
+    /// The number of writes at the last tick.
     writes_at_tick: u64,
+    /// The growth of the log at the last tick, in chunks.
     log_chunks_at_tick: usize,
     /// The number of writes from one that has chunks to the next.
     stride: u64,
+    /// The number of writes from which the next chunks may be taken.
     next_write: u64,
 }
 
@@ -28,10 +35,14 @@ impl Pace {
         self.log_chunks_at_tick = log_chunks;
         let ahead = grown.saturating_mul(LOG_FACTOR).min(AHEAD_CHUNKS_MAX);
         let chunks = self.chunks_per_tick.max(ahead).max(grown);
+
+        // This tick is expected to have as many writes as the previous one.
         self.stride = (writes - self.writes_at_tick) / (chunks as u64 + 1);
         self.writes_at_tick = writes;
         self.next_write = self.next_write.min(writes + self.stride);
-        // A slow disk gets several chunks per write, so that it still reaches the rate.
+
+        // If chunks are left over from the previous tick, the disk completes too few writes. It
+        // then gets several chunks per write, so that the snapshot still reaches the rate.
         self.chunks_per_write = self.chunks_due.clamp(1, chunks);
         self.chunks_due = (self.chunks_due + chunks).min(2 * chunks);
     }

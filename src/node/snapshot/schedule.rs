@@ -1,7 +1,9 @@
 //! The rule for starting a local snapshot (docs/design/snapshots.md, "Schedule").
 //!
-//! Normally, a snapshot is taken once the log on disk has outgrown the state, and each voter waits
-//! for its turn. If the log reaches the configured limit first, the snapshot starts at once.
+//! Normally, a snapshot is due once the log on disk has outgrown the state. Writing it slows the
+//! member down, and commits wait if a majority is slow, so the voters take turns: the wall clock is
+//! divided into time slots, one for each voter. If the log reaches the configured limit first, the
+//! snapshot starts at once.
 
 use crate::{config::Config, time::as_micros, wire::LogEntry};
 
@@ -52,8 +54,8 @@ impl Schedule {
         Self { snapshot_bytes, started_tick: tick, ..Self::default() }
     }
 
-    /// Skips the gap and the turn if the recovered log is long enough for a snapshot. A member that
-    /// restarts often would otherwise never get to them.
+    /// Makes a snapshot start at once if the recovered log is long enough for one. A member that
+    /// restarts often might never run long enough for the minimum gap to pass and its turn to come.
     pub(in crate::node) fn recovered(&mut self, config: &Config) {
         self.is_demanded |= self.has_outgrown_state(config);
     }
@@ -63,21 +65,27 @@ impl Schedule {
         self.is_demanded = true;
     }
 
+    /// Records that a snapshot has started, from which the growth of the log is counted anew.
     pub(super) fn started(&mut self, tick: u64) {
         *self = Self::new(self.snapshot_bytes, tick);
     }
 
-    /// Returns whether a snapshot must start now. `rank` is `None` on a learner, which delays no
-    /// commit.
+    /// Returns whether a snapshot must start now, without waiting for this member's turn. `rank` is
+    /// `None` on a learner.
     pub(super) fn is_urgent(&self, config: &Config, rank: Option<Rank>, is_full: bool) -> bool {
         // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
         let frees_space = self.growth.stored_bytes >= FULL_DISK_BYTES.max(self.snapshot_bytes);
+
         // All members have the same log, so they would reach an equal limit at the same moment.
+        // Each voter therefore lowers its limit by a different amount.
         let limit = self.limit_bytes(config) as u64;
-        let early = rank.map_or(0, |rank| limit / LIMIT_SPREAD * rank.position / rank.voters);
+        let reduction = match rank {
+            Some(rank) => limit / LIMIT_SPREAD * rank.position / rank.voters,
+            None => 0,
+        };
         self.is_demanded
             || (is_full && frees_space)
-            || self.growth.data_bytes as u64 >= limit - early
+            || self.growth.data_bytes as u64 >= limit - reduction
     }
 
     /// Returns whether a snapshot is due, and it is this member's turn. Call this once per tick.
@@ -93,22 +101,32 @@ impl Schedule {
         if tick - self.started_tick < gap_ticks || !self.has_outgrown_state(config) {
             return false;
         }
+        // A learner delays no commit, and a single voter has no other voter to alternate with.
         let Some(Rank { position, voters }) = rank.filter(|rank| rank.voters > 1) else {
             return true;
         };
-        // Rounded, so that members whose last snapshots differ somewhat agree on the turns.
-        let tick_bytes = CHUNKS_PER_TICK * config.limits.snapshot_chunk_bytes;
-        let write_ticks = (self.snapshot_bytes / tick_bytes) as u64;
-        let turn_ticks = (write_ticks + write_ticks / 3).next_power_of_two().max(TURN_TICKS_MIN);
+
+        let turn_ticks = self.turn_ticks(config);
         let round_ticks = turn_ticks * voters;
-        let phase = wall_ms.saturating_mul(1_000) / tick_us % round_ticks;
+        let tick_in_round = wall_ms.saturating_mul(1_000) / tick_us % round_ticks;
         // A snapshot that starts in the first quarter of a turn ends within that turn.
         let start = position * turn_ticks;
+        let is_own_turn = (start..start + turn_ticks / 4).contains(&tick_in_round);
+
+        // The wall clock may stand still or jump, so the wait is limited to one round.
         self.waited_ticks += 1;
-        // The wall clock may stand still or jump.
-        (start..start + turn_ticks / 4).contains(&phase) || self.waited_ticks > round_ticks
+        is_own_turn || self.waited_ticks > round_ticks
     }
 
+    /// Returns the length of one voter's turn, which is enough to write a snapshot.
+    fn turn_ticks(&self, config: &Config) -> u64 {
+        let bytes_per_tick = CHUNKS_PER_TICK * config.limits.snapshot_chunk_bytes;
+        let write_ticks = (self.snapshot_bytes / bytes_per_tick) as u64;
+        // Rounded, so that members whose last snapshots differ somewhat agree on the turns.
+        (write_ticks + write_ticks / 3).next_power_of_two().max(TURN_TICKS_MIN)
+    }
+
+    /// Returns whether the log on disk has grown enough to be worth replacing with a snapshot.
     fn has_outgrown_state(&self, config: &Config) -> bool {
         // This stays below the limit, so that there is time to wait for a turn.
         let by_state = self.snapshot_bytes.saturating_mul(2).min(self.limit_bytes(config) / 4 * 3);
@@ -130,6 +148,7 @@ const BATCH_OVERHEAD_BYTES: usize = 120;
 const SECTOR_BYTES: usize = 512;
 /// The log growth that triggers a snapshot on a full disk.
 const FULL_DISK_BYTES: usize = 1 << 20;
-/// The voters' limits are spread over this fraction of the configured one.
+/// The voters' limits lie below the configured limit by up to that limit divided by this number.
 const LIMIT_SPREAD: u64 = 8;
+/// The length of the shortest turn.
 const TURN_TICKS_MIN: u64 = 16;

@@ -1,5 +1,8 @@
-//! Scheduling of local snapshots, and of snapshot transfers between members
-//! (docs/design/snapshots.md).
+//! The methods of [`Node`] that start its own snapshots, and drive the transfers of snapshots
+//! between members (docs/design/snapshots.md).
+//!
+//! The disk stages one snapshot at a time, so a member either writes its own or receives the
+//! leader's, and the leader's takes precedence. A member may send several snapshots meanwhile.
 
 use crate::{
     consensus::Replication,
@@ -26,27 +29,10 @@ impl Node {
         if self.is_quarantined() {
             return;
         }
-        let resumes = !Mutant::TransferNotResumed.active();
-        if resumes {
+        if !Mutant::TransferNotResumed.active() {
             self.tick_outgoing();
         }
-        let tick = self.clock.tick;
-        let election = u64::from(self.config.election_ticks);
-        match &mut self.transfers.incoming {
-            // This member has caught up through the log in the meantime.
-            Some(incoming) if incoming.id.index <= self.consensus.applied_index() => {
-                self.drop_incoming()
-            }
-            Some(incoming)
-                if incoming.staged.is_none() && incoming.is_silent(tick, election) && resumes =>
-            {
-                // The request or its response appears to have been lost.
-                let from = incoming.from;
-                let pull = incoming.ask(from, tick);
-                self.send(from, pull);
-            }
-            _ => {}
-        }
+        self.tick_incoming();
         self.compact_tail(0);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
@@ -56,51 +42,77 @@ impl Node {
         }
     }
 
+    /// Drops the incoming snapshot if it is no longer needed, and repeats an unanswered pull.
+    fn tick_incoming(&mut self) {
+        let Some(incoming) = &mut self.transfers.incoming else {
+            return;
+        };
+        if incoming.id.index <= self.consensus.applied_index() {
+            // This member has caught up through the log in the meantime.
+            self.drop_incoming();
+            return;
+        }
+
+        let tick = self.clock.tick;
+        let election_ticks = u64::from(self.config.election_ticks);
+        let is_overdue = incoming.staged.is_none() && incoming.is_overdue(tick, election_ticks);
+        if is_overdue && !Mutant::TransferNotResumed.active() {
+            // The request or its response appears to have been lost.
+            let from = incoming.from;
+            let pull = incoming.pull_from(from, tick);
+            self.send(from, pull);
+        }
+    }
+
     /// Repeats unanswered offers, stops retaining the log for stalled transfers, and drops finished
     /// ones.
     fn tick_outgoing(&mut self) {
-        let stalled = u64::from(self.config.limits.transfer_ticks_max);
+        let stall_ticks = u64::from(self.config.limits.transfer_ticks_max);
         let tick = self.clock.tick;
-        let election = u64::from(self.config.election_ticks);
+        let election_ticks = u64::from(self.config.election_ticks);
         let mut done = Vec::new();
         let mut unanswered = Vec::new();
         for (&to, outgoing) in &mut self.transfers.outgoing {
-            let progress = self.leadership.as_ref().and_then(|_| self.consensus.progress(to));
+            // A former leader keeps serving its transfers, but no longer knows the peer's progress.
+            let progress =
+                if self.leadership.is_some() { self.consensus.progress(to) } else { None };
             if progress.is_some_and(|progress| progress.matched >= outgoing.id.index) {
                 done.push(to);
-            } else if outgoing.awaited && outgoing.stalls(tick, stalled) {
+            } else if outgoing.awaited && outgoing.has_stalled(tick, stall_ticks) {
+                // The transfer itself is kept, so that it can be resumed if the peer returns.
                 outgoing.awaited = false;
                 self.consensus.report_snapshot(to, false);
-            } else if outgoing.is_unanswered(tick, election)
+            } else if outgoing.is_unanswered(tick, election_ticks)
                 && progress.is_some_and(|progress| progress.replication == Replication::Snapshot)
             {
                 outgoing.resume(tick);
                 unanswered.push((to, outgoing.id));
             }
         }
+
         for to in done {
             self.drain.garbage.add(self.transfers.outgoing.remove(&to));
         }
         for (to, SnapshotId { index, term }) in unanswered {
             self.send(to, Body::SnapshotOffer { index, term });
         }
-        self.report_lost();
+        self.report_lost_transfers();
     }
 
     /// Reports a failure to Raft for each peer that is waiting for a snapshot that no longer
     /// exists. Raft would otherwise send that peer nothing. This happens if the peer has caught up
     /// through the log, or if this member was quarantined in the meantime.
-    fn report_lost(&mut self) {
+    fn report_lost_transfers(&mut self) {
         if self.leadership.is_none() {
             return;
         }
         let consensus = &mut self.consensus;
         let outgoing = &self.transfers.outgoing;
         for &to in self.membership.members.keys() {
-            let waits = consensus
+            let is_waiting = consensus
                 .progress(to)
                 .is_some_and(|progress| progress.replication == Replication::Snapshot);
-            if waits && !outgoing.get(&to).is_some_and(|transfer| transfer.awaited) {
+            if is_waiting && !outgoing.get(&to).is_some_and(|transfer| transfer.awaited) {
                 consensus.report_snapshot(to, false);
             }
         }
@@ -116,9 +128,13 @@ impl Node {
             && !self.is_within_entry()
             && self.consensus.applied_index() >= index
             && self.disk.may_stage(self.log.schedule.snapshot_bytes, tick);
-        let Some(term) = self.consensus.term_at(index).filter(|_| is_possible) else {
+        if !is_possible {
+            return;
+        }
+        let Some(term) = self.consensus.term_at(index) else {
             return;
         };
+
         let rank = self.rank();
         let schedule = &mut self.log.schedule;
         if !schedule.is_urgent(&self.config, rank, self.disk.usage.is_full)
@@ -127,6 +143,7 @@ impl Node {
             return;
         }
         schedule.started(tick);
+
         let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
         let mut local = Local::new(SnapshotId { index, term }, &self.source(), chunk_bytes);
         // At the normal rate, a member that restarts often would never finish a snapshot.
@@ -138,27 +155,30 @@ impl Node {
 
     /// Returns this member's position among the voters, if it is one.
     fn rank(&self) -> Option<Rank> {
-        let voters = || self.membership.members.iter().filter(|(_, member)| member.voter);
-        let position = voters().position(|(id, _)| *id == self.config.id)?;
-        Some(Rank { position: position as u64, voters: voters().count() as u64 })
+        let voters = self.membership.members.iter().filter(|(_, member)| member.voter);
+        let position = voters.clone().position(|(id, _)| *id == self.config.id)?;
+        Some(Rank { position: position as u64, voters: voters.count() as u64 })
     }
 
     /// Writes the chunks of the local snapshot that are due, once the previous ones are written.
     pub(in crate::node) fn continue_snapshot(&mut self) {
-        let may_write = !self.disk.writes_own_snapshot();
-        let Some(local) = self.transfers.local.as_mut().filter(|_| may_write) else {
+        if self.disk.writes_own_snapshot() {
+            return;
+        }
+        let Some(local) = &mut self.transfers.local else {
             return;
         };
         let chunks = local.pace.take(self.disk.writes_issued());
         let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
-        if local.write(chunks, chunk_bytes, &mut self.disk.next.snapshot) {
+        let is_complete = local.write(chunks, chunk_bytes, &mut self.disk.next.snapshot);
+        if is_complete {
             let SnapshotId { index, term } = local.id;
             self.log.snapshot_index = index;
             self.log.schedule.snapshot_bytes = local.bytes();
-            let install = SnapshotWrite::Install { index, term, reset_log: false };
-            self.disk.next.snapshot.push(install);
+            self.disk.next.snapshot.push(SnapshotWrite::Install { index, term, reset_log: false });
             self.disk.next.compact_to = Some(index);
-            // The snapshot contains the current state, and becomes durable before any later write.
+            // This snapshot replaces any diverged one on disk, and becomes durable before the
+            // record that clears the mark of a quarantine.
             self.identity.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
         }
@@ -167,13 +187,17 @@ impl Node {
     /// Handles Raft's request to send a snapshot. The data is transferred first, and Raft's message
     /// is sent once the peer has it.
     pub(in crate::node) fn offer_snapshot(&mut self, to: NodeId, meta: &SnapshotMeta) {
-        let first = self.consensus.first_index();
+        let first_index = self.consensus.first_index();
         let tick = self.clock.tick;
         let matched = self.consensus.progress(to).map_or(0, |progress| progress.matched);
-        let helps = |index: u64| index + 1 >= first && index > matched;
         let is_within_entry = self.is_within_entry();
-        let kept = self.transfers.outgoing.get_mut(&to).filter(|outgoing| helps(outgoing.id.index));
-        let SnapshotId { index, term } = match kept {
+
+        // An earlier transfer is resumed, so that its progress is not lost. It is useful only if
+        // the log still continues from its snapshot, and the peer has not passed that index.
+        let earlier = self.transfers.outgoing.get_mut(&to);
+        let resumable = earlier
+            .filter(|outgoing| outgoing.id.index + 1 >= first_index && outgoing.id.index > matched);
+        let SnapshotId { index, term } = match resumable {
             Some(outgoing) => {
                 outgoing.resume(tick);
                 outgoing.id
@@ -187,7 +211,8 @@ impl Node {
             None => {
                 // The current state does not match Raft's metadata. Raft will request a snapshot
                 // again.
-                return self.consensus.report_snapshot(to, false);
+                self.consensus.report_snapshot(to, false);
+                return;
             }
         };
         self.send(to, Body::SnapshotOffer { index, term });
@@ -211,7 +236,8 @@ impl Node {
         let SnapshotId { index, term } = id;
         if index <= self.consensus.applied_index() {
             // The leader has missed an acknowledgement, and sends no entries until the transfer
-            // ends. No release reads the checksum.
+            // ends, so this member answers as if it had staged the snapshot. The checksum can be
+            // 0, because no release reads it.
             if !self.is_quarantined() {
                 self.send(from, Body::SnapshotStaged { index, term, crc: 0 });
             }
@@ -222,32 +248,52 @@ impl Node {
             // The leader repeats the offer, and there may be free space by then.
             return;
         }
+
+        let keeps_transfer = self.answer_offer_during_transfer(from, id);
+        if !keeps_transfer {
+            self.start_receiving(from, id);
+        }
+    }
+
+    /// Answers an offer that arrives while a snapshot is being received or is staged. Returns
+    /// `true` if there is such a snapshot, and it is kept in preference to starting anew.
+    fn answer_offer_during_transfer(&mut self, from: NodeId, offered: SnapshotId) -> bool {
+        let Some(incoming) = &mut self.transfers.incoming else {
+            return false;
+        };
         let tick = self.clock.tick;
-        let asker = (from, self.consensus.term());
-        let stall_ticks = u64::from(self.config.election_ticks) * STALL_ELECTIONS;
-        if let Some(incoming) = &mut self.transfers.incoming {
-            let same = incoming.id == id;
-            let answer = if incoming.durable {
-                if !same && incoming.told != Some(asker) {
-                    // The leader may not know yet that its snapshot is not needed.
-                    incoming.told = Some(asker);
-                    incoming.progress_tick = tick;
-                }
-                Some(incoming.staged_body())
-            } else if same && incoming.staged.is_none() {
-                // The same sender repeats its offer while copies of earlier chunks are arriving.
-                let is_silent = incoming.is_silent(tick, self.config.election_ticks.into());
-                (is_silent || incoming.from != from).then(|| incoming.ask(from, tick))
-            } else {
-                None
-            };
-            // A transfer that is in progress or complete finishes sooner than a new one.
-            let kept = same || tick - incoming.progress_tick < stall_ticks;
-            answer.into_iter().for_each(|answer| self.send(from, answer));
-            if kept {
-                return;
+        let election_ticks = u64::from(self.config.election_ticks);
+        let is_same = incoming.id == offered;
+
+        let mut answer = None;
+        if incoming.durable {
+            let leader = (from, self.consensus.term());
+            if !is_same && incoming.notified_leader != Some(leader) {
+                // This leader may not know of the staged snapshot yet, so it gets time to use it.
+                incoming.notified_leader = Some(leader);
+                incoming.progress_tick = tick;
+            }
+            answer = Some(incoming.staged_message());
+        } else if is_same && incoming.staged.is_none() {
+            // A sender repeats its offer even while copies of earlier chunks are arriving. Another
+            // pull would then only queue more copies.
+            if incoming.is_overdue(tick, election_ticks) || incoming.from != from {
+                answer = Some(incoming.pull_from(from, tick));
             }
         }
+
+        // A transfer that is in progress or complete finishes sooner than a new one.
+        let is_kept = is_same || tick - incoming.progress_tick < election_ticks * STALL_ELECTIONS;
+        if let Some(answer) = answer {
+            self.send(from, answer);
+        }
+        is_kept
+    }
+
+    /// Abandons any snapshot that is being staged, and pulls the first chunk of snapshot `id`.
+    fn start_receiving(&mut self, from: NodeId, id: SnapshotId) {
+        let SnapshotId { index, term } = id;
+        let tick = self.clock.tick;
         self.drop_incoming();
         let local = self.transfers.local.take();
         if local.is_some() {
@@ -255,13 +301,15 @@ impl Node {
             self.log.schedule.demand();
         }
         self.drain.garbage.add(local);
+
         self.disk.next.snapshot.push(SnapshotWrite::Begin { index, term });
         let decoder = Decoder::new(self.config.cluster).sharing(&self.namespace);
         let mut incoming = Incoming::new(from, id, decoder, tick);
-        self.send(from, incoming.ask(from, tick));
+        self.send(from, incoming.pull_from(from, tick));
         self.transfers.incoming = Some(incoming);
     }
 
+    /// Handles a chunk of the incoming snapshot, and pulls the next one.
     pub(in crate::node) fn take_chunk(
         &mut self,
         from: NodeId,
@@ -271,9 +319,10 @@ impl Node {
             return Ok(());
         };
         match incoming.receive(chunk, self.clock.tick, &mut self.disk.next.snapshot) {
+            // The leader is notified of a finished snapshot only once that is durable.
             Received::Stale | Received::Finished => {}
             Received::More => {
-                let pull = incoming.ask(from, self.clock.tick);
+                let pull = incoming.pull_from(from, self.clock.tick);
                 self.send(from, pull);
             }
             Received::Corrupt(why) => {
@@ -293,8 +342,8 @@ impl Node {
     pub fn snapshot_dropped(&mut self) {
         self.drop_staging();
         self.log.demand_snapshot();
-        let election = u64::from(self.config.election_ticks);
-        self.disk.stages_at = self.clock.tick + election * RETRY_ELECTIONS;
+        let election_ticks = u64::from(self.config.election_ticks);
+        self.disk.stages_at = self.clock.tick + election_ticks * RETRY_ELECTIONS;
         self.drain.is_due = true;
     }
 
@@ -313,17 +362,18 @@ impl Node {
             return;
         }
         self.consensus.expect_snapshot(None);
+
         // Keep the steps up to a queued install, because the log is compacted for that snapshot.
         let steps = &mut self.disk.next.snapshot;
-        let is_install = |step: &SnapshotWrite| matches!(step, SnapshotWrite::Install { .. });
-        steps.truncate(steps.iter().rposition(is_install).map_or(0, |at| at + 1));
+        let install = steps.iter().rposition(|step| matches!(step, SnapshotWrite::Install { .. }));
+        steps.truncate(install.map_or(0, |position| position + 1));
         steps.push(SnapshotWrite::Discard);
         self.drain.garbage.add(Some((incoming, local)));
     }
 
     /// Notifies the leader that the received snapshot is complete and durable, so that it can send
     /// Raft's snapshot message.
-    pub(in crate::node) fn staged(&mut self) {
+    pub(in crate::node) fn on_snapshot_staged(&mut self) {
         let Some(incoming) = &mut self.transfers.incoming else {
             return;
         };
@@ -332,13 +382,16 @@ impl Node {
         };
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
             // Stop before acknowledging, because this member would measure time differently.
-            return self.end(Ended::OtherParameters(other));
+            self.end(Ended::OtherParameters(other));
+            return;
         }
+
         incoming.durable = true;
         let sender = incoming.from;
-        let body = incoming.staged_body();
+        let body = incoming.staged_message();
         let SnapshotId { index, term } = incoming.id;
         self.consensus.expect_snapshot(Some((index, term)));
+        // The leader may have changed during the transfer, and only the current one can finish it.
         self.send(self.consensus.leader().unwrap_or(sender), body);
     }
 }

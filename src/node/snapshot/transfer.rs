@@ -1,4 +1,6 @@
-//! Snapshots in progress: written locally, sent to a lagging member, or received from a peer.
+//! The encoding of a frozen state into chunks, and the set of snapshots in progress: written
+//! locally, sent to a lagging member, or received from a peer. An [`Image`] gives the application
+//! the same encoding, as a backup.
 //!
 //! The receiver pulls a snapshot in chunks, so a transfer leaves room for heartbeats and can be
 //! resumed. The sender serves it in any Raft role and, within limits, retains the log that follows
@@ -38,7 +40,7 @@ pub(crate) struct Local {
     pub(crate) id: SnapshotId,
     pub(crate) pace: Pace,
     stream: Stream,
-    begun: bool,
+    has_begun: bool,
 }
 
 /// A snapshot of the whole replicated state at one log index.
@@ -90,6 +92,7 @@ impl Image {
         head.into()
     }
 
+    /// Rebuilds an image from its header and chunks. Returns `None` if the header is malformed.
     #[cfg(feature = "driver")]
     pub(crate) fn received(head: &[u8], chunks: Vec<Bytes>) -> Option<Self> {
         let (index, rest) = head.split_first_chunk()?;
@@ -129,18 +132,16 @@ impl Image {
         })
     }
 
+    /// Decodes a backup, and passes each valid chunk to `keep`.
     fn decode_backup(mut reader: impl Read, mut keep: impl FnMut(Bytes)) -> io::Result<Namespace> {
-        let invalid = |error| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("not a valid backup: {error}"))
-        };
         let mut decoder = Decoder::of_backup();
         loop {
             let mut chunk = Vec::with_capacity(IMAGE_CHUNK_BYTES);
             if reader.by_ref().take(IMAGE_CHUNK_BYTES as u64).read_to_end(&mut chunk)? == 0 {
-                return decoder.finish().map(|(namespace, ..)| namespace).map_err(invalid);
+                return decoder.finish().map(|(namespace, ..)| namespace).map_err(invalid_backup);
             }
             let chunk = Bytes::from(chunk);
-            decoder.feed(chunk.clone()).map_err(invalid)?;
+            decoder.feed(chunk.clone()).map_err(invalid_backup)?;
             keep(chunk);
         }
     }
@@ -178,18 +179,12 @@ impl Image {
     }
 
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = Bytes> + Send + 'static {
-        let (mut stream, received) = match self.content {
-            Content::Frozen(source) => (Some(source.stream(IMAGE_CHUNK_BYTES)), None),
-            Content::Received { chunks, .. } => (None, Some(chunks)),
-        };
-        let mut at = 0;
-        std::iter::from_fn(move || match (&mut stream, &received) {
-            (Some(stream), _) => stream.next(IMAGE_CHUNK_BYTES).map(|(_, bytes, _)| bytes),
-            (None, received) => {
-                at += 1;
-                received.as_ref()?.get(at - 1).cloned()
+        match self.content {
+            Content::Frozen(source) => {
+                ImageChunks::Encoding(Box::new(source.stream(IMAGE_CHUNK_BYTES)))
             }
-        })
+            Content::Received { chunks, .. } => ImageChunks::Received { chunks, position: 0 },
+        }
     }
 
     /// Returns the CRC32C of the canonical encoding. This takes as long as encoding a snapshot.
@@ -200,12 +195,37 @@ impl Image {
 
 impl fmt::Debug for Image {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Its content has the hashes of passwords.
+        // The content is left out, because it includes the hashes of passwords.
         f.debug_struct("Image").field("index", &self.index).finish_non_exhaustive()
     }
 }
 
-/// The state in a backup.
+/// An iterator over the chunks of an [`Image`].
+enum ImageChunks {
+    Encoding(Box<Stream>),
+    Received { chunks: Arc<[Bytes]>, position: usize },
+}
+
+impl Iterator for ImageChunks {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        match self {
+            Self::Encoding(stream) => stream.next(IMAGE_CHUNK_BYTES).map(|(_, bytes, _)| bytes),
+            Self::Received { chunks, position } => {
+                let chunk = chunks.get(*position)?.clone();
+                *position += 1;
+                Some(chunk)
+            }
+        }
+    }
+}
+
+fn invalid_backup(error: impl fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("not a valid backup: {error}"))
+}
+
+/// A description of the state in a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackupSummary {
     /// The last transaction.
@@ -234,8 +254,10 @@ pub(crate) struct Source {
 #[derive(Debug)]
 pub(super) struct Stream {
     encoder: Encoder,
+    /// The next chunk. It is encoded in advance, so that the last chunk can be recognized.
     next: Option<Bytes>,
     offset: u64,
+    /// The checksum of the bytes before `offset`.
     crc: u32,
 }
 
@@ -261,7 +283,8 @@ impl Stream {
         let offset = self.offset;
         self.offset += bytes.len() as u64;
         self.crc = crc32c::crc32c_append(self.crc, &bytes);
-        let crc = self.next.is_none().then_some(self.crc);
+        let is_last = self.next.is_none();
+        let crc = if is_last { Some(self.crc) } else { None };
         Some((offset, bytes, crc))
     }
 }
@@ -269,7 +292,7 @@ impl Stream {
 impl Local {
     pub(crate) fn new(id: SnapshotId, source: &Source, chunk_bytes: usize) -> Self {
         let stream = source.stream(chunk_bytes);
-        Self { id, pace: Pace::default(), stream, begun: false }
+        Self { id, pace: Pace::default(), stream, has_begun: false }
     }
 
     /// Returns the number of bytes written so far.
@@ -277,15 +300,15 @@ impl Local {
         usize::try_from(self.stream.offset).unwrap_or(usize::MAX)
     }
 
-    /// Writes up to `chunks` more chunks. Returns whether the snapshot is complete.
+    /// Adds up to `chunks` more chunks to `out`. Returns whether the snapshot is complete.
     pub(crate) fn write(
         &mut self,
         chunks: usize,
         chunk_bytes: usize,
         out: &mut Vec<SnapshotWrite>,
     ) -> bool {
-        if !self.begun {
-            self.begun = true;
+        if !self.has_begun {
+            self.has_begun = true;
             let SnapshotId { index, term } = self.id;
             out.push(SnapshotWrite::Begin { index, term });
         }
@@ -311,10 +334,12 @@ pub(crate) fn decode(decoder: Decoder) -> Result<(Namespace, Membership), String
     Ok((namespace, membership))
 }
 
+/// The snapshots that a member is sending, receiving or writing.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
+    /// Transfers to members that lack entries which the log no longer has.
     pub(crate) outgoing: BTreeMap<NodeId, Outgoing>,
-    /// Transfers to quarantined members.
+    /// Transfers to quarantined members, which replace their diverged state with the copy.
     pub(crate) states: BTreeMap<NodeId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) local: Option<Local>,
@@ -341,9 +366,12 @@ impl Transfers {
         offset: u64,
         tick: u64,
     ) -> Vec<Chunk> {
-        let mut held = self.outgoing.get_mut(&to).into_iter().chain(self.states.get_mut(&to));
-        let outgoing = held.find(|outgoing| outgoing.id == id);
-        outgoing.map_or_else(Vec::new, |outgoing| outgoing.pull(offset, tick))
+        for transfers in [&mut self.outgoing, &mut self.states] {
+            if let Some(outgoing) = transfers.get_mut(&to).filter(|outgoing| outgoing.id == id) {
+                return outgoing.pull(offset, tick);
+            }
+        }
+        Vec::new()
     }
 }
 
@@ -356,7 +384,7 @@ pub(crate) fn take_if(
     while let Some((&to, _)) = from.iter().find(|(_, outgoing)| is_over(outgoing)) {
         over.extend(from.remove(&to));
     }
-    Some(over).filter(|over| !over.is_empty())
+    if over.is_empty() { None } else { Some(over) }
 }
 
 /// The chunk size of an image.

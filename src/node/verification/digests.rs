@@ -29,9 +29,11 @@ pub(crate) struct Digests {
     /// The newest reports of each voter, this member included: index and digest.
     reports: BTreeMap<NodeId, VecDeque<(u64, u64)>>,
     /// Requests from peers for the digest at an index that has not been applied yet.
-    asked: BTreeMap<NodeId, u64>,
-    /// The last index and zxid at which a majority had the same digest as this member.
-    agreed: (u64, Option<Zxid>),
+    deferred_requests: BTreeMap<NodeId, u64>,
+    /// The last index at which a majority had the same digest as this member, or 0.
+    agreed_index: u64,
+    /// The zxid of the state at `agreed_index`.
+    agreed_zxid: Option<Zxid>,
     /// The index at which no majority agrees, and each voter's digest there.
     pub(crate) unresolved: Option<(u64, BTreeMap<NodeId, u64>)>,
     /// The highest index for which the log has requested a comparison.
@@ -39,7 +41,8 @@ pub(crate) struct Digests {
     /// The tick at which the first state-changing entry after `compared` was applied, if any.
     changed_tick: Option<u64>,
     /// The index of the last state-changing entry.
-    changed: u64,
+    changed_index: u64,
+    /// The number of transactions since the log last requested a comparison.
     transactions: usize,
 }
 
@@ -61,11 +64,14 @@ impl EntryDigest {
 /// A comparison requested by the log.
 #[derive(Debug)]
 struct Comparison {
+    /// This member's digest at the compared index.
     at: EntryDigest,
     /// The voters as of the requesting entry, which are the same on every member.
     voters: BTreeSet<NodeId>,
-    tick: u64,
+    started_tick: u64,
+    /// The tick at which the missing reports were last requested.
     asked_tick: u64,
+    /// The number of times that they have been requested.
     tries: u32,
 }
 
@@ -74,23 +80,27 @@ struct Comparison {
 pub(crate) struct Minority {
     pub(crate) index: u64,
     pub(crate) zxid: Zxid,
-    pub(crate) own: u64,
-    pub(crate) digest: u64,
+    pub(crate) own_digest: u64,
+    pub(crate) majority_digest: u64,
     /// The voters that have the majority's digest.
     pub(crate) voters: BTreeSet<NodeId>,
+    /// The zxid of the last comparison in which this member agreed with a majority.
     pub(crate) last_good: Option<Zxid>,
 }
 
 impl Digests {
     /// Discards the digests of the old state after it was replaced.
     pub(crate) fn restart(&mut self, at: EntryDigest) {
-        let reports = std::mem::take(&mut self.reports);
-        let asked = std::mem::take(&mut self.asked);
-        let entries = VecDeque::from([at]);
-        let compared = at.index;
-        *self = Self { entries, reports, asked, compared, ..Self::default() };
+        *self = Self {
+            entries: VecDeque::from([at]),
+            reports: std::mem::take(&mut self.reports),
+            deferred_requests: std::mem::take(&mut self.deferred_requests),
+            compared: at.index,
+            ..Self::default()
+        };
     }
 
+    /// Records the digest after an applied transaction.
     pub(crate) fn push_mark(&mut self, zxid: Zxid, mark: u64) {
         if self.marks.len() == MARKS_KEPT {
             self.marks.pop_front();
@@ -106,7 +116,7 @@ impl Digests {
         }
         self.entries.push_back(at);
         if changes {
-            self.changed = at.index;
+            self.changed_index = at.index;
             self.changed_tick.get_or_insert(tick);
         }
     }
@@ -114,7 +124,7 @@ impl Digests {
     /// Returns whether the leader should request a comparison at the last entry. Returns `false` if
     /// nothing has changed since the previous one.
     pub(crate) fn is_due(&self, entries_max: usize, tick: u64, ticks_max: u64) -> bool {
-        let entries = self.changed.saturating_sub(self.compared);
+        let entries = self.changed_index.saturating_sub(self.compared);
         let waited = self.changed_tick.map_or(0, |since| tick - since);
         entries > 0
             && (entries >= entries_max as u64
@@ -122,6 +132,7 @@ impl Digests {
                 || waited >= ticks_max)
     }
 
+    /// Returns the digest after the last applied entry.
     pub(crate) fn last(&self) -> Option<EntryDigest> {
         self.entries.back().copied()
     }
@@ -143,19 +154,23 @@ impl Digests {
     ) -> Option<u64> {
         self.compared = self.compared.max(index);
         self.transactions = 0;
-        self.changed_tick = (self.changed > self.compared).then_some(tick);
+        // Changes between `index` and the request still need a comparison of their own.
+        self.changed_tick = if self.changed_index > self.compared { Some(tick) } else { None };
+
         let at = self.at(index)?;
-        let known = self.comparisons.iter().any(|comparison| comparison.at.index == index);
-        if known || index <= self.agreed.0 {
+        let is_pending = self.comparisons.iter().any(|comparison| comparison.at.index == index);
+        if is_pending || index <= self.agreed_index {
             return None;
         }
+
         if self.comparisons.len() == COMPARISONS_MAX {
             self.comparisons.pop_front();
         }
         if voters.contains(&own) {
             self.take_report(own, index, at.digest);
         }
-        self.comparisons.push_back(Comparison { at, voters, tick, asked_tick: tick, tries: 0 });
+        let comparison = Comparison { at, voters, started_tick: tick, asked_tick: tick, tries: 0 };
+        self.comparisons.push_back(comparison);
         Some(at.digest)
     }
 
@@ -172,7 +187,7 @@ impl Digests {
     /// Discards the reports of a member that has restarted or was removed.
     pub(crate) fn forget(&mut self, member: NodeId) {
         self.reports.remove(&member);
-        self.asked.remove(&member);
+        self.deferred_requests.remove(&member);
     }
 
     /// Evaluates the pending comparisons. Returns the mismatch if this member differs from a
@@ -181,28 +196,30 @@ impl Digests {
         let mut agreed = None;
         for comparison in &self.comparisons {
             let votes = self.votes(comparison.at.index, &comparison.voters);
-            let Some(digest) = majority(&votes, comparison.voters.len()) else {
-                let distinct: BTreeSet<u64> = votes.values().copied().collect();
-                let missing = comparison.voters.len() - votes.len();
-                let most = distinct.iter().map(|digest| count(&votes, *digest)).max().unwrap_or(0);
-                let hopeless = most + missing <= comparison.voters.len() / 2;
-                if distinct.len() > 1 && (hopeless || tick - comparison.tick >= timeout_ticks) {
+            let Some(majority_digest) = majority(&votes, comparison.voters.len()) else {
+                let has_timed_out = tick - comparison.started_tick >= timeout_ticks;
+                if is_unresolved(&votes, comparison.voters.len(), has_timed_out) {
                     self.unresolved = Some((comparison.at.index, votes));
                 }
                 continue;
             };
-            let EntryDigest { index, zxid, digest: own } = comparison.at;
-            if own == digest {
+
+            let EntryDigest { index, zxid, digest: own_digest } = comparison.at;
+            if own_digest == majority_digest {
                 agreed = Some((index, zxid));
                 continue;
             }
-            let voters =
-                votes.iter().filter(|&(_, &vote)| vote == digest).map(|(&id, _)| id).collect();
-            let last_good = agreed.map(|(_, zxid)| zxid).or(self.agreed.1);
-            return Some(Minority { index, zxid, own, digest, voters, last_good });
+
+            let in_majority = votes.iter().filter(|&(_, &vote)| vote == majority_digest);
+            let voters = in_majority.map(|(&id, _)| id).collect();
+            let last_good = agreed.map(|(_, zxid)| zxid).or(self.agreed_zxid);
+            return Some(Minority { index, zxid, own_digest, majority_digest, voters, last_good });
         }
+
+        // An agreement makes all earlier comparisons obsolete.
         if let Some((index, zxid)) = agreed {
-            self.agreed = (index, Some(zxid));
+            self.agreed_index = index;
+            self.agreed_zxid = Some(zxid);
             self.comparisons.retain(|comparison| comparison.at.index > index);
             self.unresolved.take_if(|(unresolved, _)| *unresolved <= index);
         }
@@ -214,45 +231,50 @@ impl Digests {
         &mut self,
         own: NodeId,
         tick: u64,
-        every: u64,
+        interval_ticks: u64,
     ) -> Vec<(NodeId, u64)> {
         let mut missing_reports = Vec::new();
-        let reports = &self.reports;
         for comparison in &mut self.comparisons {
-            if tick - comparison.asked_tick < every || comparison.tries == TRIES_MAX {
+            if tick - comparison.asked_tick < interval_ticks || comparison.tries == TRIES_MAX {
                 continue;
             }
             comparison.asked_tick = tick;
             comparison.tries += 1;
             let index = comparison.at.index;
-            let told = |id: &NodeId| {
-                let its = reports.get(id);
-                its.is_some_and(|its| its.iter().any(|report| report.0 == index))
-            };
-            let missing = comparison.voters.iter().filter(|id| **id != own && !told(id));
-            missing_reports.extend(missing.map(|id| (*id, index)));
+            for &voter in &comparison.voters {
+                let reports = self.reports.get(&voter);
+                let has_reported = reports
+                    .is_some_and(|reports| reports.iter().any(|&(reported, _)| reported == index));
+                if voter != own && !has_reported {
+                    missing_reports.push((voter, index));
+                }
+            }
         }
         missing_reports
     }
 
     /// Defers a request for the digest at an index that has not been applied yet.
-    pub(crate) fn ask_later(&mut self, from: NodeId, index: u64) {
-        self.asked.insert(from, index);
+    pub(crate) fn defer_request(&mut self, from: NodeId, index: u64) {
+        self.deferred_requests.insert(from, index);
     }
 
-    /// Returns the responses to deferred requests whose index has now been applied.
+    /// Removes the deferred requests whose index has now been applied. Returns the peer, index and
+    /// digest of each, except where the digest is no longer retained.
     pub(crate) fn take_answers(&mut self) -> Vec<(NodeId, u64, u64)> {
-        let last = match self.entries.back() {
-            Some(last) if !self.asked.is_empty() => last.index,
-            _ => return Vec::new(),
+        let Some(last) = self.last() else {
+            return Vec::new();
         };
-        let due: Vec<_> =
-            self.asked.iter().filter(|&(_, &index)| index <= last).map(|(&id, _)| id).collect();
-        let answer = |id: NodeId| {
-            let index = self.asked.remove(&id)?;
-            Some((id, index, self.at(index)?.digest))
-        };
-        due.into_iter().filter_map(answer).collect()
+        let mut answers = Vec::new();
+        for (&peer, &index) in &self.deferred_requests {
+            if index > last.index {
+                continue;
+            }
+            if let Some(digest) = self.after(index) {
+                answers.push((peer, index, digest));
+            }
+        }
+        self.deferred_requests.retain(|_, index| *index > last.index);
+        answers
     }
 
     /// Returns the oldest marks after `zxid`.
@@ -278,12 +300,15 @@ impl Digests {
         self.entries.get(at).copied()
     }
 
+    /// Returns the digests that `voters` have reported for `index`.
     fn votes(&self, index: u64, voters: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
-        let vote = |id: &NodeId| {
-            let report = self.reports.get(id)?.iter().find(|report| report.0 == index)?;
-            Some((*id, report.1))
-        };
-        voters.iter().filter_map(vote).collect()
+        voters.iter().filter_map(|&voter| Some((voter, self.report(voter, index)?))).collect()
+    }
+
+    /// Returns the digest that `member` has reported for `index`.
+    fn report(&self, member: NodeId, index: u64) -> Option<u64> {
+        let reports = self.reports.get(&member)?;
+        reports.iter().find(|&&(reported, _)| reported == index).map(|&(_, digest)| digest)
     }
 }
 
@@ -291,6 +316,16 @@ impl Digests {
 pub(crate) fn majority(votes: &BTreeMap<NodeId, u64>, voters: usize) -> Option<u64> {
     let needed = if Mutant::AnyDigestBelieved.active() { 1 } else { voters / 2 + 1 };
     votes.values().copied().find(|&digest| count(votes, digest) >= needed)
+}
+
+/// Returns whether a comparison without a majority should be reported. That requires differing
+/// digests, and that the missing reports have timed out or could not complete a majority.
+fn is_unresolved(votes: &BTreeMap<NodeId, u64>, voters: usize, has_timed_out: bool) -> bool {
+    let distinct: BTreeSet<u64> = votes.values().copied().collect();
+    let missing = voters - votes.len();
+    let largest_group = distinct.iter().map(|digest| count(votes, *digest)).max().unwrap_or(0);
+    let is_hopeless = largest_group + missing <= voters / 2;
+    distinct.len() > 1 && (is_hopeless || has_timed_out)
 }
 
 fn count(votes: &BTreeMap<NodeId, u64>, digest: u64) -> usize {

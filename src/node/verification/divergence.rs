@@ -25,7 +25,7 @@ use crate::{
         },
         verification::{
             digests::{EntryDigest, Minority},
-            integrity::{Phase, Quarantine, Replaced, Staged},
+            integrity::{Phase, Quarantine, Replaced, Retry, Staged, Verdict},
         },
     },
     wire::{Body, Chunk, DigestReport},
@@ -42,12 +42,12 @@ impl Node {
     }
 
     /// Proposes a comparison if this member is the leader and one is due.
-    pub(in crate::node) fn ask_to_compare(&mut self) {
+    pub(in crate::node) fn propose_comparison(&mut self) {
         let timeout_ticks = u64::from(self.config.election_ticks) * COMPARE_ELECTIONS;
         let entries_max = self.config.limits.compare_entries_max;
         let digests = &self.integrity.digests;
-        let due = digests.is_due(entries_max, self.clock.tick, timeout_ticks);
-        if !due || self.membership.members.len() < 2 || !self.consensus.committed_in_term() {
+        let is_due = digests.is_due(entries_max, self.clock.tick, timeout_ticks);
+        if !is_due || self.membership.members.len() < 2 || !self.consensus.committed_in_term() {
             return;
         }
         if let Some(leadership) = &mut self.leadership {
@@ -67,6 +67,7 @@ impl Node {
         else {
             return;
         };
+        // The leader's digest is not a vote, so a difference from it is only logged.
         if report.version == Digest::VERSION && report.digest != digest {
             slog::info!(
                 self.config.logger,
@@ -88,13 +89,20 @@ impl Node {
         for (to, index, digest) in self.integrity.digests.take_answers() {
             self.report_digest(to, index, digest);
         }
+
         let timeout_ticks = u64::from(self.config.election_ticks) * UNRESOLVED_ELECTIONS;
         let digests = &mut self.integrity.digests;
         let was_unresolved = digests.unresolved.is_some();
         if let Some(minority) = digests.compare(self.clock.tick, timeout_ticks) {
-            return self.quarantine(&minority);
+            self.quarantine(&minority);
+            return;
         }
-        if let Some((index, _)) = digests.unresolved.as_ref().filter(|_| !was_unresolved) {
+
+        // An unresolved divergence is logged only when it begins.
+        if was_unresolved {
+            return;
+        }
+        if let Some((index, _)) = &digests.unresolved {
             slog::error!(
                 self.config.logger,
                 "the states of the voters have diverged, and no majority agrees: start the voters \
@@ -107,23 +115,29 @@ impl Node {
     /// Retries requests that have timed out, and drops stalled state transfers.
     pub(in crate::node) fn tick_divergence(&mut self) {
         let tick = self.clock.tick;
-        let election = u64::from(self.config.election_ticks);
-        if self.is_out() {
-            let quarantine = self.integrity.quarantine.as_mut();
-            match quarantine.and_then(|quarantine| quarantine.should_retry(tick, election)) {
-                Some(true) => self.ask(true),
-                Some(false) => self.ask_next(),
+        let election_ticks = u64::from(self.config.election_ticks);
+        if let Some(quarantine) = &mut self.integrity.quarantine {
+            match quarantine.poll_timeout(tick, election_ticks) {
+                Some(Retry::SameRequest) => self.repeat_repair_request(),
+                Some(Retry::NextPeer) => self.try_next_peer(),
                 None => {}
             }
             return;
         }
-        for (to, index) in self.integrity.digests.missing_reports(self.config.id, tick, election) {
+        if self.is_out() {
+            return;
+        }
+
+        let missing = self.integrity.digests.missing_reports(self.config.id, tick, election_ticks);
+        for (to, index) in missing {
             self.send(to, Body::DigestAsk { index });
         }
         self.compare_digests();
-        let stalled = u64::from(self.config.limits.transfer_ticks_max);
-        let over = take_if(&mut self.transfers.states, |transfer| transfer.stalls(tick, stalled));
-        self.drain.garbage.add(over);
+
+        let stall_ticks = u64::from(self.config.limits.transfer_ticks_max);
+        let stalled =
+            take_if(&mut self.transfers.states, |transfer| transfer.has_stalled(tick, stall_ticks));
+        self.drain.garbage.add(stalled);
     }
 
     /// Handles a verification message while this member is not quarantined.
@@ -136,7 +150,8 @@ impl Node {
             }
             Body::DigestAsk { index } => match digests.after(index) {
                 Some(digest) => self.report_digest(from, index, digest),
-                None if index > self.log.applied => digests.ask_later(from, index),
+                None if index > self.log.applied => digests.defer_request(from, index),
+                // The digest is no longer retained, or a snapshot has skipped that index.
                 None => {}
             },
             Body::MarksAsk { after } => {
@@ -154,26 +169,29 @@ impl Node {
         from: NodeId,
         body: Body,
     ) -> Result<(), StepError> {
-        let begun = self.begun_index();
+        let begun_index = self.begun_index();
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return Ok(());
         };
-        let asked = quarantine.peer == Some(from);
+        let is_current_peer = quarantine.peer == Some(from);
         match (&quarantine.phase, body) {
             (Phase::Search(searched), Body::Marks { after, items })
-                if asked && *searched == after =>
+                if is_current_peer && *searched == after =>
             {
                 quarantine.search(&self.integrity.digests, &items);
-                self.ask(false);
+                self.send_repair_request();
             }
-            (Phase::Ask, Body::StateOffer { index, term }) if asked && index >= begun => {
+            // An older state would lack entries that this member has already begun to apply.
+            (Phase::RequestState, Body::StateOffer { index, term })
+                if is_current_peer && index >= begun_index =>
+            {
                 let id = SnapshotId { index, term };
                 let cluster = self.config.cluster;
                 let incoming = Incoming::new(from, id, Decoder::new(cluster), self.clock.tick);
                 quarantine.phase = Phase::Fetch(Box::new(incoming));
                 quarantine.votes.clear();
-                self.ask_digests(index);
-                self.ask(false);
+                self.request_digests(index);
+                self.send_repair_request();
             }
             (_, Body::DigestReport(report))
                 if report.version == Digest::VERSION
@@ -182,7 +200,9 @@ impl Node {
                 quarantine.votes.insert(from, report.digest);
                 self.verify();
             }
-            (_, Body::SnapshotChunk(chunk)) if asked => return self.take_state_chunk(from, chunk),
+            (_, Body::SnapshotChunk(chunk)) if is_current_peer => {
+                return self.take_state_chunk(from, chunk);
+            }
             _ => {}
         }
         Ok(())
@@ -193,7 +213,8 @@ impl Node {
         self.send(to, Body::DigestReport(DigestReport { index, version, digest }));
     }
 
-    fn ask_digests(&mut self, index: u64) {
+    /// Asks all known peers for their digest at `index`.
+    fn request_digests(&mut self, index: u64) {
         for to in self.known_members() {
             self.send(to, Body::DigestAsk { index });
         }
@@ -202,14 +223,11 @@ impl Node {
     /// Returns the peers that a quarantined member may query. Its own membership is not enough:
     /// those members may all have left, and others may have joined.
     fn known_members(&self) -> BTreeSet<NodeId> {
-        let staged =
-            self.integrity.quarantine.as_ref().and_then(|quarantine| match &quarantine.phase {
-                Phase::Verify(staged) => Some(staged.voters.iter().copied()),
-                _ => None,
-            });
         let mut all: BTreeSet<NodeId> =
             self.identity.pins.keys().copied().chain(self.others()).collect();
-        all.extend(staged.into_iter().flatten());
+        if let Some(Quarantine { phase: Phase::Verify(staged), .. }) = &self.integrity.quarantine {
+            all.extend(&staged.voters);
+        }
         all.remove(&self.config.id);
         all
     }
@@ -220,45 +238,59 @@ impl Node {
             self.config.logger,
             "this member's state has diverged from the majority of voters and is being replaced: \
              test the memory of this machine";
-            "index" => minority.index, "own" => minority.own, "majority" => minority.digest
+            "index" => minority.index, "own" => minority.own_digest,
+            "majority" => minority.majority_digest
         );
+        // The mark is stored, so that a restart does not trust a snapshot of the diverged state.
         self.identity.set_diverged_at(minority.index);
         self.leadership = None;
         self.reads.rounds.drop_remote();
         self.drain.messages.clear();
+        // Snapshots in progress may hold the diverged state, which must not spread.
         self.drop_staging();
         self.drain.garbage.add(Some(mem::take(&mut self.transfers)));
         self.integrity.quarantine = Some(Quarantine::found(minority, self.config.id));
-        self.ask(false);
+        self.send_repair_request();
     }
 
     /// Sends the next request needed to replace the state.
-    fn ask(&mut self, is_repeat: bool) {
-        let begun = self.begun_index();
+    fn send_repair_request(&mut self) {
+        self.send_current_repair_request(false);
+    }
+
+    /// Sends the last request again, because it has timed out.
+    fn repeat_repair_request(&mut self) {
+        self.send_current_repair_request(true);
+    }
+
+    fn send_current_repair_request(&mut self, is_repeat: bool) {
+        let begun_index = self.begun_index();
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return;
         };
-        let question = quarantine.ask(begun, self.clock.tick, is_repeat);
-        match (question, quarantine.peer) {
-            (Body::DigestAsk { index }, _) => self.ask_digests(index),
-            (question, Some(peer)) => self.send(peer, question),
+        let request = quarantine.next_request(begun_index, self.clock.tick, is_repeat);
+        match (request, quarantine.peer) {
+            // Confirming a state takes a majority, so this request goes to all peers.
+            (Body::DigestAsk { index }, _) => self.request_digests(index),
+            (request, Some(peer)) => self.send(peer, request),
             _ => {}
         }
     }
 
-    /// Starts over with the next peer.
-    fn ask_next(&mut self) {
+    /// Starts over with the next peer in the order of ids, or with the first after the last.
+    fn try_next_peer(&mut self) {
         let all = self.known_members();
         if let Some(quarantine) = &mut self.integrity.quarantine {
             let next = all.iter().copied().find(|&id| quarantine.peer < Some(id));
             quarantine.peer = next.or(all.first().copied());
-            let old = mem::replace(&mut quarantine.phase, Phase::Ask);
+            let old = mem::replace(&mut quarantine.phase, Phase::RequestState);
             self.drain.garbage.add(Some(old));
-            self.ask(false);
+            self.send_repair_request();
         }
     }
 
-    /// Freezes this member's state and offers it to a quarantined peer.
+    /// Freezes this member's state and offers it to a quarantined peer, if the state is at
+    /// `from_index` or later, and is not in the middle of an entry.
     fn offer_state(&mut self, to: NodeId, from_index: u64) {
         let index = self.log.applied;
         let Some(term) = self.consensus.term_at(index) else {
@@ -275,6 +307,7 @@ impl Node {
         self.send(to, Body::StateOffer { index, term });
     }
 
+    /// Handles a chunk of the state that this quarantined member is copying.
     fn take_state_chunk(&mut self, from: NodeId, chunk: Chunk) -> Result<(), StepError> {
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return Ok(());
@@ -285,19 +318,19 @@ impl Node {
         // The copy is written later, as a snapshot of this member.
         match incoming.receive(chunk, self.clock.tick, &mut Vec::new()) {
             Received::Stale => {}
-            Received::More => self.ask(false),
+            Received::More => self.send_repair_request(),
             Received::Finished => {
                 let index = incoming.id.index;
-                if let Some((namespace, membership)) = incoming.staged.take().map(|staged| *staged)
-                {
+                if let Some(staged) = incoming.staged.take() {
+                    let (namespace, membership) = *staged;
                     quarantine.stage(index, namespace, &membership);
                     // The received membership may include voters that have not been queried yet.
-                    self.ask(false);
+                    self.send_repair_request();
                     self.verify();
                 }
             }
             Received::Corrupt(why) => {
-                self.ask_next();
+                self.try_next_peer();
                 return Err(StepError::Message {
                     from,
                     why: format!("received a damaged state: {why}"),
@@ -307,15 +340,17 @@ impl Node {
         Ok(())
     }
 
-    /// Adopts the received state if a majority of the voters has confirmed it.
+    /// Adopts the received state if a majority of the voters has confirmed it, and tries another
+    /// peer if a majority has a different state.
     fn verify(&mut self) {
         match self.integrity.quarantine.as_ref().and_then(Quarantine::verdict) {
-            Some(true) => self.replace_state(),
-            Some(false) => self.ask_next(),
+            Some(Verdict::Confirmed) => self.replace_state(),
+            Some(Verdict::Rejected) => self.try_next_peer(),
             None => {}
         }
     }
 
+    /// Ends the quarantine, and switches to the verified state.
     fn replace_state(&mut self) {
         let Some(Quarantine { mismatch, phase: Phase::Verify(staged), .. }) =
             self.integrity.quarantine.take()
@@ -324,18 +359,20 @@ impl Node {
         };
         let Staged { index, namespace, .. } = *staged;
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
-            return self.end(Ended::OtherParameters(other));
+            self.end(Ended::OtherParameters(other));
+            return;
         }
+
         slog::info!(
             self.config.logger, "replaced the diverged state with a copy from another member";
             "index" => index, "first_bad" => ?mismatch.first_bad
         );
-        let before = self.namespace.zxid().min(namespace.zxid());
+        let common_zxid = self.namespace.zxid().min(namespace.zxid());
         self.integrity.replaced = Some(Replaced { mismatch, index });
         self.switch_state(index, namespace);
         // Take a snapshot as soon as the log has reached this index.
         self.log.demand_snapshot();
-        self.resume_after_switch(before);
+        self.resume_after_switch(common_zxid);
         // If this member is still the Raft leader, it reinitializes its leader state.
         self.following.leader = None;
         self.following.term = 0;

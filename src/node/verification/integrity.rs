@@ -1,5 +1,8 @@
 //! The result of comparing this member's state with those of its peers, and the progress of
-//! replacing it if it has diverged.
+//! replacing it if it has diverged (docs/design/divergence.md, "Quarantine").
+//!
+//! A replacement goes through the variants of [`Phase`] in order. If a peer stops responding, or
+//! its state is rejected, the replacement returns to [`Phase::RequestState`] with the next peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +18,13 @@ use crate::{
     wire::{Body, MARKS_MAX},
 };
 
+/// A member's knowledge about the correctness of its state.
 #[derive(Debug)]
 pub(in crate::node) struct Integrity {
     pub(in crate::node) digests: Digests,
     /// Set while the state must not be used.
     pub(in crate::node) quarantine: Option<Quarantine>,
+    /// The latest replacement of the state during this boot.
     pub(in crate::node) replaced: Option<Replaced>,
 }
 
@@ -35,7 +40,8 @@ pub(in crate::node) struct Replaced {
 impl Integrity {
     /// `diverged_at` is the index at which an earlier boot detected divergence, or 0.
     pub(in crate::node) fn new(digests: Digests, diverged_at: u64) -> Self {
-        let quarantine = (diverged_at > 0).then(|| Quarantine::reopened(diverged_at));
+        let quarantine =
+            if diverged_at > 0 { Some(Quarantine::reopened(diverged_at)) } else { None };
         Self { digests, quarantine, replaced: None }
     }
 
@@ -51,8 +57,8 @@ impl Integrity {
         if let Some((index, digests)) = &self.digests.unresolved {
             return Some(Divergence::Unresolved { index: *index, digests: digests.clone() });
         }
-        let replaced = self.replaced;
-        replaced.map(|Replaced { mismatch, index }| Divergence::Replaced { mismatch, index })
+        let Replaced { mismatch, index } = self.replaced?;
+        Some(Divergence::Replaced { mismatch, index })
     }
 }
 
@@ -65,23 +71,44 @@ pub(in crate::node) struct Quarantine {
     pub(in crate::node) phase: Phase,
     /// The peer that is currently being queried.
     pub(in crate::node) peer: Option<NodeId>,
+    /// The tick at which the last request was sent.
     asked_tick: u64,
-    tries: u32,
+    /// The number of times that the current request has timed out.
+    timeouts: u32,
     /// The digests that peers have reported for the index of the state being copied.
     pub(in crate::node) votes: BTreeMap<NodeId, u64>,
 }
 
+/// A step in the replacement of a diverged state.
 #[derive(Debug)]
 pub(in crate::node) enum Phase {
     /// Searching for the first bad transaction after this zxid, using the marks of a member of the
     /// majority.
     Search(Zxid),
     /// Requesting the state of a peer.
-    Ask,
+    RequestState,
     /// Receiving the peer's state.
     Fetch(Box<Incoming>),
     /// Waiting for a majority of the voters in the received state to confirm its digest.
     Verify(Box<Staged>),
+}
+
+/// The reaction to a request that has timed out.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) enum Retry {
+    /// Repeat the request.
+    SameRequest,
+    /// Start over with another peer.
+    NextPeer,
+}
+
+/// The result of verifying a received state.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) enum Verdict {
+    /// A majority of the voters has the digest of the received state.
+    Confirmed,
+    /// A majority of the voters has another digest.
+    Rejected,
 }
 
 /// A state received from a peer, not yet verified.
@@ -97,7 +124,7 @@ impl Quarantine {
     /// Resumes a quarantine that began during an earlier boot.
     pub(in crate::node) fn reopened(index: u64) -> Self {
         let mismatch = Mismatch { index, last_good: None, first_bad: None };
-        Self::new(mismatch, Zxid::ZERO, Phase::Ask, None)
+        Self::new(mismatch, Zxid::ZERO, Phase::RequestState, None)
     }
 
     /// Starts a quarantine after a comparison has detected divergence.
@@ -111,58 +138,63 @@ impl Quarantine {
 
     fn new(mismatch: Mismatch, zxid: Zxid, phase: Phase, peer: Option<NodeId>) -> Self {
         let votes = BTreeMap::new();
-        Self { mismatch, zxid, phase, peer, asked_tick: 0, tries: 0, votes }
+        Self { mismatch, zxid, phase, peer, asked_tick: 0, timeouts: 0, votes }
     }
 
     /// Returns the index of the state that is being copied.
     pub(in crate::node) fn index(&self) -> Option<u64> {
         match &self.phase {
-            Phase::Search(_) | Phase::Ask => None,
+            Phase::Search(_) | Phase::RequestState => None,
             Phase::Fetch(incoming) => Some(incoming.id.index),
             Phase::Verify(staged) => Some(staged.index),
         }
     }
 
     /// Returns the next request. `is_repeat` is set if the previous one timed out.
-    pub(in crate::node) fn ask(&mut self, applied: u64, tick: u64, is_repeat: bool) -> Body {
+    pub(in crate::node) fn next_request(
+        &mut self,
+        applied: u64,
+        tick: u64,
+        is_repeat: bool,
+    ) -> Body {
         self.asked_tick = tick;
         if !is_repeat {
-            self.tries = 0;
+            self.timeouts = 0;
         }
         match &mut self.phase {
             Phase::Search(after) => Body::MarksAsk { after: *after },
-            Phase::Ask => Body::StateAsk { index: applied },
-            Phase::Fetch(incoming) => incoming.ask(incoming.from, tick),
+            Phase::RequestState => Body::StateAsk { index: applied },
+            Phase::Fetch(incoming) => incoming.pull_from(incoming.from, tick),
             Phase::Verify(staged) => Body::DigestAsk { index: staged.index },
         }
     }
 
-    /// Returns whether to retry with the same peer (`true`) or move on to the next (`false`), or
-    /// `None` if the request has not timed out yet.
-    pub(in crate::node) fn should_retry(&mut self, tick: u64, answer_ticks: u64) -> Option<bool> {
+    /// Returns how to retry the current request, or `None` if it has not timed out yet.
+    pub(in crate::node) fn poll_timeout(&mut self, tick: u64, answer_ticks: u64) -> Option<Retry> {
         let is_due = match &self.phase {
-            Phase::Fetch(incoming) => incoming.is_silent(tick, answer_ticks),
+            Phase::Fetch(incoming) => incoming.is_overdue(tick, answer_ticks),
             _ => tick - self.asked_tick >= answer_ticks,
         };
         if !is_due {
             return None;
         }
-        self.tries += 1;
+        self.timeouts += 1;
         let tries_max = match self.phase {
             // The peer may not have applied this far yet.
             Phase::Search(_) | Phase::Fetch(_) => 3,
-            Phase::Ask => 1,
+            Phase::RequestState => 1,
             Phase::Verify(_) => 20,
         };
-        Some(self.tries < tries_max)
+        Some(if self.timeouts < tries_max { Retry::SameRequest } else { Retry::NextPeer })
     }
 
     /// Searches a peer's marks for the first difference, and selects the next phase.
-    pub(in crate::node) fn search(&mut self, own: &Digests, items: &[(Zxid, u64)]) {
-        self.phase = Phase::Ask;
-        for &(zxid, mark) in items.iter().take_while(|item| item.0 <= self.zxid) {
+    pub(in crate::node) fn search(&mut self, own: &Digests, peer_marks: &[(Zxid, u64)]) {
+        self.phase = Phase::RequestState;
+        for &(zxid, peer_mark) in peer_marks.iter().take_while(|(zxid, _)| *zxid <= self.zxid) {
             match own.mark(zxid) {
-                Some(own) if own == mark => self.mismatch.last_good = Some(zxid),
+                Some(own_mark) if own_mark == peer_mark => self.mismatch.last_good = Some(zxid),
+                // This member no longer has a mark that old, which shows no difference.
                 None if own.is_before_marks(zxid) => {}
                 _ => {
                     self.mismatch.first_bad = Some(zxid);
@@ -170,11 +202,15 @@ impl Quarantine {
                 }
             }
         }
-        match items.last().filter(|last| items.len() == MARKS_MAX && last.0 < self.zxid) {
-            Some(&(last, _)) => self.phase = Phase::Search(last),
+
+        match peer_marks.last() {
+            // The response was full, so the peer may have further marks.
+            Some(&(last, _)) if peer_marks.len() == MARKS_MAX && last < self.zxid => {
+                self.phase = Phase::Search(last);
+            }
             // The state diverged after the last transaction, or the marks do not go back far
             // enough.
-            None => self.mismatch.first_bad = Some(self.zxid),
+            _ => self.mismatch.first_bad = Some(self.zxid),
         }
     }
 
@@ -192,12 +228,13 @@ impl Quarantine {
 
     /// Returns whether a majority of the voters has the received state, or `None` if no digest has
     /// a majority yet.
-    pub(in crate::node) fn verdict(&self) -> Option<bool> {
+    pub(in crate::node) fn verdict(&self) -> Option<Verdict> {
         let Phase::Verify(staged) = &self.phase else {
             return None;
         };
         let votes = self.votes.iter().filter(|(id, _)| staged.voters.contains(id));
         let votes = votes.map(|(id, digest)| (*id, *digest)).collect();
-        majority(&votes, staged.voters.len()).map(|digest| digest == staged.digest)
+        let digest = majority(&votes, staged.voters.len())?;
+        Some(if digest == staged.digest { Verdict::Confirmed } else { Verdict::Rejected })
     }
 }
