@@ -43,6 +43,7 @@ pub(in crate::node) struct Sent {
 }
 
 impl Sent {
+    /// Creates an attempt whose context consists of its frame `number` and this boot's `nonce`.
     fn new(term: u64, number: u64, nonce: u64) -> Self {
         Self { term, context: (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes() }
     }
@@ -55,6 +56,7 @@ impl Sent {
 }
 
 impl PendingChange {
+    /// Returns whether `context` belongs to the current attempt to send this change.
     pub(in crate::node) fn was_sent_under(&self, context: &[u8]) -> bool {
         self.sent.is_some_and(|sent| sent.context == context)
     }
@@ -72,7 +74,8 @@ impl Node {
         if self.pending.change.is_some() {
             let result = Err(RequestError::Membership(MembershipError::UnderWay));
             let zxid = self.namespace.zxid();
-            return self.drain.outputs.push(Output::Reply { ticket, zxid, result });
+            self.drain.outputs.push(Output::Reply { ticket, zxid, result });
+            return;
         }
         self.pending.change = Some(PendingChange {
             ticket,
@@ -89,12 +92,14 @@ impl Node {
         let Some(leader) = self.following.leader else {
             return;
         };
-        let term = self.following.term;
-        let is_due =
-            |pending: &&mut PendingChange| pending.sent.is_none() && pending.due <= self.clock.tick;
-        let Some(pending) = self.pending.change.as_mut().filter(is_due) else {
+        let Some(pending) = &mut self.pending.change else {
             return;
         };
+        if pending.sent.is_some() || pending.due > self.clock.tick {
+            return;
+        }
+
+        let term = self.following.term;
         let number = self.following.next_number();
         let nonce = self.identity.own.boot.nonce;
         let sent = Sent::new(term, number, nonce);
@@ -102,9 +107,11 @@ impl Node {
         pending.sent = Some(sent);
         let change = pending.change;
         let force = pending.force;
+
         if leader != self.config.id {
             let change = change.encode(Bytes::copy_from_slice(&context));
-            return self.send(leader, Body::ChangeAsk(ChangeAsk { change, term, number, force }));
+            self.send(leader, Body::ChangeAsk(ChangeAsk { change, term, number, force }));
+            return;
         }
         if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
             self.change_refused(context, why);
@@ -122,33 +129,37 @@ impl Node {
         if !self.takes_forward(from, term, number) {
             return Ok(());
         }
-        let read = MembershipChange::decode(change)
+        let decoded = MembershipChange::decode(change)
             .and_then(|(change, context)| Some((change, <[u8; 16]>::try_from(&context[..]).ok()?)));
-        let Some((change, context)) = read else {
+        let Some((change, context)) = decoded else {
             let why = "malformed membership change request".into();
             return Err(StepError::Message { from, why });
         };
         if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
-            let names_silent = self.releases.of(from) >= Some(NAMES_SILENT);
-            let why = why.map(|why| to_refusal(why, names_silent));
+            let knows_no_majority = self.releases.of(from) >= Some(NO_MAJORITY_LEFT_SINCE);
+            let why = why.map(|why| encode_refusal(why, knows_no_majority));
             self.send(from, Body::ChangeRefused { context, why });
         }
         Ok(())
     }
 
-    /// Handles the leader's rejection of a change that was requested on this member.
+    /// Handles the leader's rejection of a change that was requested on this member. A rejection
+    /// without a reason asks for a retry.
     pub(in crate::node) fn handle_change_refusal(
         &mut self,
         from: NodeId,
         context: [u8; 16],
         why: Option<ChangeRefusal>,
     ) -> Result<(), StepError> {
-        let read = why.map(|why| from_refusal(why).ok_or(())).transpose();
-        let Ok(why) = read else {
+        let Some(refusal) = why else {
+            self.change_refused(context, None);
+            return Ok(());
+        };
+        let Some(error) = decode_refusal(refusal) else {
             let why = "membership change was rejected with an unknown reason code".into();
             return Err(StepError::Message { from, why });
         };
-        self.change_refused(context, why);
+        self.change_refused(context, Some(error));
         Ok(())
     }
 
@@ -171,33 +182,35 @@ impl Node {
         }
     }
 
-    /// Resends the pending change every `repeat` ticks, and fails it after `give_up` ticks.
-    pub(in crate::node) fn tick_change(&mut self, repeat: u64, give_up: u64) {
-        let waited =
-            self.pending.change.as_ref().map_or(0, |pending| self.clock.tick - pending.tick);
-        if waited > 0 && waited % repeat == 0 {
+    /// Resends the pending change every `repeat_ticks`, and fails it after `timeout_ticks`.
+    pub(in crate::node) fn tick_change(&mut self, repeat_ticks: u64, timeout_ticks: u64) {
+        let Some(pending) = &self.pending.change else {
+            return;
+        };
+        let waited_ticks = self.clock.tick - pending.tick;
+        let was_sent = pending.sent.is_some();
+        if waited_ticks > 0 && waited_ticks % repeat_ticks == 0 {
             self.repeat_change();
         }
-        match &self.pending.change {
-            Some(pending) if self.clock.tick - pending.tick >= give_up => {
-                let why = match pending.sent {
-                    Some(_) => RequestError::Unknown(Unknown::TimedOut),
-                    None => RequestError::NoLeader,
-                };
-                self.end_change(Err(why));
-            }
-            _ => {}
+        if waited_ticks >= timeout_ticks {
+            // A change that a leader may have received can still take effect.
+            let why = if was_sent {
+                RequestError::Unknown(Unknown::TimedOut)
+            } else {
+                RequestError::NoLeader
+            };
+            self.end_change(Err(why));
         }
     }
 
     /// Completes the pending change when the node stops. A member that removes itself may learn of
     /// its success only this way, because peers reject it and need not send it the entry.
     pub(in crate::node) fn change_ended(&mut self, ended: &Ended) {
-        let own = self.config.id;
-        let removed = matches!(ended, Ended::Removed { .. });
-        let is_done =
-            |pending: &PendingChange| removed && pending.change == MembershipChange::Remove(own);
-        let is_done = self.pending.change.as_ref().is_some_and(is_done);
+        let Some(pending) = &self.pending.change else {
+            return;
+        };
+        let is_done = matches!(ended, Ended::Removed { .. })
+            && pending.change == MembershipChange::Remove(self.config.id);
         let result = if is_done { Ok(()) } else { Err(RequestError::Unknown(Unknown::NodeEnded)) };
         self.end_change(result);
     }
@@ -211,13 +224,21 @@ impl Node {
         }
     }
 
+    /// Fails the pending change with `why`, or retries it at the next tick if `why` is `None`.
     fn change_refused(&mut self, context: [u8; 16], why: Option<RequestError>) {
-        let pending =
-            self.pending.change.as_mut().filter(|pending| pending.was_sent_under(&context));
-        match (pending, why) {
-            (Some(_), Some(why)) => self.end_change(Err(why)),
-            (Some(pending), None) => (pending.sent, pending.due) = (None, self.clock.tick + 1),
-            (None, _) => {}
+        let Some(pending) = &mut self.pending.change else {
+            return;
+        };
+        // The rejection may be a late one, of an earlier attempt or an earlier change.
+        if !pending.was_sent_under(&context) {
+            return;
+        }
+        match why {
+            Some(why) => self.end_change(Err(why)),
+            None => {
+                pending.sent = None;
+                pending.due = self.clock.tick + 1;
+            }
         }
     }
 
@@ -232,54 +253,75 @@ impl Node {
         if !self.consensus.committed_in_term() {
             return Err(None);
         }
-        let refused = |why| Err(Some(RequestError::Membership(why)));
+        self.check_affected_member(change)?;
+        self.consensus.check_change(change).map_err(to_request_error)?;
+        if !force {
+            self.check_quorum_after(change)?;
+        }
+        self.consensus.propose_change(change, context).map_err(to_request_error)
+    }
+
+    /// Checks the conditions on the affected member that Raft does not check. `Err(None)` means
+    /// that the caller should retry later.
+    fn check_affected_member(
+        &mut self,
+        change: MembershipChange,
+    ) -> Result<(), Option<RequestError>> {
         match change {
             // The applied membership is current, unless another change is in progress.
             MembershipChange::AddLearner(id) if self.membership.removed.contains(&id) => {
                 // Notify the member: it may have been removed before it knew of any peer.
                 self.send_removal(id, None);
-                return refused(MembershipError::IdReused(id));
+                Err(Some(RequestError::Membership(MembershipError::IdReused(id))))
             }
             // The requesting member has checked the rules, but this leader may not have applied
             // the entry that raised them.
-            MembershipChange::Demote(_) if self.check_release(DEMOTION).is_err() => {
-                return Err(None);
-            }
+            MembershipChange::Demote(_) if self.check_release(DEMOTION).is_err() => Err(None),
             MembershipChange::Promote(id)
                 if self.membership.members.contains_key(&id)
                     && self.membership.store(id).is_none() =>
             {
                 // Its store is not known yet, so it cannot have caught up.
                 let behind = self.consensus.last_index();
-                return refused(MembershipError::NotCaughtUp { node: id, behind });
+                let why = MembershipError::NotCaughtUp { node: id, behind };
+                Err(Some(RequestError::Membership(why)))
             }
-            // Raft resets `active` once per election timeout, until the next heartbeat.
+            // Raft resets `active` once per election timeout, until the next heartbeat. A learner
+            // that keeps up must not be refused because of that.
             MembershipChange::Promote(id)
                 if self.keeps_up(id)
                     && self.consensus.progress(id).is_some_and(|progress| !progress.active) =>
             {
-                return Err(None);
+                Err(None)
             }
-            _ => {}
+            _ => Ok(()),
         }
-        self.consensus.check_change(change).map_err(refusal)?;
-        if let Some(silent) = self.lost_majority(change).filter(|_| !force) {
+    }
+
+    /// Checks that the cluster still has a working quorum after `change`
+    /// (docs/design/membership.md, "Keeping a quorum"). `Err(None)` means that the caller should
+    /// retry later.
+    fn check_quorum_after(&mut self, change: MembershipChange) -> Result<(), Option<RequestError>> {
+        if let Some(silent) = self.lost_majority(change) {
             self.heard.quorum_check_since = None;
             // A new leader may not have heard from every live member yet.
-            let has_begun = self.leadership.as_ref().is_some_and(|leadership| {
+            let is_new_leader = self.leadership.as_ref().is_some_and(|leadership| {
                 self.clock.tick - leadership.since_tick <= u64::from(self.consensus.lag_ticks_max())
             });
-            return Err((!has_begun).then_some(RequestError::NoMajorityLeft { silent }));
+            if is_new_leader {
+                return Err(None);
+            }
+            return Err(Some(RequestError::NoMajorityLeft { silent }));
         }
-        if !force && !self.has_confirmed_quorum(change) {
+        if !self.has_confirmed_quorum(change) {
             return Err(None);
         }
-        self.consensus.propose_change(change, context).map_err(refusal)
+        Ok(())
     }
 }
 
 /// Converts a Raft rejection to a request error, or to `None` if the change should be retried.
-fn refusal(error: ChangeError) -> Option<RequestError> {
+fn to_request_error(error: ChangeError) -> Option<RequestError> {
     Some(RequestError::Membership(match error {
         ChangeError::Propose(_) => return None,
         ChangeError::AlreadyMember(id) => MembershipError::AlreadyMember(id),
@@ -296,18 +338,19 @@ fn refusal(error: ChangeError) -> Option<RequestError> {
 
 /// Encodes a rejection for the wire. Release 0.1 does not know `NoMajorityLeft`, and receives
 /// `LastVoter` instead.
-fn to_refusal(why: RequestError, names_silent: bool) -> ChangeRefusal {
+fn encode_refusal(why: RequestError, knows_no_majority: bool) -> ChangeRefusal {
     let (reason, node, number) = match why {
-        RequestError::NoMajorityLeft { silent } if names_silent => {
+        RequestError::NoMajorityLeft { silent } if knows_no_majority => {
             return ChangeRefusal { reason: NO_MAJORITY_LEFT, node: 0, number: 0, silent };
         }
         RequestError::Membership(why) => why.to_numbers(),
-        _ => (8, 0, 0),
+        _ => (LAST_VOTER, 0, 0),
     };
     ChangeRefusal { reason, node, number, silent: BTreeSet::new() }
 }
 
-fn from_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
+/// Decodes a rejection. Returns `None` if its reason code is unknown or its fields are invalid.
+fn decode_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
     let ChangeRefusal { reason, node, number, silent } = refusal;
     if reason == NO_MAJORITY_LEFT {
         return Some(RequestError::NoMajorityLeft { silent });
@@ -317,9 +360,12 @@ fn from_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
 
 /// The first release that can demote a voter.
 pub(in crate::node) const DEMOTION: Release = Release::V0_3;
+/// The reason code of `MembershipError::LastVoter`.
+const LAST_VOTER: u32 = 8;
+/// The reason code of `RequestError::NoMajorityLeft`.
 const NO_MAJORITY_LEFT: u32 = 10;
 /// The first release that understands `NO_MAJORITY_LEFT`.
-const NAMES_SILENT: Release = Release::V0_2;
+const NO_MAJORITY_LEFT_SINCE: Release = Release::V0_2;
 
 #[cfg(test)]
 mod tests {
@@ -343,13 +389,17 @@ mod tests {
         let no_majority = RequestError::NoMajorityLeft { silent: BTreeSet::from([id]) };
         let errors = membership.map(RequestError::Membership);
         for error in errors.into_iter().chain([no_majority.clone()]) {
-            assert_eq!(from_refusal(to_refusal(error.clone(), true)), Some(error));
+            assert_eq!(decode_refusal(encode_refusal(error.clone(), true)), Some(error));
         }
         let last = RequestError::Membership(MembershipError::LastVoter);
-        assert_eq!(from_refusal(to_refusal(no_majority, false)), Some(last), "to release 0.1");
+        assert_eq!(
+            decode_refusal(encode_refusal(no_majority, false)),
+            Some(last),
+            "to release 0.1"
+        );
         let silent = BTreeSet::new();
         let unknown = ChangeRefusal { reason: 12, node: 7, number: 0, silent: silent.clone() };
-        assert_eq!(from_refusal(unknown), None);
-        assert_eq!(from_refusal(ChangeRefusal { reason: 2, node: 0, number: 0, silent }), None);
+        assert_eq!(decode_refusal(unknown), None);
+        assert_eq!(decode_refusal(ChangeRefusal { reason: 2, node: 0, number: 0, silent }), None);
     }
 }

@@ -12,17 +12,18 @@ use crate::{
 #[derive(Debug, Default)]
 pub(in crate::node) struct FullDisks {
     /// The tick at which each peer last reported a full disk.
-    told: BTreeMap<NodeId, u64>,
-    /// The state that this member last announced.
-    own: bool,
+    reported_ticks: BTreeMap<NodeId, u64>,
+    /// Whether this member's own disk was full at the last tick.
+    was_full: bool,
 }
 
 impl FullDisks {
+    /// Records the disk state that `member` has announced in a greeting.
     pub(in crate::node) fn tell(&mut self, member: NodeId, is_full: bool, tick: u64) {
         if is_full {
-            self.told.insert(member, tick);
+            self.reported_ticks.insert(member, tick);
         } else {
-            self.told.remove(&member);
+            self.reported_ticks.remove(&member);
         }
     }
 }
@@ -32,10 +33,17 @@ impl Node {
     /// member may have freed space since.
     pub(in crate::node) fn full_disks(&self) -> BTreeSet<NodeId> {
         let tick = self.clock.tick;
-        let valid = u64::from(self.config.election_ticks) * REPORT_VALID_ELECTIONS;
-        let told = self.full_disks.told.iter().filter(|(_, at)| tick - **at <= valid);
-        let own = self.disk.usage.is_full.then_some(self.config.id);
-        told.map(|(member, _)| *member).chain(own).collect()
+        let valid_ticks = u64::from(self.config.election_ticks) * REPORT_VALID_ELECTIONS;
+        let mut members = BTreeSet::new();
+        for (&member, &reported_tick) in &self.full_disks.reported_ticks {
+            if tick - reported_tick <= valid_ticks {
+                members.insert(member);
+            }
+        }
+        if self.disk.usage.is_full {
+            members.insert(self.config.id);
+        }
+        members
     }
 
     /// Warns when a write has stalled. A write that waits for space was already
@@ -65,24 +73,29 @@ impl Node {
     /// Announces a full disk periodically, and announces once that it has free space again.
     pub(in crate::node) fn tick_disks(&mut self) {
         let is_full = self.disk.usage.is_full;
-        let news = std::mem::replace(&mut self.full_disks.own, is_full) != is_full;
-        let again = is_full && self.clock.tick % u64::from(self.config.election_ticks) == 0;
-        if self.is_out() || !(news || again) {
+        let has_changed = self.full_disks.was_full != is_full;
+        self.full_disks.was_full = is_full;
+        // A report expires on the peers, so it is repeated once per election timeout.
+        let is_repeat_due = is_full && self.clock.tick % u64::from(self.config.election_ticks) == 0;
+        if self.is_out() || !(has_changed || is_repeat_due) {
             return;
         }
+
         if !is_full {
             slog::info!(self.config.logger, "the disk has free space again");
-        } else if news {
+        } else if has_changed {
             slog::warn!(
                 self.config.logger,
                 "the disk is nearly full: free space; until then, this member rejects writes that \
                  grow the tree"
             );
         }
+
+        // Each greeting includes the state of the sender's disk.
         for member in self.others() {
             self.greet(member, false);
         }
-        if again {
+        if is_repeat_due {
             self.yield_leadership();
         }
     }

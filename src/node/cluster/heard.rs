@@ -15,7 +15,7 @@ use crate::{
 /// The tick of the last accepted frame from each peer.
 #[derive(Debug, Default)]
 pub(in crate::node) struct PeerActivity {
-    last: BTreeMap<NodeId, u64>,
+    last_frame_ticks: BTreeMap<NodeId, u64>,
     /// The tick since which a change of the voters has been waiting for their responses.
     pub(in crate::node) quorum_check_since: Option<u64>,
 }
@@ -23,16 +23,21 @@ pub(in crate::node) struct PeerActivity {
 impl PeerActivity {
     /// Records that a frame from `member` was accepted.
     pub(in crate::node) fn note(&mut self, member: NodeId, tick: u64) {
-        self.last.insert(member, tick);
+        self.last_frame_ticks.insert(member, tick);
     }
 
     pub(in crate::node) fn forget(&mut self, member: NodeId) {
-        self.last.remove(&member);
+        self.last_frame_ticks.remove(&member);
     }
 
     /// Returns `true` if a frame from `member` was accepted within the last `ticks` ticks.
     pub(in crate::node) fn within(&self, member: NodeId, tick: u64, ticks: u64) -> bool {
-        self.last.get(&member).is_some_and(|last| tick - last <= ticks)
+        self.last_frame_ticks.get(&member).is_some_and(|last| tick - last <= ticks)
+    }
+
+    /// Returns `true` if a frame from `member` was accepted later than `tick`.
+    fn after(&self, member: NodeId, tick: u64) -> bool {
+        self.last_frame_ticks.get(&member).is_some_and(|last| *last > tick)
     }
 }
 
@@ -47,13 +52,15 @@ impl Node {
         }
         self.consensus.note_alive(peer);
         if self.following.leader == Some(peer) {
-            // There is no heartbeat to answer, so a read round tells the leader that it is heard.
+            // The leader's heartbeats wait behind the frame, so this member cannot answer them. A
+            // read round shows the leader instead that this member still follows it.
             self.drain.is_due = true;
             self.reads.rounds.repeat();
         }
     }
 
-    /// Counts the pieces of split frames in place of the heartbeats that wait behind them.
+    /// Counts the pieces of split frames that have arrived since the last tick as signs of life of
+    /// their senders, whose heartbeats wait behind those frames.
     pub(in crate::node) fn tick_pieces(&mut self) {
         let heartbeat_ticks = u64::from(self.config.heartbeat_ticks);
         for address in std::mem::take(&mut self.fragments.sending) {
@@ -80,7 +87,7 @@ impl Node {
     /// member may still lag far behind.
     pub(in crate::node) fn keeps_up(&self, member: NodeId) -> bool {
         let lags = !self.consensus.keeps_up(member) && !Mutant::LaggingCounted.active();
-        member == self.config.id || self.hears(member) && !lags
+        member == self.config.id || (self.hears(member) && !lags)
     }
 
     /// Returns the unresponsive or lagging voters, if the others are not a quorum after `change`.
@@ -93,31 +100,41 @@ impl Node {
         let mut missing = after.voters();
         let voters = missing.len();
         missing.retain(|id| !self.keeps_up(*id));
-        let stops = (voters - missing.len()) * 2 <= voters && !Mutant::MajorityUnchecked.active();
-        stops.then_some(missing)
+        let has_quorum = (voters - missing.len()) * 2 > voters;
+        if has_quorum || Mutant::MajorityUnchecked.active() {
+            return None;
+        }
+        Some(missing)
     }
 
     /// Returns `true` if a quorum of the voters after `change` has responded since the change was
     /// requested. Without this check, a member that has just crashed would count as responsive.
     pub(in crate::node) fn has_confirmed_quorum(&mut self, change: MembershipChange) -> bool {
         let mut after = self.membership.clone();
-        let tick = self.clock.tick;
         after.apply(change);
         let voters = after.voters();
         if voters == self.membership.voters() || Mutant::MajorityUnchecked.active() {
             return true;
         }
-        // A pending change is retried on every tick, so an older check has been abandoned.
-        let is_open = |since: &u64| tick - since <= 2 * u64::from(self.config.election_ticks);
-        let since = self.heard.quorum_check_since.filter(is_open).unwrap_or(tick);
-        let has_answered = |id: &NodeId| self.heard.last.get(id).is_some_and(|last| *last > since);
-        let lives =
-            |id: &&NodeId| **id == self.config.id || has_answered(id) && self.keeps_up(**id);
-        let is_over = voters.iter().filter(lives).count() * 2 > voters.len();
-        self.heard.quorum_check_since = (!is_over).then_some(since);
-        is_over
+
+        // A pending change is retried on every tick, so a much older check has been abandoned, and
+        // the responses since its start show nothing about the present.
+        let tick = self.clock.tick;
+        let check_ticks_max = 2 * u64::from(self.config.election_ticks);
+        let since = match self.heard.quorum_check_since {
+            Some(since) if tick - since <= check_ticks_max => since,
+            _ => tick,
+        };
+
+        let confirmed = voters.iter().filter(|&&voter| {
+            voter == self.config.id || (self.heard.after(voter, since) && self.keeps_up(voter))
+        });
+        let has_quorum = confirmed.count() * 2 > voters.len();
+        self.heard.quorum_check_since = if has_quorum { None } else { Some(since) };
+        has_quorum
     }
 }
 
-/// The election timeouts after a peer's last whole frame for which a partial one shows it alive.
+/// Partial frames count as a sign of life for this many election timeouts after the peer's last
+/// whole frame.
 const PARTIAL_FRAME_ELECTIONS: u64 = 6;

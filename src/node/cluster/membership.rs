@@ -1,5 +1,8 @@
 //! The replicated membership: voters, learners, their stores, and the ids of removed members, which
 //! are never reused.
+//!
+//! Every member derives it from the applied entries, and each snapshot contains it. Raft keeps its
+//! own copy of the voters and learners, but knows neither the stores nor the removed ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +34,7 @@ impl Membership {
         Self { members, removed: BTreeSet::new() }
     }
 
+    /// Applies a change without checking that it is valid.
     pub(crate) fn apply(&mut self, change: MembershipChange) {
         match change {
             MembershipChange::AddLearner(id) => {
@@ -91,18 +95,26 @@ impl Membership {
 
     /// Returns the metadata of a snapshot with this membership.
     pub(crate) fn meta(&self, index: u64, term: u64) -> SnapshotMeta {
-        let ids = |voter: bool| {
-            let of_kind = self.members.iter().filter(move |(_, member)| member.voter == voter);
-            of_kind.map(|(id, _)| id.as_u64()).collect()
-        };
-        SnapshotMeta { index, term, voters: ids(true), learners: ids(false) }
+        let mut voters = Vec::new();
+        let mut learners = Vec::new();
+        for (id, member) in &self.members {
+            if member.voter {
+                voters.push(id.as_u64());
+            } else {
+                learners.push(id.as_u64());
+            }
+        }
+        SnapshotMeta { index, term, voters, learners }
     }
 
+    /// Encodes the members and the removed ids for a snapshot.
     pub(crate) fn encode(&self) -> (Bytes, Bytes) {
         let mut members = BytesMut::new();
         for (id, member) in &self.members {
-            let store =
-                member.store.map_or(Bytes::new(), |store| Bytes::copy_from_slice(store.as_bytes()));
+            let store = match member.store {
+                Some(store) => Bytes::copy_from_slice(store.as_bytes()),
+                None => Bytes::new(),
+            };
             let record = proto::MemberRecord { node: id.as_u64(), voter: member.voter, store };
             put_delimited(&mut members, &record);
         }
@@ -113,7 +125,7 @@ impl Membership {
 
     /// Decodes the membership of a snapshot. Returns `None` if it is invalid.
     pub(crate) fn decode(mut members: Bytes, removed: &Bytes) -> Option<Self> {
-        let mut this = Self::default();
+        let mut membership = Self::default();
         while members.has_remaining() {
             let record = proto::MemberRecord::decode_length_delimited(&mut members).ok()?;
             let store = match record.store.len() {
@@ -121,21 +133,22 @@ impl Membership {
                 _ => Some(StoreId::from_bytes(record.store[..].try_into().ok()?)),
             };
             let id = NodeId::new(record.node)?;
-            let known = this.members.insert(id, MemberEntry::new(record.voter, store));
-            if known.is_some() || this.members.len() > MEMBERS_MAX {
+            let duplicate = membership.members.insert(id, MemberEntry::new(record.voter, store));
+            if duplicate.is_some() || membership.members.len() > MEMBERS_MAX {
                 return None;
             }
         }
+
         if removed.len() % 8 != 0 {
             return None;
         }
         for mut id in removed.chunks_exact(8) {
             let id = NodeId::new(id.get_u64_le())?;
-            if this.members.contains_key(&id) || !this.removed.insert(id) {
+            if membership.members.contains_key(&id) || !membership.removed.insert(id) {
                 return None;
             }
         }
-        Some(this)
+        Some(membership)
     }
 }
 

@@ -22,7 +22,9 @@ impl Status {
                 candidates.push(id);
             }
         }
-        // Only the leader knows which voters are synced. Any other member is sure only of itself.
+
+        // The criteria are in descending order of importance. Only the leader knows which voters
+        // are synced. Any other member knows only of itself that it is running.
         candidates.into_iter().max_by_key(|id| {
             let is_connected = self.peers.get(id).is_none_or(|peer| peer.connected);
             (self.synced.contains(id), !self.full_disks.contains(id), *id == self.id, is_connected)

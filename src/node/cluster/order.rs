@@ -1,6 +1,11 @@
 //! Holds back the appends and forwarded commands that have overtaken earlier ones
 //! (docs/design/frames.md, "Order").
 //!
+//! A frame that follows a gap has no effect, and makes its sender repeat all that is in flight. On
+//! a link that reorders frames, the repetition would have another gap. Such a frame therefore waits
+//! briefly for its predecessors. Its position is the log index of an append, or the number of a
+//! forwarded request.
+//!
 //! Invariant: frames are only delayed or dropped, as the network may do, and are bounded in number
 //! and size. The first frame of each sender is bounded in age, and the others wait only for it.
 //! Checked by `check_invariants`.
@@ -19,15 +24,17 @@ use crate::{
     wire::{Body, ChangeAsk, FRAME_BYTES_MAX, Forward, Frame},
 };
 
+/// The frames that wait for earlier frames of their senders.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Order {
     /// The frames by sender, position and order of arrival.
     held: BTreeMap<(NodeId, u64, u64), Held>,
     /// Invariant: the total size of `held`. Checked by `check_invariants`.
     bytes: usize,
+    /// The number of frames held so far, which makes the keys of `held` unique.
     arrivals: u64,
     /// For the senders in `held`, the tick at which any frame of theirs has last arrived.
-    heard: BTreeMap<NodeId, u64>,
+    last_arrivals: BTreeMap<NodeId, u64>,
     /// On the leader, the newest request of each member that has been processed.
     requests: BTreeMap<NodeId, Request>,
 }
@@ -36,11 +43,13 @@ pub(in crate::node) struct Order {
 struct Held {
     frame: Frame,
     bytes: usize,
+    /// The tick at which the frame arrived.
     tick: u64,
     /// The id of the sender's newest split frame that was incomplete when this one arrived.
     incomplete: Option<u64>,
 }
 
+/// The position of a request that a member has forwarded to the leader.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     sender: Incarnation,
@@ -49,7 +58,8 @@ struct Request {
 }
 
 impl Node {
-    /// Returns a frame of `bytes` from `peer`, unless it has to wait for an earlier one.
+    /// Returns `frame` if it can be handled now. If it has to wait for an earlier frame of `peer`,
+    /// holds it and returns `None`. `bytes` is its encoded size.
     pub(super) fn hold_if_early(
         &mut self,
         peer: NodeId,
@@ -58,7 +68,9 @@ impl Node {
     ) -> Option<Frame> {
         let tick = self.clock.tick;
         let Some(position) = self.early_position(&frame) else {
-            self.order.heard.entry(peer).and_modify(|heard| *heard = tick);
+            if let Some(last_arrival) = self.order.last_arrivals.get_mut(&peer) {
+                *last_arrival = tick;
+            }
             self.note_request(&frame);
             return Some(frame);
         };
@@ -67,7 +79,7 @@ impl Node {
         order.arrivals += 1;
         order.bytes += bytes;
         let held = Held { frame, bytes, tick, incomplete };
-        order.heard.insert(peer, tick);
+        order.last_arrivals.insert(peer, tick);
         order.held.insert((peer, position, order.arrivals), held);
         None
     }
@@ -82,25 +94,32 @@ impl Node {
                 self.note_request(&frame);
                 return Some(frame);
             }
+            // The other frames of this sender wait for its first one, so skip to the next sender.
             first = self.order.held.range((peer, u64::MAX, u64::MAX)..).next();
         }
         None
     }
 
-    /// Drops the frames of silent senders. Those of a dead leader would delay the election.
+    /// Drops the frames of senders that have missed two heartbeats, and handles those that are due.
+    ///
+    /// A frame of a dead leader would otherwise be handled late, and delay the election.
     pub(in crate::node) fn tick_order(&mut self) {
         let silence_max = 2 * u64::from(self.config.heartbeat_ticks);
-        let Order { held, bytes, heard, .. } = &mut self.order;
-        heard.retain(|_, heard| self.clock.tick - *heard <= silence_max);
-        held.retain(|(peer, ..), _| heard.contains_key(peer));
+        let Order { held, bytes, last_arrivals, .. } = &mut self.order;
+        last_arrivals.retain(|_, last_arrival| self.clock.tick - *last_arrival <= silence_max);
+        held.retain(|(peer, ..), _| last_arrivals.contains_key(peer));
         *bytes = held.values().map(|held| held.bytes).sum();
         if held.is_empty() {
-            heard.clear();
+            last_arrivals.clear();
         }
         self.handle_held_frames();
     }
 
+    /// Returns whether a held frame must be released, because its gap has closed, it has waited
+    /// long enough, or too much is held.
     fn is_due(&self, peer: NodeId, held: &Held) -> bool {
+        // If an earlier split frame still lacks pieces, that frame may be the missing one, and it
+        // gets the time for a retransmission.
         let oldest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.start());
         let awaits_pieces = oldest_incomplete.is_some() && oldest_incomplete <= held.incomplete;
         let ticks = self.clock.tick - held.tick;
@@ -125,14 +144,16 @@ impl Node {
                 && message.index > self.consensus.last_index()
                 && message.term == term
                 && self.consensus.last_term() == term;
-            return is_early.then_some(message.index);
+            return if is_early { Some(message.index) } else { None };
         }
+
         let request = Request::of(frame).filter(|request| request.term == term)?;
         let newest = self.order.requests.get(&frame.from)?;
         let is_early = request.follows(newest) && request.number - newest.number > 1;
-        is_early.then_some(request.number)
+        if is_early { Some(request.number) } else { None }
     }
 
+    /// Records the number of a request that is about to be handled, to detect a gap after it.
     fn note_request(&mut self, frame: &Frame) {
         let Some(request) = Request::of(frame) else { return };
         let members = &self.membership.members;
@@ -143,6 +164,7 @@ impl Node {
         if !requests.get(&frame.from).is_some_and(|newest| newest.follows(&request)) {
             requests.insert(frame.from, request);
         }
+        // Forget the members that have been removed.
         if requests.len() > members.len() {
             requests.retain(|member, _| members.contains_key(member));
         }
@@ -187,15 +209,18 @@ impl Request {
         Some(Self { sender: frame.incarnation, term, number })
     }
 
+    /// Returns whether this is a later request of the same boot and term as `other`.
     fn follows(&self, other: &Self) -> bool {
         self.sender == other.sender && self.term == other.term && self.number > other.number
     }
 }
 
+/// The maximum number of held frames, of all senders together.
 const FRAMES_MAX: usize = 8_192;
-/// A frame that was only overtaken arrives within a whole tick.
+/// The wait for a frame that was only overtaken. Such a frame arrives within a whole tick.
 const REORDERING_TICKS: u64 = 1;
-/// It covers a lost piece and a lost request for it, on the longest supported round trip.
+/// The wait for a split frame that lacks pieces. It covers the loss of a piece and of the request
+/// to resend it, on the longest supported round trip.
 const REPAIR_LINK_TICKS: u64 = 30;
 
 #[cfg(test)]
@@ -220,7 +245,11 @@ mod tests {
             &[
                 ("recorded as 11, but is 10", |order| order.bytes += 1),
                 ("bytes are held", |order| order.bytes += FRAME_BYTES_MAX),
-                ("for 100 ticks", |order| order.held.values_mut().for_each(|held| held.tick = 0)),
+                ("for 100 ticks", |order| {
+                    for held in order.held.values_mut() {
+                        held.tick = 0;
+                    }
+                }),
             ],
         );
     }

@@ -21,14 +21,14 @@ use crate::{
 /// The releases that peers have announced during this boot.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Releases {
-    told: BTreeMap<NodeId, Release>,
+    announced: BTreeMap<NodeId, Release>,
     /// Set on the leader while all members can apply later rules than those in force.
-    ready: Option<Ready>,
+    supported: Option<Supported>,
 }
 
 /// A release whose rules all members can apply, waiting for the upgrade delay.
 #[derive(Clone, Copy, Debug)]
-struct Ready {
+struct Supported {
     release: Release,
     since_tick: u64,
 }
@@ -45,13 +45,14 @@ pub struct Upgrade {
 }
 
 impl Releases {
+    /// Records the release that `member` has announced in a greeting.
     pub(in crate::node) fn tell(&mut self, member: NodeId, release: Release) {
-        self.told.insert(member, release);
+        self.announced.insert(member, release);
     }
 
     /// Returns the release that `member` has announced.
     pub(in crate::node) fn of(&self, member: NodeId) -> Option<Release> {
-        self.told.get(&member).copied()
+        self.announced.get(&member).copied()
     }
 }
 
@@ -111,21 +112,29 @@ impl Node {
     /// mixed cluster would depend on which member happens to lead.
     pub(in crate::node) fn tick_releases(&mut self) {
         let target = self.common_release();
-        let can_raise = target > self.namespace.release();
-        let limits = if can_raise { self.founding_limits() } else { None };
-        let Some(leadership) = self.leadership.as_mut().filter(|_| can_raise) else {
-            self.releases.ready = None;
+        if target <= self.namespace.release() {
+            self.releases.supported = None;
+            return;
+        }
+        let limits = self.founding_limits();
+        let Some(leadership) = &mut self.leadership else {
+            self.releases.supported = None;
             return;
         };
-        let tick = self.clock.tick;
+
         // Each release gets the full delay, so that the upgrade to it can be rolled back.
-        let ready = self.releases.ready.filter(|ready| ready.release == target);
-        let ready = ready.unwrap_or(Ready { release: target, since_tick: tick });
-        self.releases.ready = Some(ready);
+        let tick = self.clock.tick;
+        let since_tick = match self.releases.supported {
+            Some(supported) if supported.release == target => supported.since_tick,
+            _ => tick,
+        };
+        self.releases.supported = Some(Supported { release: target, since_tick });
+
+        // A new cluster has no upgrade to roll back, so it does not wait.
         let is_new = self.namespace.lineage() == Lineage::NONE;
         if let Some(limits) = limits {
             leadership.found(target, &limits);
-        } else if is_new || tick - ready.since_tick >= self.config.upgrade_delay_ticks() {
+        } else if is_new || tick - since_tick >= self.config.upgrade_delay_ticks() {
             leadership.raise(target);
         }
     }
@@ -142,13 +151,15 @@ impl Node {
         {
             return None;
         }
-        // The entries of an earlier leader may have set other limits.
+
+        // The entries of an earlier leader may set other limits, which must not be overwritten.
         let term = Some(self.consensus.term());
-        let inherits = |index| self.consensus.term_at(index) != term;
-        let mut unapplied = self.log.applied + 1..=self.consensus.last_index();
-        if unapplied.any(|index| inherits(index) && self.consensus.has_data(index)) {
-            return None;
+        for index in self.log.applied + 1..=self.consensus.last_index() {
+            if self.consensus.term_at(index) != term && self.consensus.has_data(index) {
+                return None;
+            }
         }
+
         let limits =
             Parameters { history_bytes_max: NEW_HISTORY_BYTES, ..*self.namespace.parameters() };
         let ticket = self.pending.take_ticket();

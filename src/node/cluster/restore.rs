@@ -13,16 +13,23 @@ impl Node {
     pub(in crate::node) fn waits_after_restore(&self) -> Option<Waiting> {
         let required = self.required_voters()?;
         let voters = self.membership.voters().len();
-        (voters < required).then_some(Waiting::RestoredVoters { voters, required })
+        if voters >= required {
+            return None;
+        }
+        Some(Waiting::RestoredVoters { voters, required })
     }
 
     /// On the leader, replicates the required number of voters, and later the end of the wait.
     pub(in crate::node) fn tick_restore(&mut self) {
         let Some(required) = self.required_voters() else { return };
+        // A count of 0 ends the wait.
         let count = if self.waits_after_restore().is_some() { required } else { 0 };
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let is_logged = count > 0 && self.namespace.ancestry().awaited_voters == Some(count);
-        if let Some(leadership) = self.leadership.as_mut().filter(|_| !is_logged) {
+        if is_logged {
+            return;
+        }
+        if let Some(leadership) = &mut self.leadership {
             leadership.await_voters(count);
         }
     }
@@ -35,10 +42,14 @@ impl Node {
         let logged = self.namespace.ancestry().awaited_voters?;
         let required = match self.config.configured_voters {
             0 => usize::try_from(logged).unwrap_or(usize::MAX),
-            // A server that loses its disk may restore again, and so count in two majorities.
+            // A numbered server that loses its disk may restore the backup again, and so count in
+            // two majorities. Such a cluster therefore waits for all of its voters.
             configured if self.is_numbered() => configured,
             configured => configured / 2 + 1,
         };
-        (required > 0 && !Mutant::RestoredServesAlone.active()).then_some(required)
+        if required == 0 || Mutant::RestoredServesAlone.active() {
+            return None;
+        }
+        Some(required)
     }
 }

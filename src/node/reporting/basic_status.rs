@@ -16,6 +16,7 @@ pub(crate) struct BasicStatus {
     pub(crate) term: u64,
     /// The vote in this term, or 0 if there is none.
     pub(crate) vote: u64,
+    /// Whether Raft considers this member the leader.
     pub(crate) leads: bool,
     pub(crate) commit: u64,
     pub(crate) applied: u64,

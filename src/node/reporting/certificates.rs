@@ -7,16 +7,21 @@ use std::time::Duration;
 pub(crate) struct CertificateExpiry {
     /// `member` or `zookeeper`.
     pub(crate) port: &'static str,
+    /// The time at which the certificate expires.
     pub(crate) ends_at: Duration,
-    /// The time from which it should have been renewed.
+    /// The time by which the certificate should have been renewed, and from which there is a
+    /// warning.
     pub(crate) is_due_at: Duration,
 }
 
 impl CertificateExpiry {
     /// Returns the warning that applies at `now`. Its text changes at most once a day.
     pub(crate) fn warning(&self, now: Duration) -> Option<String> {
-        let state = match self.ends_at.checked_sub(now).map(|left| left.as_secs() / DAY_SECONDS) {
-            _ if now < self.is_due_at => return None,
+        if now < self.is_due_at {
+            return None;
+        }
+        let days_left = self.ends_at.checked_sub(now).map(|left| left.as_secs() / DAY_SECONDS);
+        let state = match days_left {
             None => "has expired, so a connection that breaks cannot be made again".to_owned(),
             Some(0) => "expires within a day".to_owned(),
             Some(days) => format!("expires within {} days", days + 1),

@@ -7,6 +7,7 @@ use crate::{
     node::{Node, SubmitError, reporting::elections::Cause},
 };
 
+/// The events that a node has counted since it was opened.
 #[derive(Debug)]
 pub(crate) struct Counts {
     /// The number of terms in which this member has seen a leader.
@@ -32,6 +33,7 @@ impl Counts {
         }
     }
 
+    /// Counts a rejected request, unless it will be retried.
     pub(in crate::node) fn refuse(&mut self, error: &SubmitError) {
         if let Some(reason) = reason(error) {
             *self.refused.entry(reason).or_default() += 1;
@@ -80,8 +82,12 @@ impl Node {
     /// On the leader, returns the number of entries that each peer has not acknowledged.
     pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
         let last = self.consensus.last_index();
-        let matched = |id| self.consensus.progress(id).map_or(last, |progress| progress.matched);
-        self.others().into_iter().map(|id| (id, last.saturating_sub(matched(id)))).collect()
+        let mut lags = BTreeMap::new();
+        for peer in self.others() {
+            let matched = self.consensus.progress(peer).map_or(last, |progress| progress.matched);
+            lags.insert(peer, last.saturating_sub(matched));
+        }
+        lags
     }
 }
 
@@ -114,6 +120,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
     })
 }
 
+/// All labels that `reason` returns.
 const REASONS: [&str; 8] = [
     "disk_full",
     "disk_hangs",

@@ -1,5 +1,10 @@
 //! The causes for which this member has lost its recent leaders (docs/design/operating.md,
 //! "Elections").
+//!
+//! Raft reports only that the leader has changed. To explain why, the node remembers the latest
+//! event that could end a leadership, such as a closed connection, and the latest delay of its own.
+//! If the leader is lost soon afterwards, these give the cause. This affects only the status, the
+//! log and the metrics.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -27,33 +32,44 @@ pub struct Election {
     pub why: String,
 }
 
+/// The recent losses of a leader, and the evidence with which the next one is explained.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Elections {
-    /// Oldest first.
+    /// The latest losses, oldest first.
     pub(in crate::node) recent: VecDeque<Election>,
     /// The time of the last loss, on the monotonic clock.
     lost_at: Duration,
     /// The latest event that may end the current leadership, and its tick.
-    sign: Option<(Cause, u64)>,
+    likely_cause: Option<(Cause, u64)>,
     /// The latest time for which this member was held up, and the tick at which that was seen.
     delay: Option<(Delay, u64)>,
 }
 
+/// The reason why a leader was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::node) enum Cause {
-    /// With its purpose, which only the leader knows.
+    /// The leadership was transferred. Only the old leader knows the purpose of the transfer.
     Transfer(Option<&'static str>),
+    /// The connection from the leader has closed.
     Disconnected,
+    /// A frame has arrived from a new boot of the leader.
     Restarted,
+    /// The leader has stopped sending.
     Silent,
+    /// This member was the leader, and has stepped down because no quorum responded.
     NoQuorum,
+    /// The leader was removed or demoted.
     Removed,
+    /// Other members have begun an election, for a reason that this member has not seen.
     Replaced,
 }
 
+/// A period in which this member could not take part in consensus.
 #[derive(Clone, Copy, Debug)]
 enum Delay {
+    /// The process did not run, or did not tick the node.
     Pause(Duration),
+    /// A write took this long.
     Disk(Duration),
 }
 
@@ -69,6 +85,7 @@ impl Cause {
         Self::Replaced,
     ];
 
+    /// Returns the label of this cause in the metrics.
     pub(in crate::node) fn label(self) -> &'static str {
         match self {
             Self::Transfer(_) => "transfer",
@@ -99,37 +116,46 @@ impl Cause {
 }
 
 impl Node {
-    /// Records an event that explains the loss of `leader`, if that is the leader and is lost soon.
+    /// Records `cause` as the explanation in case `leader` is lost soon. Does nothing unless that
+    /// member is the current leader.
     pub(in crate::node) fn note_sign(&mut self, leader: NodeId, cause: Cause) {
-        // A leader that stops closes its connections right after its transfer.
-        let is_explained = matches!(self.recent_sign(), Some(Cause::Transfer(_)))
+        // A leader that stops closes its connections right after its transfer, which must remain
+        // the cause. Only a transfer with a known purpose replaces an earlier transfer.
+        let is_explained = matches!(self.recent_likely_cause(), Some(Cause::Transfer(_)))
             && !matches!(cause, Cause::Transfer(Some(_)));
         if self.following.leader == Some(leader) && !is_explained {
-            self.elections.sign = Some((cause, self.clock.tick));
+            self.elections.likely_cause = Some((cause, self.clock.tick));
         }
     }
 
+    /// Records a leadership transfer if `message` is a part of one.
     pub(in crate::node) fn note_raft_message(&mut self, message: &RaftMessage) {
-        if let Some(leader) = self.following.leader.filter(|_| is_transfer(message)) {
+        if !is_transfer(message) {
+            return;
+        }
+        if let Some(leader) = self.following.leader {
             self.note_sign(leader, Cause::Transfer(None));
         }
     }
 
     /// Records a write or a gap between two ticks that is long enough to matter for an election.
     pub(in crate::node) fn note_delays(&mut self, missed_ticks: u64) {
-        let time = |ticks: u64| {
-            self.config.tick_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX))
-        };
         let tick = self.clock.tick;
-        let least = time(u64::from(self.config.election_ticks) / 2);
-        let disk = self.disk.blocked_for().max(time(self.disk.waited(tick)));
-        // A blocked node misses ticks too.
+        let threshold = self.ticks_to_duration(u64::from(self.config.election_ticks) / 2);
+        let write_time =
+            self.disk.blocked_for().max(self.ticks_to_duration(self.disk.waited(tick)));
+        let pause = self.ticks_to_duration(missed_ticks);
+        // A node that its disk has blocked misses ticks too, which must not be reported as a pause.
         let was_blocked = matches!(self.elections.delay, Some((Delay::Disk(_), at)) if at == tick);
-        if disk >= least {
-            self.elections.delay = Some((Delay::Disk(disk), tick));
-        } else if time(missed_ticks) >= least && !was_blocked {
-            self.elections.delay = Some((Delay::Pause(time(missed_ticks)), tick));
+        if write_time >= threshold {
+            self.elections.delay = Some((Delay::Disk(write_time), tick));
+        } else if pause >= threshold && !was_blocked {
+            self.elections.delay = Some((Delay::Pause(pause), tick));
         }
+    }
+
+    pub(super) fn ticks_to_duration(&self, ticks: u64) -> Duration {
+        self.config.tick_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX))
     }
 
     /// Records and logs that `leader` and `term` replace those that the node follows.
@@ -154,6 +180,7 @@ impl Node {
         }
     }
 
+    /// Adds the loss of the leader `previous` to the recent ones. `term` is the new term.
     fn record_loss(&mut self, previous: NodeId, term: u64) {
         let cause = self.cause_of_loss(previous, term);
         let mut why = cause.description();
@@ -168,10 +195,11 @@ impl Node {
             }
             None => {}
         }
+
         #[cfg(feature = "metrics")]
         self.counts.lost_leader(cause);
         let elections = &mut self.elections;
-        elections.sign = None;
+        elections.likely_cause = None;
         elections.lost_at = self.clock.now.mono;
         if elections.recent.len() == RECENT_MAX {
             elections.recent.pop_front();
@@ -187,39 +215,50 @@ impl Node {
     }
 
     fn cause_of_loss(&self, previous: NodeId, term: u64) -> Cause {
-        let voters = self.membership.voters();
         let is_same_term = term == self.following.term;
-        let is_campaigning = matches!(self.role(), Role::PreCandidate | Role::Candidate);
-        match self.recent_sign() {
-            // A transfer that succeeds begins a new term.
-            Some(cause) if !(is_same_term && matches!(cause, Cause::Transfer(_))) => cause,
-            _ if !voters.is_empty() && !voters.contains(&previous) => Cause::Removed,
-            _ if previous == self.config.id && is_same_term => Cause::NoQuorum,
-            _ if previous != self.config.id
-                && (is_campaigning || !self.is_heard_recently(previous)) =>
-            {
-                Cause::Silent
+        if let Some(cause) = self.recent_likely_cause() {
+            // A transfer that succeeds begins a new term, so in the same term it was not the cause.
+            if !(is_same_term && matches!(cause, Cause::Transfer(_))) {
+                return cause;
             }
-            _ => Cause::Replaced,
         }
+
+        let voters = self.membership.voters();
+        if !voters.is_empty() && !voters.contains(&previous) {
+            return Cause::Removed;
+        }
+        if previous == self.config.id {
+            return if is_same_term { Cause::NoQuorum } else { Cause::Replaced };
+        }
+        let is_campaigning = matches!(self.role(), Role::PreCandidate | Role::Candidate);
+        if is_campaigning || !self.is_heard_recently(previous) {
+            return Cause::Silent;
+        }
+        Cause::Replaced
     }
 
-    /// Members differ by a tick or two in the time at which they have last heard the leader.
+    /// Returns `true` if `member` has sent a frame within half an election timeout.
+    ///
+    /// Members differ by a tick or two in when they last heard from the leader. With a whole
+    /// timeout, a member would miss a silence that has just made another member campaign.
     fn is_heard_recently(&self, member: NodeId) -> bool {
         self.heard.within(member, self.clock.tick, u64::from(self.config.election_ticks) / 2)
     }
 
-    fn recent_sign(&self) -> Option<Cause> {
-        self.elections.sign.filter(|(_, tick)| self.is_recent(*tick)).map(|(cause, _)| cause)
+    fn recent_likely_cause(&self) -> Option<Cause> {
+        let (cause, tick) = self.elections.likely_cause?;
+        if self.is_recent(tick) { Some(cause) } else { None }
     }
 
+    /// Returns whether an event at `tick` can still explain the loss of a leader.
     fn is_recent(&self, tick: u64) -> bool {
         self.clock.tick - tick <= u64::from(self.config.election_ticks) * RECENT_ELECTIONS
     }
 }
 
-/// The tag of the log record of a new leader, unless that is the first.
+/// The tag of the log record that reports a new leader after the loss of an earlier one.
 pub(crate) const ELECTION_TAG: &str = "election";
+/// The number of losses that are kept for the status.
 const RECENT_MAX: usize = 8;
-/// The longest transfer, in election timeouts.
+/// The election timeouts for which an event can explain a loss. This covers the longest transfer.
 const RECENT_ELECTIONS: u64 = 5;

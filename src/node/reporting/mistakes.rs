@@ -48,8 +48,14 @@ impl Node {
 
     /// Reports a refused tick that the caller has not repeated promptly.
     fn check_for_lost_tick(&mut self, now: Duration) {
-        let is_late = |since| now.saturating_sub(since) >= self.config.tick_interval / 2;
-        if self.mistakes.is_hosted || !self.mistakes.refused_since.is_some_and(is_late) {
+        if self.mistakes.is_hosted {
+            return;
+        }
+        let Some(refused_since) = self.mistakes.refused_since else {
+            return;
+        };
+        // A caller that drains the node and repeats the tick at once has lost no time.
+        if now.saturating_sub(refused_since) < self.config.tick_interval / 2 {
             return;
         }
         if self.clock.tick >= self.mistakes.refusals_reported_until {
@@ -58,9 +64,12 @@ impl Node {
         }
     }
 
+    /// Logs the mistakes that have become evident, at a tick that the node has accepted.
     pub(in crate::node) fn tick_mistakes(&mut self) {
         self.check_for_lost_tick(self.clock.now.mono);
         self.mistakes.refused_since = None;
+
+        // The watches are inspected only once per election timeout.
         let tick = self.clock.tick;
         if tick % u64::from(self.config.election_ticks) != 0
             || tick < self.mistakes.next_credit_warning
@@ -73,10 +82,14 @@ impl Node {
         }
     }
 
+    /// Returns the current mistakes, for the status.
     pub(in crate::node) fn mistakes(&self) -> Vec<Mistake> {
-        let has_refused = self.clock.tick < self.mistakes.refusals_reported_until;
-        let refused = has_refused.then_some(Mistake::TicksRefused);
-        refused.into_iter().chain(self.lack_of_credit()).collect()
+        let mut mistakes = Vec::new();
+        if self.clock.tick < self.mistakes.refusals_reported_until {
+            mistakes.push(Mistake::TicksRefused);
+        }
+        mistakes.extend(self.lack_of_credit());
+        mistakes
     }
 
     fn lack_of_credit(&self) -> Option<Mistake> {

@@ -1,4 +1,5 @@
-//! The status and the counters of a node.
+//! Everything that a node reports about itself: its status, readiness and counters, and the
+//! explanations that operators see.
 
 #[cfg(feature = "sim")]
 pub(super) mod basic_status;

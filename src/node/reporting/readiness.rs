@@ -3,6 +3,9 @@
 //! A member's own commit index says nothing about how much it has missed. It therefore asks the
 //! leader, with a read round: once it has applied the index in the response, its tree has all that
 //! was committed when the round began.
+//!
+//! A member whose tree is recent may still be unable to write. The node therefore also checks that
+//! the commit index advances while entries are waiting, both here and on the leader.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -53,7 +56,7 @@ pub enum NotReady {
     #[error("{}", describe_unconfirmed(*limit, *stalled_bytes))]
     #[non_exhaustive]
     Unconfirmed {
-        /// The time that a ready member may go without either.
+        /// The time that a ready member may go without a confirmed read, or without a commit.
         limit: Duration,
         /// If writes are waiting, the size of their largest log entry.
         stalled_bytes: Option<u64>,
@@ -73,7 +76,7 @@ pub enum NotReady {
 /// A member's failure to show that it has kept up within `limit`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Lag {
-    /// The number of committed entries that it is known to lack.
+    /// The number of committed entries that the member is known to lack.
     pub(crate) entries: u64,
     pub(crate) limit: Duration,
     /// The size of the largest entry that does not commit, if that is the cause.
@@ -92,8 +95,9 @@ struct Stall {
 /// The evidence of how recent a member's tree is.
 #[derive(Debug)]
 pub(in crate::node) struct Freshness {
+    /// The time by which the tree of a ready member may be behind.
     limit: Duration,
-    /// The tree has all that was committed at this time.
+    /// The latest time for which the tree is known to have all entries that were committed by then.
     current_at: Option<Duration>,
     /// Whether `current_at` has had a value since the member started.
     has_been_current: bool,
@@ -105,8 +109,10 @@ pub(in crate::node) struct Freshness {
     commit: u64,
     /// The last time at which the commit index had advanced or covered the whole log.
     committed_at: Option<Duration>,
+    /// The stall of the entries in this member's own log.
     own_stall: Option<Stall>,
-    /// The leader's, whose entries may never reach this member.
+    /// The stall that the leader has reported. The stalled entries may never reach this member, so
+    /// its own log need not show it.
     reported_stall: Option<Stall>,
 }
 
@@ -168,15 +174,22 @@ impl Node {
         let commit = self.consensus.commit();
         let has_advanced = mem::replace(&mut self.freshness.commit, commit) < commit;
         if has_advanced && self.consensus.committed_in_term() {
-            // A quorum has followed this leader since then.
+            // On the leader, a commit replaces a read round: it shows that a quorum has followed
+            // this leader since the previous tick.
             self.freshness.confirmed(commit, previous);
         }
+        self.detect_stall(commit, has_advanced);
+    }
+
+    /// Records a stall if entries have been waiting for too long without any commit.
+    fn detect_stall(&mut self, commit: u64, has_advanced: bool) {
         // Only a standstill counts against readiness, so a backlog of writes does not.
         let is_moving = has_advanced || commit == self.consensus.last_index();
         if is_moving || self.freshness.committed_at.is_none() {
             self.freshness.committed_at = Some(self.clock.now.mono);
             self.freshness.own_stall = None;
         }
+
         let Freshness { limit, committed_at, own_stall, .. } = &mut self.freshness;
         let has_stalled = committed_at.is_some_and(|at| self.clock.now.mono - at > *limit);
         if has_stalled && own_stall.is_none() {
@@ -196,19 +209,23 @@ impl Node {
         stalls.find(|stall| self.consensus.commit() <= stall.commit).map(|stall| stall.bytes)
     }
 
+    /// Returns the reason why this member's tree does not count as recent, or `None` if it does.
     pub(in crate::node) fn lag(&self) -> Option<Lag> {
+        if Mutant::ReadyWhileBehind.active() {
+            return None;
+        }
         let applied = self.log.applied;
-        // A member that needs a snapshot completes no call, however recent its tree is.
-        let snapshot = self.transfers.incoming.as_ref().map(|incoming| incoming.id.index);
-        let entries = match snapshot.filter(|index| *index > applied) {
-            Some(index) => Some(index - applied),
-            None => self.freshness.missing_entries(self.clock.now.mono, applied),
+        let missing_entries = match &self.transfers.incoming {
+            // A member that needs a snapshot completes no call, however recent its tree is.
+            Some(incoming) if incoming.id.index > applied => Some(incoming.id.index - applied),
+            _ => self.freshness.missing_entries(self.clock.now.mono, applied),
         };
         let stalled_bytes = self.stalled_bytes();
-        let entries = entries.or(stalled_bytes.map(|_| 0));
-        let lag =
-            entries.map(|entries| Lag { entries, limit: self.freshness.limit, stalled_bytes });
-        lag.filter(|_| !Mutant::ReadyWhileBehind.active())
+        if missing_entries.is_none() && stalled_bytes.is_none() {
+            return None;
+        }
+        let entries = missing_entries.unwrap_or(0);
+        Some(Lag { entries, limit: self.freshness.limit, stalled_bytes })
     }
 }
 
@@ -217,8 +234,11 @@ impl Facts<'_> {
         if let Some(ended) = self.ended {
             return Err(NotReady::Ended(ended.clone()));
         }
-        if let Some(waiting) = self.waiting.or((!self.belongs).then_some(Waiting::Admission)) {
+        if let Some(waiting) = self.waiting {
             return Err(NotReady::Waiting(waiting));
+        }
+        if !self.belongs {
+            return Err(NotReady::Waiting(Waiting::Admission));
         }
         if !self.has_leader {
             return Err(NotReady::NoLeader);
@@ -258,6 +278,7 @@ impl Freshness {
         if self.awaited.back().is_none_or(|&(_, last)| last < began) {
             self.awaited.push_back((index, began));
         }
+        // A round that began more than `limit` ago could no longer make the member ready.
         while self
             .awaited
             .front()
@@ -286,7 +307,7 @@ impl Freshness {
         self.has_been_current
     }
 
-    /// Discards the evidence, because the member may have refused entries since.
+    /// Discards the evidence after a full disk, on which the member may have refused entries.
     pub(in crate::node) fn doubt(&mut self) {
         self.current_at = None;
         self.awaited.clear();
@@ -300,7 +321,11 @@ impl Freshness {
     /// Returns the number of entries that the member is known to lack, unless it is current.
     fn missing_entries(&self, now: Duration, applied: u64) -> Option<u64> {
         let is_old = self.current_at.is_none_or(|at| now.saturating_sub(at) > self.limit);
-        is_old.then(|| self.awaited.back().map_or(0, |&(index, _)| index).saturating_sub(applied))
+        if !is_old {
+            return None;
+        }
+        let newest_read_index = self.awaited.back().map_or(0, |&(index, _)| index);
+        Some(newest_read_index.saturating_sub(applied))
     }
 
     #[cfg(any(test, feature = "sim"))]

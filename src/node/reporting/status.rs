@@ -109,10 +109,11 @@ pub struct Status {
     /// The latest losses of a leader, oldest first. Only for the command line.
     #[doc(hidden)]
     pub elections: Vec<Election>,
-    /// Those of the warnings that concern certificates.
+    /// The subset of `warnings` that concerns certificates.
     pub(crate) certificate_warnings: Vec<String>,
+    /// Set if the member has not shown that its tree is recent, which makes it not ready.
     pub(crate) lag: Option<Lag>,
-    /// The learners that the policy for servers promotes by itself.
+    /// The learners that the supervisor of numbered servers promotes without being asked.
     pub(crate) promotable: BTreeSet<NodeId>,
     /// The members whose servers have been added as observers, whatever a configuration lists.
     pub(crate) added_as_observers: BTreeSet<NodeId>,
@@ -292,7 +293,7 @@ pub enum DiskFault {
 }
 
 impl DiskFault {
-    fn what(self) -> &'static str {
+    fn summary(self) -> &'static str {
         match self {
             Self::Failed => "the disk failed",
             Self::Full => "the disk is full",
@@ -338,7 +339,7 @@ pub enum Ended {
     /// A write or fsync failed, or previously durable data was lost. Check the disk and restart the
     /// member. If its data is damaged,
     /// [replace the member](crate::manual::problems#replacing-a-member).
-    #[error("{}: {why}; {}", fault.what(), fault.remedy())]
+    #[error("{}: {why}; {}", fault.summary(), fault.remedy())]
     DiskFailed {
         /// The kind of the first error.
         fault: DiskFault,
@@ -429,7 +430,7 @@ pub enum Ended {
     OtherParameters(crate::config::OtherParameters),
     /// The log contains an entry that this release cannot apply. Start the release that the error
     /// names, on the same directory.
-    #[error("log entry {index} cannot be applied: {error}{}", start_with(*needs))]
+    #[error("log entry {index} cannot be applied: {error}{}", release_advice(*needs))]
     Command {
         /// The index of the entry.
         index: u64,
@@ -448,10 +449,12 @@ pub enum Ended {
     },
 }
 
-fn start_with(needs: Option<Release>) -> String {
-    needs.map_or(String::new(), |release| {
-        format!("; start this member with release {release} or later, on the same data")
-    })
+/// Returns the suffix of an error message that names the release to start, if that is known.
+fn release_advice(needs: Option<Release>) -> String {
+    let Some(release) = needs else {
+        return String::new();
+    };
+    format!("; start this member with release {release} or later, on the same data")
 }
 
 impl Node {
@@ -469,7 +472,7 @@ impl Node {
             incarnation: self.identity.own,
             role: self.role(),
             term: self.consensus.term(),
-            leader: self.consensus.leader().filter(|_| !self.is_out()),
+            leader: if self.is_out() { None } else { self.consensus.leader() },
             commit: self.consensus.commit(),
             applied: self.log.applied,
             last_index: self.consensus.last_index(),
@@ -521,18 +524,31 @@ impl Node {
         self.identity.takes_part() && self.membership.members.contains_key(&self.config.id)
     }
 
+    /// Returns the condition that keeps this member from participating. If several apply, this is
+    /// the one to resolve first.
     pub(in crate::node) fn waiting(&self) -> Option<Waiting> {
         if let Some(waiting) = self.waits_for_stranger() {
             return Some(waiting);
         }
+        if self.disk_hangs() {
+            let is_full = self.disk.is_out_of_space();
+            return Some(if is_full { Waiting::DiskFull } else { Waiting::Disk });
+        }
+        if self.is_quarantined() {
+            return Some(Waiting::GoodState);
+        }
+        if self.membership.members.is_empty() {
+            // A leader contacts a joining member only after it has added that member.
+            return Some(match self.consensus.leader() {
+                Some(leader) => Waiting::Tree(leader),
+                None => Waiting::Admission,
+            });
+        }
+
         match self.identity.waiting() {
-            _ if self.disk_hangs() && self.disk.is_out_of_space() => Some(Waiting::DiskFull),
-            _ if self.disk_hangs() => Some(Waiting::Disk),
-            _ if self.is_quarantined() => Some(Waiting::GoodState),
-            _ if self.membership.members.is_empty() => {
-                Some(self.consensus.leader().map_or(Waiting::Admission, Waiting::Tree))
+            Some(Waiting::CatchUp) if self.has_no_leader_to_catch_up_with() => {
+                Some(Waiting::CutTail)
             }
-            Some(Waiting::CatchUp) if self.is_stuck() => Some(Waiting::CutTail),
             Some(waiting @ (Waiting::OtherBootstrap(_) | Waiting::Unlisted(_))) => {
                 self.waits_to_join_restored().or(Some(waiting))
             }
@@ -552,50 +568,56 @@ impl Node {
 
     /// Returns the unresponsive voters, if their absence prevents an election.
     fn waits_for_voters(&self) -> Option<Waiting> {
-        let patience = u64::from(self.config.election_ticks) * 2;
-        let leaderless = self.clock.tick.saturating_sub(self.following.led_tick) >= patience;
+        // A shorter time without a leader may be an ordinary election.
+        let ticks_max = u64::from(self.config.election_ticks) * 2;
+        let is_leaderless = self.clock.tick.saturating_sub(self.following.led_tick) >= ticks_max;
         let silent = self.silent(&self.membership);
-        let stops = silent.len() * 2 >= self.membership.voters().len() && self.ended.is_none();
-        if !leaderless || !stops {
+        let lacks_quorum = silent.len() * 2 >= self.membership.voters().len();
+        if !is_leaderless || !lacks_quorum || self.ended.is_some() {
             return None;
         }
         self.waits_as_ignored(&silent)
             .or_else(|| Some(Waiting::Voters(silent.into_iter().collect())))
     }
 
+    /// On the leader, returns the peers that respond and keep up. Other members cannot know.
     pub(in crate::node) fn synced(&self) -> BTreeSet<NodeId> {
-        let leads = self.role() == Role::Leader;
-        let members = self.membership.members.keys().copied().filter(|_| leads);
+        if self.role() != Role::Leader {
+            return BTreeSet::new();
+        }
+        let members = self.membership.members.keys().copied();
         members.filter(|id| *id != self.config.id && self.keeps_up(*id)).collect()
     }
 
+    /// Returns `true` if a write has taken so long that it counts as stalled.
     fn disk_hangs(&self) -> bool {
-        let ticks = self.disk.stall_ticks();
-        let limit = self.config.tick_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX));
-        let is_stalled = self.disk.blocked_for() >= limit;
-        is_stalled || self.disk.waited(self.clock.tick) >= ticks
+        let stall_ticks = self.disk.stall_ticks();
+        // The node's ticks stop while a barrier blocks it, so the caller's time is checked too.
+        self.disk.blocked_for() >= self.ticks_to_duration(stall_ticks)
+            || self.disk.waited(self.clock.tick) >= stall_ticks
     }
 
     pub(in crate::node) fn role(&self) -> Role {
         use crate::consensus::Role as Raft;
-        let learner =
+        let is_learner =
             !self.membership.members.get(&self.config.id).is_some_and(|member| member.voter);
         match self.consensus.role() {
-            Raft::Follower if learner => Role::Learner,
+            Raft::Follower if is_learner => Role::Learner,
             Raft::Follower => Role::Follower,
             Raft::PreCandidate => Role::PreCandidate,
             Raft::Candidate => Role::Candidate,
+            // Raft is paused during a quarantine, and so keeps a role that it no longer performs.
             Raft::Leader if self.is_quarantined() => Role::Follower,
             Raft::Leader => Role::Leader,
         }
     }
 
     /// Returns `true` if there is no leader to catch up with, and possibly none can be elected.
-    fn is_stuck(&self) -> bool {
+    fn has_no_leader_to_catch_up_with(&self) -> bool {
         let mut voters = self.membership.members.iter().filter(|(_, member)| member.voter);
-        let alone = voters.all(|(&id, _)| id == self.config.id);
-        let long = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
-        alone || self.clock.tick - self.following.led_tick >= long
+        let is_only_voter = voters.all(|(&id, _)| id == self.config.id);
+        let ticks_max = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
+        is_only_voter || self.clock.tick - self.following.led_tick >= ticks_max
     }
 }
 
