@@ -1,4 +1,8 @@
 //! Longer election timeouts while votes take long (docs/design/elections.md, "Slow voters").
+//!
+//! A voter makes its vote durable before it responds. If that takes longer than the election
+//! timeout, every candidate gives up before its votes arrive, and no leader is ever elected. The
+//! timeout is lengthened by not passing some ticks on to raft.
 
 /// The additional time that a node without a leader waits in a term.
 #[derive(Debug)]
@@ -6,10 +10,11 @@ pub(super) struct Backoff {
     election_ticks: u64,
     /// The number of elections since the last known leader in which a vote arrived too late.
     failures: u32,
-    /// The term of the last of them.
+    /// The term of the last such election.
     failed_term: u64,
-    /// The current term, and the ticks that are left to skip in it.
+    /// The term to which `ticks_left` applies.
     term: u64,
+    /// The number of ticks that are still to be skipped.
     ticks_left: u64,
 }
 
@@ -31,20 +36,21 @@ impl Backoff {
     /// The voters may need as long.
     pub(super) fn held_up(&mut self, term: u64, ticks: u64) {
         if ticks > self.election_ticks / 2 {
-            self.enter(term);
+            self.enter_term(term);
             self.ticks_left = self.ticks_left.max(ticks.min(HELD_UP_MAX * self.election_ticks));
         }
     }
 
     /// Returns whether a tick in `term` must not count towards the election timeout.
     pub(super) fn skips_tick(&mut self, term: u64) -> bool {
-        self.enter(term);
+        self.enter_term(term);
         let skips = self.ticks_left > 0;
         self.ticks_left = self.ticks_left.saturating_sub(1);
         skips
     }
 
-    fn enter(&mut self, term: u64) {
+    /// Starts the additional wait of `term`, unless it has already started.
+    fn enter_term(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
             // This doubles the longest election timeout for each failure.
@@ -55,7 +61,8 @@ impl Backoff {
 
 /// The limit of the backoff, which adds 30 election timeouts.
 const FAILURES_MAX: u32 = 4;
-/// The most election timeouts that a delay adds. The process may merely have been paused.
+/// The most election timeouts that a candidate's own delay adds. There is a limit because the
+/// process may merely have been paused, which says nothing about the voters.
 const HELD_UP_MAX: u64 = 6;
 
 #[cfg(test)]
@@ -63,7 +70,11 @@ mod tests {
     use super::*;
 
     fn skipped(backoff: &mut Backoff, term: u64) -> usize {
-        (0..1_000).filter(|_| backoff.skips_tick(term)).count()
+        let mut skipped = 0;
+        for _ in 0..1_000 {
+            skipped += usize::from(backoff.skips_tick(term));
+        }
+        skipped
     }
 
     #[test]

@@ -218,7 +218,9 @@ impl Consensus {
         self.check_propose(0)?;
         // A leader that has not committed in its term may not know of the latest change. This is
         // the bug in single-server membership changes that Raft's author reported in 2015.
-        if !self.committed_in_term() || self.raw.raft.has_pending_conf() || !self.changes.is_empty()
+        if !self.committed_in_term()
+            || self.raw.raft.has_pending_conf()
+            || !self.deferred_changes.is_empty()
         {
             return Err(ChangeError::UnderWay);
         }
@@ -252,16 +254,17 @@ impl Consensus {
         if !self.committed_in_term() {
             return Err(ReadError::NotReady);
         }
-        if self.contexts.contains(&context) && !Mutant::ContextReused.active() {
+        if self.read_contexts.contains(&context) && !Mutant::ContextReused.active() {
             return Err(ReadError::UsedContext);
         }
         if self.raw.raft.pending_read_count() >= READS_MAX {
             return Err(ReadError::Overloaded { max: READS_MAX });
         }
-        if self.contexts.len() == CONTEXTS_KEPT {
-            self.contexts.pop_front();
+
+        if self.read_contexts.len() == CONTEXTS_KEPT {
+            self.read_contexts.pop_front();
         }
-        self.contexts.push_back(context);
+        self.read_contexts.push_back(context);
         self.call("read_index", |raw| raw.read_index(context.to_vec())).ok_or(ReadError::Ended)
     }
 
@@ -285,8 +288,9 @@ impl Consensus {
             return Err(TransferError::NotAnotherVoter(to));
         }
         if !self.is_transferring() {
-            // The target needs about as long for the remaining entries as for the earlier ones, and
-            // then as long again for its campaign.
+            // raft gives up a transfer after an election timeout, which is too short on a long
+            // link. The target needs about its current lag for the remaining entries, and then as
+            // long again for its campaign.
             let lag_ticks = self.lag_ticks(to).unwrap_or(0);
             self.grace.extend(2 * lag_ticks.min(2 * self.options.election_ticks));
         }
@@ -303,7 +307,7 @@ impl Consensus {
         if self.ended.is_some() {
             return Err(CampaignError::Ended);
         }
-        if self.undrained() {
+        if self.has_unpersisted() {
             return Err(CampaignError::WriteOut);
         }
         if self.role() == Role::Leader {
@@ -344,15 +348,18 @@ impl Consensus {
             self.ended = Some(Ended::Corrupt { what });
             return Err(ApplyError::Ended);
         };
+
         let mut members = self.raw.store().members().clone();
         if members.apply(change).is_err() {
+            // Every member finds the change invalid here, so all of them skip it.
             return Ok(AppliedChange { change: None, context, removed_self: false });
         }
         self.raw.mut_store().set_members(index, members);
         if self.is_blocked() {
-            self.changes.push((index, change));
+            // raft gets no input while a barrier is in flight (C3).
+            self.deferred_changes.push((index, change));
         } else {
-            self.tell_change(index, change);
+            self.apply_change_to_raft(index, change);
         }
         let removed_self = change == MembershipChange::Remove(self.id);
         Ok(AppliedChange { change: Some(change), context, removed_self })
@@ -387,11 +394,13 @@ impl Consensus {
         term: u64,
     ) -> Option<RaftMessage> {
         let store = self.raw.store();
-        let leads = self.role() == Role::Leader && !self.is_blocked() && self.ended.is_none();
-        let durable = (self.durable.term, self.durable.vote) == (self.term(), self.vote());
-        let fits = index > 0 && index <= store.applied() && store.term_at(index) == Some(term);
+        let is_leader = self.role() == Role::Leader && !self.is_blocked() && self.ended.is_none();
+        // No message may be sent in a term that is not durable yet.
+        let is_term_durable = (self.durable.term, self.durable.vote) == (self.term(), self.vote());
+        let log_continues =
+            index > 0 && index <= store.applied() && store.term_at(index) == Some(term);
         let members = store.members_at(index)?;
-        if !leads || !durable || !fits || !members.contains(to) {
+        if !is_leader || !is_term_durable || !log_continues || !members.contains(to) {
             return None;
         }
         let meta: SnapshotMeta = convert::meta(index, term, members);
@@ -416,10 +425,11 @@ impl Consensus {
         if self.is_transferring() {
             return Err(ProposeError::Transferring);
         }
-        let under_way = self.raw.raft.uncommitted_size();
+        let uncommitted = self.raw.raft.uncommitted_size();
         let max = self.options.uncommitted_bytes_max;
-        if under_way > 0 && under_way + bytes > max {
-            return Err(ProposeError::Overloaded { bytes: under_way + bytes, max });
+        // One entry is always accepted, or an entry above the limit could never be proposed.
+        if uncommitted > 0 && uncommitted + bytes > max {
+            return Err(ProposeError::Overloaded { bytes: uncommitted + bytes, max });
         }
         Ok(())
     }
@@ -439,6 +449,7 @@ impl Consensus {
         }
     }
 
+    /// Checks that a learner responds and keeps up, so that its promotion does not stall commits.
     fn check_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
         let last_index = self.last_index();
         let progress = self.progress(node).ok_or(ChangeError::NotALearner(node))?;

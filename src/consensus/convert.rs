@@ -13,7 +13,11 @@ use super::{codec, membership::Members};
 
 /// Returns whether `message` extends a follower's log.
 pub(crate) fn is_append(message: &RaftMessage) -> bool {
-    message.kind == raft::eraftpb::MessageType::MsgAppend as u32
+    has_kind(message, eraftpb::MessageType::MsgAppend)
+}
+
+pub(super) fn has_kind(message: &RaftMessage, kind: eraftpb::MessageType) -> bool {
+    message.kind == kind as u32
 }
 
 /// Converts a validated peer message to a raft message.
@@ -57,10 +61,11 @@ pub(super) fn outgoing(
         return;
     };
     let entries: Vec<LogEntry> = message.take_entries().into_iter().map(entry_from_raft).collect();
-    let snapshot = message.has_snapshot().then(|| {
-        let meta = message.get_snapshot().get_metadata();
-        snapshot_from_raft(meta)
-    });
+    let snapshot = if message.has_snapshot() {
+        Some(snapshot_from_raft(message.get_snapshot().get_metadata()))
+    } else {
+        None
+    };
     let head = RaftMessage {
         kind: message.get_msg_type() as u32,
         term: message.term,
@@ -78,20 +83,36 @@ pub(super) fn outgoing(
         durable: 0,
         needed_after: 0,
     };
+
     let bytes: usize = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum();
     if bytes <= bytes_max && entries.len() <= ENTRIES_MAX {
         out.push((to, RaftMessage { entries, ..head }));
-        return;
+    } else {
+        split_append(to, &head, entries, bytes_max, out);
     }
+}
+
+/// Distributes `entries` over consecutive appends with the other fields of `head`. An entry that is
+/// larger than `bytes_max` gets an append of its own.
+fn split_append(
+    to: NodeId,
+    head: &RaftMessage,
+    entries: Vec<LogEntry>,
+    bytes_max: usize,
+    out: &mut Vec<(NodeId, RaftMessage)>,
+) {
     let mut part = head.clone();
     let mut part_bytes = 0;
     for entry in entries {
         let bytes = entry.data.len() + ENTRY_OVERHEAD;
-        let full = part_bytes + bytes > bytes_max || part.entries.len() == ENTRIES_MAX;
-        if let Some(last) = part.entries.last().filter(|_| full) {
-            let next = RaftMessage { index: last.index, log_term: last.term, ..head.clone() };
-            out.push((to, std::mem::replace(&mut part, next)));
-            part_bytes = 0;
+        let is_full = part_bytes + bytes > bytes_max || part.entries.len() == ENTRIES_MAX;
+        if is_full {
+            if let Some(last) = part.entries.last() {
+                // Each append names the entry that precedes it, which the follower checks.
+                let next = RaftMessage { index: last.index, log_term: last.term, ..head.clone() };
+                out.push((to, std::mem::replace(&mut part, next)));
+                part_bytes = 0;
+            }
         }
         part_bytes += bytes;
         part.entries.push(entry);
@@ -141,11 +162,6 @@ pub(super) fn snapshot_to_raft(meta: &SnapshotMeta) -> eraftpb::Snapshot {
 }
 
 pub(super) fn snapshot_from_raft(metadata: &eraftpb::SnapshotMetadata) -> SnapshotMeta {
-    let ascending = |ids: &[u64]| {
-        let mut ids = ids.to_vec();
-        ids.sort_unstable();
-        ids
-    };
     SnapshotMeta {
         index: metadata.index,
         term: metadata.term,
@@ -154,6 +170,14 @@ pub(super) fn snapshot_from_raft(metadata: &eraftpb::SnapshotMetadata) -> Snapsh
     }
 }
 
+/// Sorts ids that raft has collected from a hash table.
+fn ascending(ids: &[u64]) -> Vec<u64> {
+    let mut ids = ids.to_vec();
+    ids.sort_unstable();
+    ids
+}
+
+/// Returns the metadata of a snapshot at `index` and `term` with the given membership.
 pub(super) fn meta(index: u64, term: u64, members: &Members) -> SnapshotMeta {
     SnapshotMeta { index, term, voters: members.voters.clone(), learners: members.learners.clone() }
 }

@@ -2,7 +2,8 @@
 //! "Long links").
 //!
 //! raft limits a vote, a leader's first quorum check and a leadership transfer to an election
-//! timeout, which is replicated and so cannot be raised locally. This holds raft's timer instead.
+//! timeout, which may be too short for them on a long link. The timeout is replicated, and so
+//! cannot be raised locally. Instead, raft's timer is held at zero for a grace period.
 
 use crate::id::NodeId;
 
@@ -10,26 +11,29 @@ use super::{Consensus, Role};
 
 /// The ticks for which raft's election timer stays at zero.
 pub(super) struct Grace {
-    /// The term and role to which the ticks belong.
-    stage: (u64, Role),
+    /// The term to which the ticks belong.
+    term: u64,
+    /// The role to which the ticks belong.
+    role: Role,
     ticks_left: u32,
 }
 
 impl Default for Grace {
     fn default() -> Self {
-        Self { stage: (0, Role::Follower), ticks_left: 0 }
+        Self { term: 0, role: Role::Follower, ticks_left: 0 }
     }
 }
 
 impl Grace {
+    /// Makes the grace period last for at least `ticks` more ticks.
     pub(super) fn extend(&mut self, ticks: u32) {
         self.ticks_left = self.ticks_left.max(ticks);
     }
 }
 
 impl Consensus {
-    /// Counts `peer` as alive although no Raft message of it has arrived, because those wait behind
-    /// a large frame.
+    /// Counts `peer` as alive although no Raft message has arrived from it, because its messages
+    /// wait behind a large frame.
     pub(crate) fn note_alive(&mut self, peer: NodeId) {
         if self.is_blocked() {
             return;
@@ -37,12 +41,13 @@ impl Consensus {
         if self.leader() == Some(peer) {
             self.raw.raft.election_elapsed = 0;
         } else if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer.as_u64()) {
-            // Only a leader uses this, and it starts its term afresh.
+            // This is harmless on a follower: only a leader reads the flag, and raft resets it when
+            // a term begins.
             progress.recent_active = true;
         }
     }
 
-    /// Holds the timer back for the tick that raft has just counted.
+    /// During a grace period, resets raft's election timer after the tick that it has just counted.
     pub(super) fn tick_grace(&mut self) {
         if let Some(ticks_left) = self.grace.ticks_left.checked_sub(1) {
             self.grace.ticks_left = ticks_left;
@@ -52,13 +57,15 @@ impl Consensus {
 
     /// Starts the grace period of a new candidate or leader.
     pub(super) fn settle_grace(&mut self) {
-        let stage = (self.term(), self.role());
-        if stage != self.grace.stage {
-            let ticks_left = match stage.1 {
-                Role::Candidate | Role::Leader => self.options.election_ticks / 2,
-                Role::Follower | Role::PreCandidate => 0,
-            };
-            self.grace = Grace { stage, ticks_left };
+        let term = self.term();
+        let role = self.role();
+        if term == self.grace.term && role == self.grace.role {
+            return;
         }
+        let ticks_left = match role {
+            Role::Candidate | Role::Leader => self.options.election_ticks / 2,
+            Role::Follower | Role::PreCandidate => 0,
+        };
+        self.grace = Grace { term, role, ticks_left };
     }
 }

@@ -1,8 +1,11 @@
 //! Measures in ticks how far a member's log is behind the leader's (docs/design/membership.md,
 //! "Keeping a quorum").
 //!
-//! A number of entries cannot tell: a healthy member lacks those of the last round trip and commit,
-//! however many that are.
+//! The number of missing entries is no measure of health. Even a healthy member lacks the entries
+//! of the last round trip and commit, and under load those are many.
+//!
+//! This file also keeps the position of the slowest member, which the leader sends to its followers
+//! so that they retain the same entries (docs/design/snapshots.md, "The log in memory").
 
 use std::collections::VecDeque;
 
@@ -17,6 +20,7 @@ use super::{Consensus, Replication};
 pub(super) struct LogEnds(VecDeque<u64>);
 
 impl Consensus {
+    /// Records the end of the log at this tick.
     pub(super) fn tick_log_ends(&mut self) {
         let last_index = self.last_index();
         self.log_ends.0.push_front(last_index);
@@ -25,8 +29,8 @@ impl Consensus {
 
     /// Takes the position of the slowest member from a leader's message.
     pub(super) fn note_needed(&mut self, kind: MessageType, message: &RaftMessage) {
-        let is_leaders = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat);
-        if is_leaders && message.term >= self.term() {
+        let is_from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat);
+        if is_from_leader && message.term >= self.term() {
             self.needed_after = message.needed_after;
         }
     }
@@ -36,8 +40,8 @@ impl Consensus {
         self.needed_after = index;
     }
 
-    /// Returns the index after which some member lacks entries. It is 0 if no leader has told it,
-    /// as leaders before release 0.4 do not.
+    /// Returns the index after which some member lacks entries. It is 0 if no leader has sent it.
+    /// Leaders before release 0.4 never do.
     pub(crate) fn needed_after(&self) -> u64 {
         self.needed_after
     }
@@ -68,6 +72,8 @@ impl Consensus {
     }
 }
 
+/// The election timeouts for which a member that keeps up may lack an entry.
+///
 /// An acknowledgement takes a round trip and up to two commits, because the write may queue behind
 /// another. With 300 ms for each, that is less than two default election timeouts.
 const LAG_ELECTIONS: u32 = 3;

@@ -1,22 +1,29 @@
 //! Elections on a loop that misses ticks (docs/design/elections.md, "Slow loops").
+//!
+//! raft counts time in ticks, so a busy loop that ticks late would stretch every timeout. A leader
+//! makes up for missed ticks by sending its heartbeats at once. A follower adds them to its
+//! election timer, but only once it is sure that the leader was silent during that time.
 
 use super::{Consensus, Role};
 use crate::mutant::Mutant;
 
-/// The ticks that were missed before the last one.
+/// The missed ticks that have not been made up for yet.
 #[derive(Debug, Default)]
 pub(super) struct LateTicks {
+    /// The ticks that were missed directly before the current one.
     missed: usize,
-    /// raft's election timer after the last tick, if this node has followed a leader then. It is
-    /// unchanged at the next tick only if that leader has sent nothing.
+    /// raft's election timer after the last tick, if this node was following a leader then. The
+    /// timer is unchanged at the next tick only if that leader has sent nothing.
     timer: Option<usize>,
-    /// The missed ticks in which the leader may have been silent.
+    /// The earlier missed ticks during which the leader may have been silent.
     unconfirmed: usize,
 }
 
 impl Consensus {
-    /// Reports that the node has missed this many ticks since the last one. A pause, after which
-    /// the others may be as late, does not hasten an election.
+    /// Reports that the node has missed this many ticks since the last one.
+    ///
+    /// The ticks of a pause are not made up for, because the other members may have been paused as
+    /// well.
     pub(crate) fn missed_ticks(&mut self, ticks: u64, is_pause: bool) {
         if self.role() == Role::Candidate {
             self.backoff.held_up(self.term(), ticks);
@@ -27,14 +34,18 @@ impl Consensus {
     /// Ticks raft, and makes up for the ticks that were missed.
     pub(super) fn tick_raft(&mut self) {
         let LateTicks { missed, timer, unconfirmed } = std::mem::take(&mut self.late_ticks);
-        // The leader's messages may have been waiting at the late tick. By the next they are taken.
+
+        // At a late tick, the leader's messages may still be waiting in the inbox. They have been
+        // processed by the next tick, so only that one shows whether the leader was silent.
         let is_silent = self.follows_leader() && timer == Some(self.raw.raft.election_elapsed);
         let mut unconfirmed = if is_silent { unconfirmed } else { 0 };
         // A single late tick may be a pause of all machines, from which the leader returns last.
+        // The missed ticks therefore count only if a further tick is late.
         if missed > 0 {
             self.raw.raft.election_elapsed += std::mem::take(&mut unconfirmed);
         }
         self.call("tick", |raw| raw.tick());
+
         let since_heartbeat = self.raw.raft.heartbeat_elapsed();
         let has_missed_heartbeat = self.role() == Role::Leader
             && since_heartbeat > 0
@@ -42,7 +53,9 @@ impl Consensus {
         if has_missed_heartbeat && !Mutant::SkipsLateHeartbeat.active() {
             self.call("ping", |raw| raw.ping());
         }
-        self.late_ticks.timer = self.follows_leader().then_some(self.raw.raft.election_elapsed);
+
+        self.late_ticks.timer =
+            if self.follows_leader() { Some(self.raw.raft.election_elapsed) } else { None };
         self.late_ticks.unconfirmed = unconfirmed + missed;
     }
 

@@ -24,7 +24,7 @@ impl Members {
     /// voters.
     pub(super) fn of_snapshot(meta: &SnapshotMeta) -> Option<Self> {
         let members = Self { voters: meta.voters.clone(), learners: meta.learners.clone() };
-        members.is_canonical().then_some(members)
+        if members.is_canonical() { Some(members) } else { None }
     }
 
     /// Applies the change if it is valid for this membership.
@@ -84,14 +84,10 @@ impl Members {
     }
 
     fn is_canonical(&self) -> bool {
-        let ascends = |ids: &[u64]| ids.windows(2).all(|pair| pair[0] < pair[1]);
-        let known = |id: &u64| NodeId::new(*id).is_some();
         !self.voters.is_empty()
             && self.len() <= MEMBERS_MAX
-            && ascends(&self.voters)
-            && ascends(&self.learners)
-            && self.voters.iter().all(known)
-            && self.learners.iter().all(known)
+            && are_ascending_ids(&self.voters)
+            && are_ascending_ids(&self.learners)
             && !self.learners.iter().any(|id| self.voters.binary_search(id).is_ok())
     }
 }
@@ -170,6 +166,11 @@ pub(super) enum Refused {
     NotAMember(NodeId),
     LastVoter,
     TooMany,
+}
+
+/// Returns `true` if all `ids` are valid and in strictly ascending order.
+fn are_ascending_ids(ids: &[u64]) -> bool {
+    ids.windows(2).all(|pair| pair[0] < pair[1]) && ids.iter().all(|&id| NodeId::new(id).is_some())
 }
 
 fn insert(ids: &mut Vec<u64>, id: u64) {

@@ -24,6 +24,7 @@ use super::{
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) id: NodeId,
+    /// The seed from which the election timeouts are derived.
     pub(crate) seed: u64,
     pub(crate) election_ticks: u32,
     pub(crate) heartbeat_ticks: u32,
@@ -44,6 +45,7 @@ impl Options {
         Logger::root(RaftLog(self.logger.clone()), slog::o!())
     }
 
+    /// Returns raft's validated configuration, for a log that is applied up to `applied`.
     pub(super) fn to_raft(&self, applied: u64) -> Result<raft::Config, OpenError> {
         let uncommitted = self.uncommitted_bytes_max as u64;
         let config = raft::Config {
@@ -70,6 +72,7 @@ impl Options {
             max_committed_size_per_ready: (self.committed_bytes_max as u64 / 3).max(1),
             ..raft::Config::default()
         };
+
         if self.committed_bytes_max == 0 || self.message_bytes_max == 0 {
             let why = "committed_bytes_max and message_bytes_max must not be 0";
             return Err(OpenError::Options(why.into()));
@@ -179,7 +182,7 @@ impl RestoredLog {
         let members = self.members()?;
         let (base, entries) = tail(snapshot, self.entries)?;
         let last = entries.last().map_or(base, position);
-        let hard_state = raise(self.hard_state, snapshot, last)?;
+        let hard_state = repair_hard_state(self.hard_state, snapshot, last)?;
         let start = convert::hard_state_to_raft(hard_state);
         // Entries covered by the snapshot count as applied. Membership is known from its index on.
         let mut store = TailStore::new(base, Members::default(), start);
@@ -188,11 +191,12 @@ impl RestoredLog {
         Ok((store, hard_state))
     }
 
+    /// Returns the validated membership of the snapshot, which is empty in a new store.
     fn members(&self) -> Result<Members, OpenError> {
         let meta = &self.snapshot;
         if meta.index == 0 {
-            let bare = meta.term == 0 && meta.voters.is_empty() && meta.learners.is_empty();
-            if bare && self.entries.is_empty() && self.hard_state.commit == 0 {
+            let is_blank = meta.term == 0 && meta.voters.is_empty() && meta.learners.is_empty();
+            if is_blank && self.entries.is_empty() && self.hard_state.commit == 0 {
                 return Ok(Members::default());
             }
             return Err(OpenError::NoSnapshot {
@@ -200,9 +204,12 @@ impl RestoredLog {
                 entries: self.entries.len(),
             });
         }
+
         let in_range = meta.index < NUMBER_END && (1..NUMBER_END).contains(&meta.term);
-        let error = OpenError::Snapshot { index: meta.index, term: meta.term };
-        Members::of_snapshot(meta).filter(|_| in_range).ok_or(error)
+        match Members::of_snapshot(meta) {
+            Some(members) if in_range => Ok(members),
+            _ => Err(OpenError::Snapshot { index: meta.index, term: meta.term }),
+        }
     }
 }
 
@@ -214,15 +221,30 @@ fn tail(
     snapshot: Position,
     mut entries: Vec<LogEntry>,
 ) -> Result<(Position, Vec<LogEntry>), OpenError> {
-    let Some(first) = entries.first() else {
+    check_entries(snapshot, &entries)?;
+    if entries.last().is_none_or(|last| last.index < snapshot.index) {
+        return Ok((snapshot, Vec::new()));
+    }
+    if entries[0].index > snapshot.index {
         return Ok((snapshot, entries));
+    }
+    let base = position(&entries.remove(0));
+    Ok((base, entries))
+}
+
+/// Checks that the entries are consecutive, that their terms do not decrease, and that they agree
+/// with the snapshot and leave no gap after it.
+fn check_entries(snapshot: Position, entries: &[LogEntry]) -> Result<(), OpenError> {
+    let Some(first) = entries.first() else {
+        return Ok(());
     };
     let mut previous = if first.index > snapshot.index {
         snapshot
     } else {
+        // The predecessor of the first entry is unknown, so it gets the lowest valid term.
         Position { index: first.index.wrapping_sub(1), term: 1 }
     };
-    for entry in &entries {
+    for entry in entries {
         let follows =
             previous.index.checked_add(1) == Some(entry.index) && entry.index < NUMBER_END;
         let agrees = entry.index != snapshot.index || entry.term == snapshot.term;
@@ -237,14 +259,7 @@ fn tail(
         }
         previous = position(entry);
     }
-    if previous.index < snapshot.index {
-        return Ok((snapshot, Vec::new()));
-    }
-    if entries[0].index > snapshot.index {
-        return Ok((snapshot, entries));
-    }
-    let base = position(&entries.remove(0));
-    Ok((base, entries))
+    Ok(())
 }
 
 fn position(entry: &LogEntry) -> Position {
@@ -255,7 +270,7 @@ fn position(entry: &LogEntry) -> Position {
 ///
 /// Applied entries are committed, and holding an entry implies having seen its term. The hard state
 /// can lag because a crash can interrupt a write between its entries and its hard state.
-fn raise(
+fn repair_hard_state(
     mut hard_state: HardState,
     snapshot: Position,
     last: Position,
@@ -267,6 +282,7 @@ fn raise(
     }
     if hard_state.term < last.term {
         hard_state.term = last.term;
+        // The stored vote belongs to the older term.
         hard_state.vote = 0;
     }
     Ok(hard_state)

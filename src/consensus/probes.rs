@@ -1,8 +1,10 @@
 //! Limits the copies of a large append to a peer that is being probed (docs/design/raft.md, "Lost
 //! appends").
 //!
-//! raft repeats a probe for every response to a heartbeat. Heartbeats queue behind a large append,
-//! so their responses arrive in a burst, and the copies would occupy the link many times as long.
+//! A probe is the single append that a leader sends while it searches for the index at which a
+//! peer's log matches its own. raft repeats the probe for every response to a heartbeat. Heartbeats
+//! queue behind a large append, so their responses arrive in a burst, and the copies would occupy
+//! the link many times as long as the original.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,7 @@ use super::Consensus;
 /// The large probe that each peer was sent recently, by raft's id of the peer.
 pub(super) type RecentProbes = BTreeMap<u64, RecentProbe>;
 
+/// A probe that must not be repeated yet.
 #[derive(Debug)]
 pub(super) struct RecentProbe {
     term: u64,
@@ -28,34 +31,39 @@ pub(super) struct RecentProbe {
 impl Consensus {
     /// Drops the copies of recent probes. A later response to a heartbeat produces another copy.
     pub(super) fn drop_repeated_probes(&mut self, messages: &mut Vec<Message>) {
-        messages.retain(|message| {
-            let &Message { to, term, index, .. } = message;
-            let progress = self.raw.raft.prs().get(to);
-            let is_probe = message.get_msg_type() == MessageType::MsgAppend
-                && progress.is_some_and(|progress| progress.state == ProgressState::Probe);
-            if !is_probe {
-                return true;
-            }
-            let recent = self.recent_probes.get(&to);
-            if recent.is_some_and(|recent| (recent.term, recent.index) == (term, index)) {
-                return false;
-            }
-            let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
-            let ticks_max = self.options.election_ticks as usize;
-            // On a congested link, an earlier copy may still be waiting to be pulled.
-            let is_congested = self.congested.iter().any(|peer| peer.as_u64() == to);
-            let ticks_left = if is_congested && bytes > CONGESTED_BYTES_MAX {
-                ticks_max
-            } else {
-                (bytes / BYTES_PER_TICK).min(ticks_max)
-            };
-            if ticks_left > 0 {
-                self.recent_probes.insert(to, RecentProbe { term, index, ticks_left });
-            }
-            true
-        });
+        messages.retain(|message| !self.is_probe(message) || self.admit_probe(message));
     }
 
+    fn is_probe(&self, message: &Message) -> bool {
+        let progress = self.raw.raft.prs().get(message.to);
+        message.get_msg_type() == MessageType::MsgAppend
+            && progress.is_some_and(|progress| progress.state == ProgressState::Probe)
+    }
+
+    /// Returns whether `probe` may be sent. If so, records how long its copies must be dropped.
+    fn admit_probe(&mut self, probe: &Message) -> bool {
+        let &Message { to, term, index, .. } = probe;
+        let recent = self.recent_probes.get(&to);
+        if recent.is_some_and(|recent| (recent.term, recent.index) == (term, index)) {
+            return false;
+        }
+
+        let bytes: usize = probe.entries.iter().map(|entry| entry.data.len()).sum();
+        let ticks_max = self.options.election_ticks as usize;
+        // On a congested link, the peer may still be fetching the pieces of an earlier copy.
+        let is_congested = self.congested.iter().any(|peer| peer.as_u64() == to);
+        let ticks_left = if is_congested && bytes > CONGESTED_BYTES_MAX {
+            ticks_max
+        } else {
+            (bytes / BYTES_PER_TICK).min(ticks_max)
+        };
+        if ticks_left > 0 {
+            self.recent_probes.insert(to, RecentProbe { term, index, ticks_left });
+        }
+        true
+    }
+
+    /// Forgets the probes that may now be repeated.
     pub(super) fn tick_probes(&mut self) {
         self.recent_probes.retain(|_, probe| {
             probe.ticks_left -= 1;
@@ -64,7 +72,7 @@ impl Consensus {
     }
 }
 
-/// The size of a probe that is repeated at most once per tick.
+/// The rate at which a probe may be repeated. Each multiple of this size adds a tick of delay.
 const BYTES_PER_TICK: usize = crate::flow::LinkSpeed::REPETITIONS.bytes_per_tick();
 /// The largest probe that is repeated for every heartbeat on a congested link.
 const CONGESTED_BYTES_MAX: usize = 4 << 10;

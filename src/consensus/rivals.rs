@@ -13,7 +13,8 @@ use super::{Consensus, Role};
 
 /// The voters to which this node has given way since it last knew a leader or changed its term.
 ///
-/// It gives way to each only once. A voter that can send but not receive would otherwise keep all
+/// To give way is to postpone the node's own campaign in favor of another candidate. The node does
+/// so only once for each voter. A voter that can send but not receive would otherwise keep all
 /// others from campaigning.
 #[derive(Default)]
 pub(super) struct Rivals {
@@ -24,9 +25,10 @@ pub(super) struct Rivals {
 
 impl Consensus {
     /// Postpones this node's own campaign if it has just granted a pre-vote to `from`, whose log
-    /// ends at `log_end` (term and index). `sent_from` is the position of raft's response.
-    pub(super) fn give_way(&mut self, from: NodeId, log_end: (u64, u64), sent_from: usize) {
-        let response = self.raw.raft.msgs.get(sent_from);
+    /// ends at `log_end` (term and index). `position` is that of raft's response in its queue of
+    /// outgoing messages.
+    pub(super) fn give_way(&mut self, from: NodeId, log_end: (u64, u64), position: usize) {
+        let response = self.raw.raft.msgs.get(position);
         let is_granted = response.is_some_and(|response| {
             response.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !response.reject
         });
@@ -35,20 +37,27 @@ impl Consensus {
             || !matches!(role, Role::Follower | Role::PreCandidate)
             || !self.raw.store().members().is_voter(from)
             || Mutant::SplitsVotes.active()
-            || !self.rivals.favored.insert(from)
         {
             return;
         }
-        // If two requests cross, both sides must pick the same winner.
-        let precedes = log_end > (self.last_term(), self.last_index()) || from < self.id;
-        if role == Role::Follower || precedes {
+        let is_first_time = self.rivals.favored.insert(from);
+        if !is_first_time {
+            return;
+        }
+
+        // If two requests cross, both sides must pick the same winner: the longer log, and then the
+        // lower id. The pre-vote was granted, so the rival's log is not the shorter one.
+        let rival_wins = log_end > (self.last_term(), self.last_index()) || from < self.id;
+        if role == Role::Follower || rival_wins {
             self.suspicion = None;
             self.call("give_way", |raw| {
-                // This also forgets a silent leader, whose lease would restart with the timer.
+                // This also forgets a silent leader. raft ignores requests for votes while it knows
+                // a leader and its timer is low, so it would otherwise ignore the rival's.
                 let term = raw.raft.term;
                 raw.raft.become_follower(term, raft::INVALID_ID);
             });
         }
+        // The rival needs a round trip to request the votes.
         self.raw.raft.election_elapsed = 0;
     }
 

@@ -9,7 +9,7 @@ use crate::{
     wire::{Promise, RaftMessage},
 };
 
-use super::{Consensus, Ended, Rejected};
+use super::{Consensus, Ended, Rejected, convert::has_kind, output::InFlightWrite};
 
 /// The Raft role of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,22 +92,27 @@ impl Consensus {
         self.raw.store().applied()
     }
 
-    /// Returns the state that `message` shows to be durable on `from`, if any.
+    /// Returns the term, vote and log index that `message` shows to be durable on `from`, if any.
+    /// A store that later lacks them has been rolled back.
     pub(crate) fn promise(&self, from: NodeId, message: &RaftMessage) -> Option<Promise> {
-        use MessageType as M;
-        let is = |kind: M| message.kind == kind as u32;
         // Pre-vote messages carry a future term that the sender has not entered.
-        if is(M::MsgRequestPreVote) || is(M::MsgRequestPreVoteResponse) {
+        if has_kind(message, MessageType::MsgRequestPreVote)
+            || has_kind(message, MessageType::MsgRequestPreVoteResponse)
+        {
             return None;
         }
-        let index = match () {
-            () if is(M::MsgAppendResponse) && !message.reject => message.index,
-            () => message.durable,
+        let index = if has_kind(message, MessageType::MsgAppendResponse) && !message.reject {
+            message.index
+        } else {
+            message.durable
         };
-        let vote = match () {
-            () if is(M::MsgRequestVote) => from.as_u64(),
-            () if is(M::MsgRequestVoteResponse) && !message.reject => self.id.as_u64(),
-            () => 0,
+        let vote = if has_kind(message, MessageType::MsgRequestVote) {
+            // A candidate has voted for itself.
+            from.as_u64()
+        } else if has_kind(message, MessageType::MsgRequestVoteResponse) && !message.reject {
+            self.id.as_u64()
+        } else {
+            0
         };
         Some(Promise { term: message.term, vote, index })
     }
@@ -168,14 +173,14 @@ impl Consensus {
         self.role() == Role::Leader && self.raw.raft.commit_to_current_term()
     }
 
-    #[cfg(test)]
     /// Returns the voters as of the last applied entry, in ascending order.
+    #[cfg(test)]
     pub(crate) fn voters(&self) -> Vec<NodeId> {
         self.raw.store().members().voters.iter().copied().filter_map(NodeId::new).collect()
     }
 
-    #[cfg(test)]
     /// Returns the learners as of the last applied entry, in ascending order.
+    #[cfg(test)]
     pub(crate) fn learners(&self) -> Vec<NodeId> {
         self.raw.store().members().learners.iter().copied().filter_map(NodeId::new).collect()
     }
@@ -198,7 +203,8 @@ impl Consensus {
     /// On the leader, returns whether `peer` has acknowledged the latest membership change.
     #[cfg(feature = "driver")]
     pub(crate) fn has_latest_change(&self, peer: NodeId) -> bool {
-        // A new leader sets this to the end of its log.
+        // A new leader does not know where the latest change is, and sets this to the end of its
+        // log.
         let index = self.raw.raft.pending_conf_index;
         self.progress(peer).is_some_and(|progress| progress.matched >= index)
     }
@@ -222,7 +228,7 @@ impl Consensus {
 
     /// Returns `true` if a barrier is in flight, during which all input is rejected.
     pub(crate) fn is_blocked(&self) -> bool {
-        self.out.back().is_some_and(|out| out.barrier.is_some())
+        self.in_flight.back().is_some_and(InFlightWrite::is_barrier)
     }
 
     /// Returns the reason why consensus has stopped, if it has.
@@ -248,7 +254,7 @@ impl fmt::Debug for Consensus {
             .field("applied", &self.applied_index())
             .field("members", self.raw.store().members())
             .field("may_vote", &self.may_vote)
-            .field("writes_out", &self.out.len())
+            .field("writes_out", &self.in_flight.len())
             .field("blocked", &self.is_blocked())
             .field("ended", &self.ended)
             .field("rejected", &self.rejected)

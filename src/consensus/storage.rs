@@ -33,6 +33,7 @@ pub(super) struct TailStore {
     base: Position,
     /// Invariant: contiguous from `base.index + 1`.
     entries: VecDeque<Entry>,
+    /// The total size of `entries`, including the overhead of each.
     bytes: usize,
     /// Invariant: `base.index <= applied <= last_index`.
     applied: u64,
@@ -40,18 +41,18 @@ pub(super) struct TailStore {
     /// `base` if known. Invariant: never empty.
     members: VecDeque<(u64, Members)>,
     /// raft's initial hard state. Never updated.
-    start: HardState,
+    initial_hard_state: HardState,
 }
 
 impl TailStore {
-    pub(super) fn new(base: Position, members: Members, start: HardState) -> Self {
+    pub(super) fn new(base: Position, members: Members, initial_hard_state: HardState) -> Self {
         Self {
             base,
             entries: VecDeque::new(),
             bytes: 0,
             applied: base.index,
             members: VecDeque::from([(base.index, members)]),
-            start,
+            initial_hard_state,
         }
     }
 
@@ -111,10 +112,13 @@ impl TailStore {
             self.bytes -= bytes_of(&entry);
             self.base = Position { index: entry.index, term: entry.term };
         }
+
+        // Return the memory that a burst of entries has left allocated.
         if self.entries.capacity() > 4 * self.entries.len().max(CAPACITY_KEPT) {
             self.entries.shrink_to(2 * self.entries.len());
         }
-        while self.members.get(1).is_some_and(|next| next.0 <= self.base.index) {
+        // Keep the membership that is in effect at the new base, and all later ones.
+        while self.members.get(1).is_some_and(|(since, _)| *since <= self.base.index) {
             self.members.pop_front();
         }
     }
@@ -141,18 +145,19 @@ impl TailStore {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        Some(self.entries.get(self.place(index)?)?.term)
+        Some(self.entries.get(self.offset_of(index)?)?.term)
     }
 
+    /// Returns `true` if the entry at `index` is in memory and has a payload.
     pub(super) fn has_data(&self, index: u64) -> bool {
-        let entry = self.place(index).and_then(|place| self.entries.get(place));
+        let entry = self.offset_of(index).and_then(|offset| self.entries.get(offset));
         entry.is_some_and(|entry| !entry.data.is_empty())
     }
 
     /// Returns the term and checksum of an entry.
     #[cfg(feature = "sim")]
     pub(super) fn entry(&self, index: u64) -> Option<(u64, u32)> {
-        let entry = self.entries.get(self.place(index)?)?;
+        let entry = self.entries.get(self.offset_of(index)?)?;
         Some((entry.term, crc32c::crc32c(&entry.data)))
     }
 
@@ -175,7 +180,8 @@ impl TailStore {
         self.members[self.members.len() - 1].0
     }
 
-    fn place(&self, index: u64) -> Option<usize> {
+    /// Returns the offset of `index` in `entries`, or `None` if it precedes the first entry.
+    fn offset_of(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.first())?).ok()
     }
 }
@@ -185,7 +191,7 @@ impl Storage for TailStore {
         let meta = convert::meta(0, 0, self.members());
         let mut snapshot = convert::snapshot_to_raft(&meta);
         let conf = snapshot.mut_metadata().take_conf_state();
-        Ok(RaftState::new(self.start.clone(), conf))
+        Ok(RaftState::new(self.initial_hard_state.clone(), conf))
     }
 
     fn entries(
@@ -195,7 +201,7 @@ impl Storage for TailStore {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        let Some(from) = self.place(low) else {
+        let Some(from) = self.offset_of(low) else {
             return Err(StorageError::Compacted.into());
         };
         if high > self.last() + 1 || low > high {
@@ -203,13 +209,18 @@ impl Storage for TailStore {
         }
         let to = from + usize::try_from(high - low).unwrap_or(usize::MAX);
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
+
+        let mut entries = Vec::new();
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
-            let first = bytes == 0;
+        for entry in self.entries.range(from..to) {
             bytes += bytes_of(entry) as u64;
-            first || bytes <= bytes_max
-        };
-        Ok(self.entries.range(from..to).take_while(fits).cloned().collect())
+            // raft requires at least one entry, even if it exceeds the limit.
+            if bytes > bytes_max && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -235,11 +246,10 @@ impl Storage for TailStore {
     /// the receiver is applied.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.applied;
-        let members = self.members_at(self.applied);
-        let named = |members: &&Members| {
+        let members = self.members_at(index).filter(|members| {
             members.voters.binary_search(&to).is_ok() || members.learners.binary_search(&to).is_ok()
-        };
-        match (self.term_at(index), members.filter(named)) {
+        });
+        match (self.term_at(index), members) {
             (Some(term), Some(members)) if index > 0 && index >= request_index => {
                 let meta = convert::meta(index, term, members);
                 Ok(convert::snapshot_to_raft(&meta))

@@ -1,5 +1,9 @@
 //! Early elections after the connection from the leader has closed (docs/design/elections.md, "A
 //! closed connection").
+//!
+//! A closed connection suggests that the leader's process has died, so its followers do not wait
+//! for their election timeouts. They campaign one after another, in the order of their ids. Each
+//! campaign starts with a pre-vote, so a false suspicion on a minority does not depose the leader.
 
 use raft::eraftpb::MessageType;
 
@@ -13,6 +17,7 @@ pub(super) struct Suspicion {
     term: u64,
     /// The voters other than the leader, in the order in which they campaign.
     successors: Vec<NodeId>,
+    /// The number of ticks since the suspicion began.
     ticks: usize,
     /// Whether to campaign as soon as all writes are durable.
     is_due: bool,
@@ -36,17 +41,22 @@ impl Consensus {
     /// Gives each tick to one successor in turn, so that they do not split the vote.
     pub(super) fn tick_suspicion(&mut self) {
         self.early_pre_vote = None;
-        // By then, voters that have not seen the connection close have timed out.
-        let ticks_max = 2 * self.options.election_ticks as usize;
-        self.suspicion.take_if(|suspicion| suspicion.ticks >= ticks_max);
-        if let Some(suspicion) = &mut self.suspicion {
-            let turn = suspicion.ticks.checked_rem(suspicion.successors.len());
-            suspicion.is_due |= turn.is_some_and(|at| suspicion.successors[at] == self.id);
-            suspicion.ticks += 1;
+        let Some(suspicion) = &mut self.suspicion else {
+            return;
+        };
+        // After two election timeouts, the voters that have not seen the connection close have
+        // timed out, and the usual timing takes over.
+        if suspicion.ticks >= 2 * self.options.election_ticks as usize {
+            self.suspicion = None;
+            return;
         }
+        let turn = suspicion.ticks.checked_rem(suspicion.successors.len());
+        suspicion.is_due |= turn.is_some_and(|position| suspicion.successors[position] == self.id);
+        suspicion.ticks += 1;
     }
 
-    /// Inspects a valid message before raft processes it.
+    /// Inspects a valid message before raft processes it. A pre-vote request is kept in case a
+    /// suspicion begins within this tick, and may bring this node's campaign forward.
     pub(super) fn note_pre_vote(&mut self, kind: MessageType, from: NodeId, message: &RaftMessage) {
         if kind != MessageType::MsgRequestPreVote {
             return;
@@ -55,9 +65,13 @@ impl Consensus {
             // raft ignores the request, but the sender may just have seen the close first.
             self.early_pre_vote = Some((from, message.clone()));
         }
-        let is_behind = !self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term);
-        if let Some(suspicion) = self.suspicion.as_mut().filter(|_| is_behind) {
-            // The preceding successor cannot get this vote, so do not wait for its turn to end.
+
+        if self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term) {
+            return;
+        }
+        if let Some(suspicion) = &mut self.suspicion {
+            // The candidate's log is behind, so it cannot get this vote. If it is the preceding
+            // successor, there is no reason to wait for its turn to end.
             suspicion.is_due |= suspicion.successors.windows(2).any(|pair| pair == [from, self.id]);
         }
     }
@@ -72,15 +86,21 @@ impl Consensus {
             let _ = self.try_step(from, request);
         }
         if self.suspicion.as_ref().is_some_and(|suspicion| suspicion.is_due) {
+            // A campaign needs all entries to be durable (C4), so it stays due until they are.
             let must_wait = self.campaign() == Err(CampaignError::WriteOut);
-            self.suspicion.iter_mut().for_each(|suspicion| suspicion.is_due = must_wait);
+            if let Some(suspicion) = &mut self.suspicion {
+                suspicion.is_due = must_wait;
+            }
         }
     }
 
     /// Ends the suspicion if a leader has spoken or an election has begun.
     pub(super) fn settle_suspicion(&mut self) {
-        let term = self.term();
-        let has_leader = self.leader().is_some();
-        self.suspicion.take_if(|suspicion| has_leader || suspicion.term != term);
+        let Some(suspicion) = &self.suspicion else {
+            return;
+        };
+        if self.leader().is_some() || suspicion.term != self.term() {
+            self.suspicion = None;
+        }
     }
 }

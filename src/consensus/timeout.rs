@@ -12,9 +12,10 @@ pub(super) fn timeout_ticks(seed: u64, id: u64, term: u64, role: u64, election: 
     // Multiples of the golden ratio spread a few consecutive ids over the whole range.
     let spread = id.wrapping_mul(GOLDEN);
     // Add per-term jitter, so that ids that happen to collide do not do so in every term.
-    let own = mix(shared ^ id) >> 2;
-    let place = shared.wrapping_add(spread).wrapping_add(own);
-    let offset = (u128::from(place) * u128::from(election)) >> 64;
+    let jitter = mix(shared ^ id) >> 2;
+    // The sum is a fraction of 2^64, which is scaled to the range of the timeout.
+    let fraction = shared.wrapping_add(spread).wrapping_add(jitter);
+    let offset = (u128::from(fraction) * u128::from(election)) >> 64;
     election.saturating_add(u32::try_from(offset).unwrap_or(0))
 }
 

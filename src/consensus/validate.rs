@@ -22,7 +22,7 @@ pub(super) struct View<'a> {
     pub(super) id: NodeId,
     pub(super) term: u64,
     /// Whether this node is the leader in `term`.
-    pub(super) leads: bool,
+    pub(super) is_leader: bool,
     /// The current leader, if known.
     pub(super) leader: Option<NodeId>,
     /// The latest term with a known leader, and that leader.
@@ -36,11 +36,11 @@ pub(super) struct View<'a> {
     pub(super) may_vote: bool,
     /// The one candidate that a node with a truncated tail may still vote for: the leader of the
     /// term in which the node started, which has every entry that the node ever acknowledged.
-    pub(super) trusted: Option<NodeId>,
+    pub(super) trusted_candidate: Option<NodeId>,
     /// Whether the node is joining. It has no membership or log yet on which to base a vote.
-    pub(super) joiner: bool,
+    pub(super) is_joining: bool,
     /// Whether the node has entries or a snapshot that are not yet durable.
-    pub(super) undrained: bool,
+    pub(super) has_unpersisted: bool,
 }
 
 /// The result of validating a message.
@@ -157,6 +157,7 @@ fn check(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<Message
     let kind = allowed_kind(message.kind)?;
     check_common(view, from, message)?;
     check_fields(kind, message)?;
+    // raft changes no state for a message from an earlier term, so that needs no further checks.
     if message.term >= view.term {
         match kind {
             MessageType::MsgAppend => check_append(view, from, message)?,
@@ -167,13 +168,15 @@ fn check(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<Message
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 check_vote_request(view, from, message)?;
             }
-            MessageType::MsgRequestPreVoteResponse => check_pre_vote(view, message)?,
+            MessageType::MsgRequestPreVoteResponse => check_pre_vote_response(view, message)?,
             _ => {}
         }
     }
     Ok(kind)
 }
 
+/// Decodes a message type, and accepts only those that members exchange. raft panics on reads and
+/// proposals from peers (P5, P6).
 fn allowed_kind(kind: u32) -> Result<MessageType, Verdict> {
     Ok(match kind {
         3 => MessageType::MsgAppend,
@@ -191,12 +194,13 @@ fn allowed_kind(kind: u32) -> Result<MessageType, Verdict> {
     })
 }
 
+/// Checks the ranges of the fields that all message types have.
 fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     require(from != view.id, Misbehaving::FromSelf)?;
     // raft treats term 0 as a local message, which would reset a candidate to term 0 (H1).
     let term = message.term;
-    let first = u64::from(!Mutant::TermZeroTaken.active());
-    require((first..NUMBER_END).contains(&term), Misbehaving::Term)?;
+    require(term != 0 || Mutant::TermZeroTaken.active(), Misbehaving::Term)?;
+    require(term < NUMBER_END, Misbehaving::Term)?;
     require(term.saturating_sub(view.term) < TERMS_AHEAD_END, Misbehaving::Term)?;
     let terms = [message.log_term, message.commit_term];
     require(terms.iter().all(|&other| other <= term), Misbehaving::LogTerm)?;
@@ -209,23 +213,27 @@ fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
 /// Checks that only the fields used by the message type are set.
 fn check_fields(kind: MessageType, message: &RaftMessage) -> Result<(), Verdict> {
     use MessageType as M;
-    let only = |kinds: &[M], given: bool, name| {
-        require(!given || kinds.contains(&kind), Misbehaving::Unexpected(name))
-    };
-    only(&[M::MsgAppend], !message.entries.is_empty(), "entries")?;
-    only(&[M::MsgSnapshot], message.snapshot.is_some(), "snapshot")?;
-    only(&[M::MsgAppendResponse], message.reject_hint != 0, "reject hint")?;
-    only(&[M::MsgAppend, M::MsgHeartbeat], message.durable != 0, "durable index")?;
+    // Each row has a field's name, whether it is set, and the message types that may set it.
     let responses = [M::MsgAppendResponse, M::MsgRequestVoteResponse, M::MsgRequestPreVoteResponse];
-    only(&responses, message.reject, "reject")?;
-    let fits = match kind {
+    let fields: [(&str, bool, &[M]); 5] = [
+        ("entries", !message.entries.is_empty(), &[M::MsgAppend]),
+        ("snapshot", message.snapshot.is_some(), &[M::MsgSnapshot]),
+        ("reject hint", message.reject_hint != 0, &[M::MsgAppendResponse]),
+        ("durable index", message.durable != 0, &[M::MsgAppend, M::MsgHeartbeat]),
+        ("reject", message.reject, &responses),
+    ];
+    for (name, is_set, allowed_kinds) in fields {
+        require(!is_set || allowed_kinds.contains(&kind), Misbehaving::Unexpected(name))?;
+    }
+
+    let is_context_valid = match kind {
         M::MsgHeartbeat | M::MsgHeartbeatResponse => {
             matches!(message.context.len(), 0 | READ_CONTEXT_BYTES)
         }
         M::MsgRequestVote => message.context.is_empty() || message.context == *CAMPAIGN_TRANSFER,
         _ => message.context.is_empty(),
     };
-    require(fits, Misbehaving::Context)
+    require(is_context_valid, Misbehaving::Context)
 }
 
 fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
@@ -239,7 +247,7 @@ fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
     for entry in &message.entries {
         let follows = entry.index == index + 1 && entry.index < NUMBER_END;
         let in_term = entry.term >= term && entry.term <= message.term;
-        require(follows && in_term && readable(entry), Misbehaving::Entries)?;
+        require(follows && in_term && is_decodable(entry), Misbehaving::Entries)?;
         index = entry.index;
         term = entry.term;
         check_committed(view, from, index, term)?;
@@ -262,51 +270,60 @@ fn check_heartbeat(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Resu
 
 fn check_snapshot(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
-    let wrong = misbehaving(Misbehaving::Snapshot);
     let Some(meta) = &message.snapshot else {
-        return Err(wrong);
+        return Err(misbehaving(Misbehaving::Snapshot));
     };
     let in_range = (1..NUMBER_END).contains(&meta.index) && (1..=message.term).contains(&meta.term);
-    let members = Members::of_snapshot(meta).filter(|_| in_range).ok_or(wrong)?;
+    require(in_range, Misbehaving::Snapshot)?;
+    let Some(members) = Members::of_snapshot(meta) else {
+        return Err(misbehaving(Misbehaving::Snapshot));
+    };
+
     if !members.contains(view.id) {
         return Err(ignored(Ignored::NotInSnapshot));
     }
     check_committed(view, from, meta.index, meta.term)?;
+    // The message carries no data, so the node must already have the snapshot.
     if view.staged != Some((meta.index, meta.term)) {
         return Err(ignored(Ignored::NotStaged));
     }
     Ok(())
 }
 
+/// Checks that a follower acknowledges only entries that this leader has.
 fn check_append_response(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
-    let of_this_term = view.leads && message.term == view.term;
+    let of_this_term = view.is_leader && message.term == view.term;
     let known = message.index <= view.last_index && message.commit <= view.last_index;
     require(!of_this_term || known, Misbehaving::Acknowledgement)
 }
 
+/// Checks a request to campaign at once, which ends a leadership transfer. raft would obey it from
+/// any peer (L5).
 fn check_timeout_now(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
-    if message.term != view.term || view.leader != Some(from) || view.leads {
+    if message.term != view.term || view.leader != Some(from) || view.is_leader {
         return Err(ignored(Ignored::NotTheLeader));
     }
-    if view.joiner || !view.may_vote {
+    if view.is_joining || !view.may_vote {
         return Err(ignored(Ignored::MayNotVote));
     }
-    if view.undrained {
+    // raft panics if it wins an election with entries that are not durable (C4).
+    if view.has_unpersisted {
         return Err(ignored(Ignored::Undrained));
     }
     Ok(())
 }
 
 fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
-    let standing = message.index > 0 && message.log_term > 0 && message.log_term < message.term;
-    require(standing, Misbehaving::LogTerm)?;
-    if view.joiner || !(view.may_vote || view.trusted == Some(from)) {
+    let has_valid_log_end =
+        message.index > 0 && message.log_term > 0 && message.log_term < message.term;
+    require(has_valid_log_end, Misbehaving::LogTerm)?;
+    if view.is_joining || !(view.may_vote || view.trusted_candidate == Some(from)) {
         return Err(ignored(Ignored::MayNotVote));
     }
     Ok(())
 }
 
-fn check_pre_vote(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_pre_vote_response(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
     // raft counts a granted pre-vote regardless of its term, even one from an earlier campaign.
     if !message.reject && message.term != view.term + 1 {
         return Err(ignored(Ignored::Stale));
@@ -346,7 +363,7 @@ fn check_committed(
 
 /// Returns `true` if the entry can be decoded. Every member applies a committed entry, so a
 /// malformed one must be rejected before it is appended.
-fn readable(entry: &LogEntry) -> bool {
+fn is_decodable(entry: &LogEntry) -> bool {
     match entry.kind {
         EntryKind::Normal => true,
         EntryKind::Membership => {

@@ -2,7 +2,8 @@
 //! appends").
 //!
 //! After a loss, raft refills its whole window at once. A transport with a short queue drops most
-//! of that burst, so the peer would never catch up under load.
+//! of that burst, so the peer would never catch up under load. The window is therefore reduced
+//! after a loss and grows again with each acknowledgement, as TCP's congestion window does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +13,20 @@ use crate::id::NodeId;
 /// The reduced windows. All other peers have the configured one.
 pub(super) type Windows = BTreeMap<NodeId, Window>;
 
+/// The reduced window of one peer.
 #[derive(Debug)]
 pub(super) struct Window {
+    /// The number of appends that may be in flight.
     messages: usize,
-    /// The size up to which it doubles with each round trip.
+    /// The size up to which the window doubles with each round trip.
     threshold: usize,
+    /// The number of acknowledgements since the loss.
     acknowledgements: usize,
     ticks_since_loss: u32,
 }
 
 impl Consensus {
-    /// Names the peers whose links have recently lost much of a burst.
+    /// Sets the peers whose links have recently lost much of a burst.
     pub(crate) fn set_congested(&mut self, peers: BTreeSet<NodeId>) {
         self.congested = peers;
     }
@@ -31,15 +35,17 @@ impl Consensus {
     pub(super) fn adapt_window(&mut self, peer: NodeId, before: &Progress) {
         let Some(after) = self.progress(peer) else { return };
         let max = self.options.inflight_max;
+        // raft goes back to probing when the peer rejects an append that follows a gap.
         let is_loss =
             before.replication == Replication::Replicate && after.replication == Replication::Probe;
         if is_loss {
             let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
-            // Two messages can overflow a short queue. Other losses, as in most reconnects, say
-            // little about the link.
+            // On a congested link, even two messages can overflow a short queue. Other losses, as
+            // in most reconnects, say little about the link, so the window stays larger.
             let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
             self.windows.insert(peer, Window::after_loss(messages, min));
         }
+
         let Some(window) = self.windows.get_mut(&peer) else { return };
         if after.matched > before.matched {
             window.grow();
@@ -50,18 +56,23 @@ impl Consensus {
 
     /// Restores the window of each peer that has kept up without a loss for a while.
     pub(super) fn tick_windows(&mut self) {
-        let mut windows = std::mem::take(&mut self.windows);
-        windows.retain(|&peer, window| {
+        for window in self.windows.values_mut() {
             window.ticks_since_loss = window.ticks_since_loss.saturating_add(1);
+        }
+
+        let mut restored = Vec::new();
+        for (&peer, window) in &self.windows {
             let has_recovered =
                 window.ticks_since_loss > self.lag_ticks_max() && self.keeps_up(peer);
             let is_obsolete = self.role() != Role::Leader || self.progress(peer).is_none();
             if has_recovered || is_obsolete {
-                self.set_window(peer, self.options.inflight_max);
+                restored.push(peer);
             }
-            !(has_recovered || is_obsolete)
-        });
-        self.windows = windows;
+        }
+        for peer in restored {
+            self.windows.remove(&peer);
+            self.set_window(peer, self.options.inflight_max);
+        }
     }
 
     fn set_window(&mut self, peer: NodeId, messages: usize) {
@@ -84,8 +95,9 @@ impl Window {
     }
 }
 
+/// The smallest window, unless the link is congested.
 const MESSAGES_MIN: usize = 4;
-/// It is 1 MiB with the default size of a message.
+/// The largest window directly after a loss. This is 1 MiB with the default size of a message.
 const FIRST_BURST_MAX: usize = 16;
 /// Above its threshold, a window grows by one message for this many acknowledgements.
 const SLOW_GROWTH: usize = 8;

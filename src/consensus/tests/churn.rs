@@ -233,7 +233,10 @@ impl Churn {
     fn snapshot_here(&mut self, node: u64) {
         let member = self.cluster.members.get_mut(&node).unwrap();
         let index = member.consensus.applied_index();
-        let Some(term) = member.consensus.term_at(index).filter(|_| index > 1) else {
+        if index <= 1 {
+            return;
+        }
+        let Some(term) = member.consensus.term_at(index) else {
             return;
         };
         let ids = |ids: Vec<NodeId>| ids.into_iter().map(NodeId::as_u64).collect();

@@ -98,7 +98,9 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
         stepped += u64::from(in_role(&node));
         let message = draw_message(&mut draw, &node, &real);
         let staged = message.snapshot.as_ref().map(|meta| (meta.index, meta.term));
-        node.expect_snapshot(staged.filter(|_| draw.below(8) > 0));
+        // Sometimes the snapshot that the message names has not been staged.
+        let is_staged = staged.is_some() && draw.below(8) > 0;
+        node.expect_snapshot(if is_staged { staged } else { None });
         let from = [2, 2, 2, 3, 3, 9, 1][draw.below(7) as usize];
         let before = (node.term(), node.commit());
         accepted += u64::from(node.step(id(from), message).is_ok());

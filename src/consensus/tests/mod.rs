@@ -9,7 +9,10 @@ mod liveness;
 mod panics;
 mod rules;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+};
 
 use bytes::Bytes;
 use slog::Logger;
@@ -22,7 +25,7 @@ use super::{
     validate::Misbehaving,
     *,
 };
-use crate::wire::EntryKind;
+use crate::wire::{EntryKind, LogEntry, SnapshotMeta};
 
 /// Members with their disks, and the network between them.
 pub(super) struct Cluster {
@@ -291,7 +294,9 @@ impl Cluster {
 
     pub(super) fn drain_all(&mut self) {
         let nodes: Vec<u64> = self.members.keys().copied().collect();
-        nodes.into_iter().for_each(|node| self.drain(node));
+        for node in nodes {
+            self.drain(node);
+        }
     }
 
     /// Delivers messages until none are left.
@@ -317,7 +322,9 @@ impl Cluster {
     pub(super) fn tick_all(&mut self, ticks: usize) {
         for _ in 0..ticks {
             let nodes: Vec<u64> = self.members.keys().copied().collect();
-            nodes.into_iter().for_each(|node| self.node(node).tick());
+            for node in nodes {
+                self.node(node).tick();
+            }
             self.settle();
         }
     }
