@@ -155,7 +155,7 @@ mod tests {
 
     /// Drains a node that must neither write nor send, although its local record has changed.
     fn drain_without_writes(node: &mut Node) -> Vec<Output> {
-        node.identity.set_recovering(true);
+        node.admission.set_recovering(true);
         let mut outputs = Vec::new();
         while let Some(ready) = node.ready() {
             assert!(ready.write.is_none() && ready.messages.is_empty(), "{ready:?}");

@@ -37,6 +37,7 @@
 //! The node owns no clock, thread, socket, file, random source or lock. It never panics on input
 //! from a peer, a client or a disk. After a fatal error it stops, and [`Ended`] gives the cause.
 
+mod admission;
 mod cluster;
 mod invariants;
 mod replication;
@@ -63,14 +64,14 @@ pub use crate::{
     },
     wire::{EntryKind, FrameError, HardState, LogEntry},
 };
+pub use admission::Conflict;
 #[cfg(feature = "driver")]
-pub(crate) use cluster::bootstrap_check;
-pub use cluster::configured::Conflict;
-#[cfg(feature = "driver")]
-pub(crate) use cluster::founding::Findings;
+pub(crate) use admission::Findings;
+pub use admission::LocalRecordError;
 #[cfg(feature = "tcp")]
-pub(crate) use cluster::founding::PresenceSource;
-pub use cluster::identity::LocalRecordError;
+pub(crate) use admission::PresenceSource;
+#[cfg(feature = "driver")]
+pub(crate) use admission::bootstrap_check;
 #[cfg(feature = "driver")]
 pub(crate) use cluster::numbered::is_replacement;
 #[cfg(feature = "zookeeper")]
@@ -113,17 +114,15 @@ use crate::{
     mutant::Mutant,
     namespace::{Namespace, Past, Scans, View},
     node::{
-        cluster::configured::ConfiguredPeers,
-        cluster::founding::Bootstrap,
+        admission::Admission,
         cluster::fragments::Fragments,
         cluster::full_disks::FullDisks,
         cluster::heard::PeerActivity,
-        cluster::identity::Identity,
         cluster::membership::Membership,
+        cluster::numbered::Addressing,
         cluster::order::Order,
-        cluster::peers::Refusals,
+        cluster::owner::OwnerInput,
         cluster::releases::Releases,
-        cluster::strangers::Strangers,
         invariants::LogEnd,
         replication::entries::Unapplied,
         replication::leader::Leadership,
@@ -161,16 +160,15 @@ pub struct Node {
     /// Connection states, as reported by the driver.
     peers: BTreeMap<NodeId, Peer>,
     drain: Drain,
+    /// The translation of member ids to the names that the transport uses.
+    addressing: Addressing,
     fragments: Fragments,
     order: Order,
     mistakes: Mistakes,
-    /// The identity of this member's store, and the pinned stores of its peers.
-    identity: Identity,
-    refusals: Refusals,
+    /// Decides which peers are accepted, and whether a cluster may be bootstrapped or joined.
+    admission: Admission,
     heard: PeerActivity,
-    bootstrap: Bootstrap,
-    strangers: Strangers,
-    configured: ConfiguredPeers,
+    owner: OwnerInput,
     releases: Releases,
     full_disks: FullDisks,
     consensus: Consensus,
@@ -243,14 +241,13 @@ impl Node {
         self.tick_freshness(previous);
         self.drain.is_due = true;
         self.warn_of_stalled_write();
-        self.refusals.told.clear();
-        self.refusals.asked.clear();
         let committed = self.consensus.committed_in_term();
         if let Some(leadership) = &mut self.leadership {
             leadership.tick(committed);
         }
-        if self.identity.takes_part() && !self.is_out() {
-            let has_campaigned = self.elects_itself() && self.consensus.campaign().is_ok();
+        if self.admission.takes_part() && !self.is_out() {
+            let has_campaigned =
+                self.admission_context().elects_itself() && self.consensus.campaign().is_ok();
             if !has_campaigned {
                 self.consensus.tick();
             }
@@ -263,9 +260,7 @@ impl Node {
         self.tick_leaderless();
         self.tick_divergence();
         self.tick_transfers();
-        self.tick_founding();
-        self.tick_hellos();
-        self.tick_configured();
+        self.tick_admission();
         self.tick_releases();
         self.tick_restore();
         self.tick_disks();
@@ -522,7 +517,7 @@ impl Node {
 
     /// Starts an election without waiting for the election timeout, if this node is eligible.
     pub fn campaign(&mut self) {
-        if self.check_no_write().is_ok() && !self.is_out() && self.identity.takes_part() {
+        if self.check_no_write().is_ok() && !self.is_out() && self.admission.takes_part() {
             self.drain.is_due = true;
             let _ = self.consensus.campaign();
         }
@@ -644,7 +639,7 @@ impl Node {
             cluster: self.config.cluster,
             from: self.config.id,
             to,
-            incarnation: self.identity.own,
+            incarnation: self.admission.incarnation(),
             body,
         };
         let bytes = frame.encode();
@@ -654,7 +649,9 @@ impl Node {
 
     fn send(&mut self, to: NodeId, body: Body) {
         let message = self.frame(to, body);
-        self.fragments.send(message, &mut self.drain.messages);
+        if let Some(address) = self.addressing.route(to) {
+            self.fragments.send(Message::new(address, message.bytes), &mut self.drain.messages);
+        }
     }
 }
 

@@ -101,7 +101,7 @@ impl Node {
 
         let term = self.following.term;
         let number = self.following.next_number();
-        let nonce = self.identity.own.boot.nonce;
+        let nonce = self.admission.incarnation().boot.nonce;
         let sent = Sent::new(term, number, nonce);
         let context = sent.context;
         pending.sent = Some(sent);

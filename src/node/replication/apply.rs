@@ -45,8 +45,8 @@ impl Node {
         if self.consensus.leader().is_some() {
             self.following.led_tick = self.clock.tick;
         }
-        if self.identity.is_recovering() && self.consensus.may_vote() {
-            self.identity.set_recovering(false);
+        if self.admission.is_recovering() && self.consensus.may_vote() {
+            self.admission.set_recovering(false);
         }
     }
 
@@ -319,8 +319,8 @@ impl Node {
 
     /// Removes and returns a pending sessionless command, if this boot of this member submitted it.
     fn take_plain(&mut self, origin: &OriginId) -> Option<PlainCommand> {
-        let ours =
-            origin.node == self.config.id && origin.boot_nonce == self.identity.own.boot.nonce;
+        let ours = origin.node == self.config.id
+            && origin.boot_nonce == self.admission.incarnation().boot.nonce;
         if !ours {
             return None;
         }
@@ -355,7 +355,7 @@ impl Node {
             self.membership.apply(change);
         }
         if let Some(MembershipChange::Remove(id)) = applied.change {
-            self.identity.forget(&BTreeSet::from([id]));
+            self.admission.forget(&BTreeSet::from([id]));
             self.integrity.digests.forget(id);
             self.heard.forget(id);
             self.drain.garbage.add(self.transfers.outgoing.remove(&id));

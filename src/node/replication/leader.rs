@@ -481,7 +481,7 @@ impl Node {
             return;
         };
         for (&id, member) in &self.membership.members {
-            if let Some(pin) = self.identity.pins.get(&id).filter(|_| member.store.is_none()) {
+            if let Some(pin) = self.admission.pin(id).filter(|_| member.store.is_none()) {
                 leadership.pin(id, pin.store);
             }
         }

@@ -47,7 +47,7 @@ impl Node {
 
     /// Returns the durably pinned incarnations, including this member's own.
     pub(crate) fn pins(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
-        self.identity.durable()
+        self.admission.durable_pins()
     }
 
     /// Returns the digest of the applied replicated state.
@@ -62,7 +62,7 @@ impl Node {
 
     /// Returns `true` if this member has durably pinned the current incarnation of `other`.
     pub(crate) fn has_pinned(&self, other: &Self) -> bool {
-        self.identity.has_pinned(other.config.id, other.identity.own)
+        self.admission.has_pinned(other.config.id, other.admission.incarnation())
     }
 
     /// Forges a frame from this member that no correct node sends: a heartbeat of term 0.

@@ -460,7 +460,6 @@ fn release_advice(needs: Option<Release>) -> String {
 impl Node {
     /// Returns the status of this member and its cluster.
     pub fn status(&self) -> Status {
-        let unrelated = self.unrelated_peers().map(|(id, _)| id);
         let member_ids = self.membership.members.keys().copied();
         let (znodes, ephemerals) = self.namespace.znodes();
         let counters = self.consensus.counters().iter();
@@ -469,7 +468,7 @@ impl Node {
             self.certificates.iter().filter_map(|certificate| certificate.warning(now)).collect();
         Status {
             id: self.config.id,
-            incarnation: self.identity.own,
+            incarnation: self.admission.incarnation(),
             role: self.role(),
             term: self.consensus.term(),
             leader: if self.is_out() { None } else { self.consensus.leader() },
@@ -482,7 +481,7 @@ impl Node {
             predecessors: self.namespace.ancestry().predecessors.to_vec(),
             configured: self.configured_members(),
             applicants: self.applicants(),
-            warnings: [&self.configured.warnings[..], &certificate_warnings].concat(),
+            warnings: [&self.owner.warnings[..], &certificate_warnings].concat(),
             certificate_warnings,
             elections: self.elections.recent.iter().cloned().collect(),
             mistakes: self.mistakes(),
@@ -490,10 +489,10 @@ impl Node {
             peers: self.peers.clone(),
             belongs: self.belongs(),
             waiting: self.waiting(),
-            strangers: self.strangers.ids.iter().copied().chain(unrelated).collect(),
+            strangers: self.strangers(),
             ended: self.ended.clone(),
             divergence: self.integrity.divergence(),
-            refused_frames: self.refusals.frames,
+            refused_frames: self.admission.refused_frames(),
             rejected_messages: counters.map(|(why, &count)| (why.to_string(), count)).collect(),
             pending: self.pending.len() + self.reads.len(),
             watches: self.watches.len() + self.claims.len(),
@@ -521,7 +520,7 @@ impl Node {
 
     /// Returns `true` if this node is a member of a bootstrapped cluster.
     pub(crate) fn belongs(&self) -> bool {
-        self.identity.takes_part() && self.membership.members.contains_key(&self.config.id)
+        self.admission.takes_part() && self.membership.members.contains_key(&self.config.id)
     }
 
     /// Returns the condition that keeps this member from participating. If several apply, this is
@@ -545,7 +544,7 @@ impl Node {
             });
         }
 
-        match self.identity.waiting() {
+        match self.admission.waiting() {
             Some(Waiting::CatchUp) if self.has_no_leader_to_catch_up_with() => {
                 Some(Waiting::CutTail)
             }

@@ -292,7 +292,7 @@ impl Node {
 
     /// Returns the id by which this member recognizes its own command when it applies that command.
     pub(in crate::node) fn origin_id(&self, ticket: Ticket) -> OriginId {
-        let boot_nonce = self.identity.own.boot.nonce;
+        let boot_nonce = self.admission.incarnation().boot.nonce;
         OriginId { node: self.config.id, boot_nonce, counter: ticket.0 }
     }
 }

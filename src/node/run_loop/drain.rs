@@ -77,7 +77,7 @@ impl Node {
         // Outputs depend only on durable state, so they need not wait for the next fsync.
         let write = if outputs.is_empty() { self.disk.issue_held(tick) } else { None };
         // A boot must be recorded durably before it sends any message.
-        let may_send = self.identity.may_send();
+        let may_send = self.admission.may_send();
         let messages = if may_send { mem::take(&mut self.drain.messages) } else { Vec::new() };
         let garbage = mem::take(&mut self.drain.garbage);
 
@@ -188,7 +188,7 @@ impl Node {
             self.check_consensus();
         }
         if effects.local_record {
-            self.identity.persisted();
+            self.admission.record_persisted();
         }
         if effects.staged {
             self.on_snapshot_staged();
@@ -320,7 +320,7 @@ impl Node {
     /// Processes one Raft batch: queues its messages, applies its committed entries, and returns
     /// the state to persist.
     fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
-        if self.is_out() || !self.identity.takes_part() {
+        if self.is_out() || !self.admission.takes_part() {
             return None;
         }
         let Some(mut batch) = self.consensus.drain() else {
@@ -370,8 +370,8 @@ impl Node {
 
     /// Returns `true` if the next write would contain only Raft state and would not block the node.
     fn may_go_ahead(&self) -> bool {
-        self.identity.may_send()
-            && !self.identity.has_record()
+        self.admission.may_send()
+            && !self.admission.has_record()
             && self.disk.next.is_empty()
             && self.disk.has_room()
     }
@@ -392,8 +392,8 @@ impl Node {
         let staged = self.transfers.incoming.is_some()
             && write.snapshot.iter().any(|step| matches!(step, SnapshotWrite::Finish { .. }));
         let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
-        let barrier = !(write.is_empty() || own_snapshot) || self.identity.needs_barrier();
-        let record = self.identity.take_record();
+        let barrier = !(write.is_empty() || own_snapshot) || self.admission.needs_barrier();
+        let record = self.admission.take_record();
         let local_record = record.is_some();
         write.local = record.or(write.local);
 

@@ -13,7 +13,7 @@ impl Node {
             && last_index == self.consensus.applied_index()
             && self.pending.len() + self.reads.len() + self.disk.writes_out() == 0
             && self.transfers.is_empty()
-            && self.identity.takes_part()
+            && self.admission.takes_part()
             && !self.is_out();
         if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }
     }

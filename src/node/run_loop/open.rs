@@ -21,19 +21,13 @@ use crate::{
     node::replication::entries::Unapplied,
     node::{
         Node,
+        admission::{Admission, Identity, LocalRecordError},
         cluster::fragments::Fragments,
         cluster::numbered::Addressing,
         cluster::order::Order,
         cluster::{
-            configured::ConfiguredPeers,
-            founding::Bootstrap,
-            full_disks::FullDisks,
-            heard::PeerActivity,
-            identity::{Identity, LocalRecordError},
-            membership::Membership,
-            peers::Refusals,
+            full_disks::FullDisks, heard::PeerActivity, membership::Membership, owner::OwnerInput,
             releases::Releases,
-            strangers::Strangers,
         },
         invariants::LogEnd,
         replication::log::AppliedLog,
@@ -175,9 +169,7 @@ impl Node {
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
         }
-        if Bootstrap::new(&config, &identity).is_permitted() {
-            identity.found_alone();
-        }
+        identity.found_alone_if_permitted(&config);
         if identity.repeats_nonce() {
             return Err(OpenError::RepeatedNonce { nonce: own.boot.nonce });
         }
@@ -245,7 +237,7 @@ impl Node {
         };
 
         let consensus = &node.consensus;
-        node.identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
+        node.admission.set_start(consensus.term(), consensus.vote(), consensus.last_index());
         node.log_end = LogEnd::of(consensus);
         node.unapplied.restored_through = consensus.commit();
         node.log.schedule.recovered(&node.config);
@@ -275,15 +267,12 @@ impl Node {
             drain: Drain { is_due: true, ..Drain::default() },
             unapplied: Unapplied::default(),
             source: Default::default(),
-            fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce)
-                .with_addressing(Addressing::new(&config)),
+            fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce),
+            addressing: Addressing::new(&config),
             order: Order::default(),
             mistakes: Mistakes::default(),
-            refusals: Refusals::default(),
             heard: PeerActivity::default(),
-            bootstrap: Bootstrap::new(&config, &identity),
-            strangers: Strangers::default(),
-            configured: ConfiguredPeers::default(),
+            owner: OwnerInput::default(),
             releases: Releases::default(),
             full_disks: FullDisks::default(),
             peers: BTreeMap::new(),
@@ -312,7 +301,7 @@ impl Node {
             violation: None,
             #[cfg(test)]
             forced_refusal: None,
-            identity,
+            admission: Admission::new(&config, identity),
             config,
         }
     }

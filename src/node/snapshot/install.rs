@@ -29,7 +29,7 @@ impl Node {
         let previous_zxid = self.namespace.zxid();
         self.unapplied.clear();
         self.membership = membership;
-        self.identity.forget(&self.membership.removed);
+        self.admission.forget(&self.membership.removed);
         // A state that was copied from a peer to end a quarantine may be newer than the snapshot.
         // That state is kept, unless it has diverged again.
         if !self.integrity.covers(meta.index) || self.is_quarantined() {
@@ -38,7 +38,7 @@ impl Node {
 
         // The snapshot on disk is now the leader's, so an earlier divergence no longer affects it.
         self.integrity.quarantine = None;
-        self.identity.set_diverged_at(0);
+        self.admission.set_diverged_at(0);
         self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
         self.consensus.expect_snapshot(None);
         self.consensus.applied(meta.index);

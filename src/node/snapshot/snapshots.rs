@@ -179,7 +179,7 @@ impl Node {
             self.disk.next.compact_to = Some(index);
             // This snapshot replaces any diverged one on disk, and becomes durable before the
             // record that clears the mark of a quarantine.
-            self.identity.set_diverged_at(0);
+            self.admission.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
         }
     }

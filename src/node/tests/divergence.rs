@@ -451,7 +451,7 @@ fn a_quarantined_member_queries_peers_that_joined_later() {
     cluster.run(20);
     cluster.change(leader, Request::Promote(id(4))).expect("caught up");
     cluster.run(20);
-    cluster.node(bad).identity.set_diverged_at(restored);
+    cluster.node(bad).admission.set_diverged_at(restored);
     cluster.run(1);
     cluster.restart(bad);
     assert_eq!(quarantined(&cluster), [bad]);
@@ -467,7 +467,7 @@ fn a_quarantined_member_queries_unknown_peers_of_its_cluster() {
     let bad = followers(&cluster, leader)[0];
     let restored = cluster.nodes[&bad].log.applied;
     let gone: Vec<NodeId> = cluster.nodes.keys().copied().filter(|&it| it != bad).collect();
-    cluster.node(bad).identity.set_diverged_at(restored);
+    cluster.node(bad).admission.set_diverged_at(restored);
     cluster.run(1);
     cluster.kill(bad);
     for new in [4, 5, 6] {

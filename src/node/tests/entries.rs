@@ -108,7 +108,7 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
             cluster: ClusterId::named("test"),
             from: at,
             to: leader,
-            incarnation: cluster.nodes[&at].identity.own,
+            incarnation: cluster.nodes[&at].admission.incarnation(),
             body: Body::Forward(Forward { commands, term, number }),
         };
         assert!(cluster.node(leader).step(at, frame.encode()).is_err());

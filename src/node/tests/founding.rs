@@ -112,7 +112,7 @@ fn a_second_cluster_stops_on_contact_with_the_first() {
 #[test]
 fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     let call = |cluster: &mut Cluster, member_since_ms| {
-        let own = cluster.nodes[&id(1)].identity.greeting(true);
+        let own = cluster.nodes[&id(1)].admission.greeting(true);
         let receiver = Some(StoreId::from_bytes([77; 16]));
         let hello = Hello { receiver, member_since_ms, pins: Vec::new(), ..own };
         let store = StoreId::from_bytes([78; 16]);
@@ -130,7 +130,7 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     };
     let mut alone = Cluster::elected(1);
     alone.run(3);
-    let since = alone.nodes[&id(1)].identity.member_since_ms();
+    let since = alone.nodes[&id(1)].admission.member_since_ms();
     assert!(since > 0);
     // Clusters that are in contact with their own member 1, including a younger one.
     for theirs in [0, since, since + 1_000] {
@@ -253,8 +253,8 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
         hear(&mut second, 1, 3, to_second.clone());
     }
     let founded = |member: u64| {
-        let identity = &first.nodes[&id(member)].identity;
-        identity.pinned_store(id(3)).filter(|_| identity.takes_part())
+        let admission = &first.nodes[&id(member)].admission;
+        if admission.takes_part() { admission.pin(id(3)).map(|pin| pin.store) } else { None }
     };
     let stores = [founded(1), founded(2)];
     assert!(stores.contains(&None) || stores[0] == stores[1], "two clusters: {stores:?}");

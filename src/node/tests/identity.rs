@@ -56,7 +56,7 @@ fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
         let mut cluster = Cluster::new(3);
         cluster.run(after);
         let wiped = id(2);
-        let is_founded = [1, 3].iter().any(|&it| cluster.nodes[&id(it)].identity.takes_part());
+        let is_founded = [1, 3].iter().any(|&it| cluster.nodes[&id(it)].admission.takes_part());
         let voted = cluster.disks[&wiped].hard_state.map(|it| (it.term, it.vote));
         cluster.kill(wiped);
         cluster.disks.insert(wiped, Disk::new(99));
@@ -250,17 +250,13 @@ fn no_frame_of_a_boot_is_accepted_before_its_handshake() {
     cluster.lose =
         Box::new(move |frame| frame.from == victim && matches!(frame.body, Body::Hello(_)));
     cluster.restart(victim);
-    let known = cluster.nodes[&leader].identity.pins.get(&victim).copied();
+    let known = cluster.nodes[&leader].admission.pin(victim);
     cluster.run(30);
-    assert_eq!(cluster.nodes[&leader].identity.pins.get(&victim).copied(), known);
+    assert_eq!(cluster.nodes[&leader].admission.pin(victim), known);
     cluster.write(leader, create("/by-the-others")).expect("written");
     cluster.lose = Box::new(|_| false);
     cluster.run(1);
-    assert_ne!(
-        cluster.nodes[&leader].identity.pins.get(&victim).copied(),
-        known,
-        "it was asked to greet"
-    );
+    assert_ne!(cluster.nodes[&leader].admission.pin(victim), known, "it was asked to greet");
     cluster.run(5);
     cluster.assert_agreement();
 }
@@ -272,7 +268,7 @@ fn a_late_frame_of_an_earlier_boot_stops_no_member() {
     let leader = cluster.leader().expect("elected");
     let late = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     cluster.run(3);
-    let incarnation = cluster.nodes[&late].identity.own;
+    let incarnation = cluster.nodes[&late].admission.incarnation();
     let frame = Frame {
         cluster: ClusterId::named("test"),
         from: late,
@@ -341,7 +337,7 @@ fn frames_of_others_are_refused_and_have_no_effect() {
         cluster: ClusterId::named("test"),
         from: id(from),
         to: id(to),
-        incarnation: cluster.nodes[&id(2)].identity.own,
+        incarnation: cluster.nodes[&id(2)].admission.incarnation(),
         body: Body::Forward(Forward { commands: Bytes::new(), term: 1, number: 1 }),
     };
     let good = frame(&cluster, 2, 1);

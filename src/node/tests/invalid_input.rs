@@ -250,7 +250,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
         frame.from = from;
         frame.to = to;
         if let Some(sender) = cluster.nodes.get(&from) {
-            frame.incarnation = sender.identity.own;
+            frame.incarnation = sender.admission.incarnation();
         }
         if let Body::Raft(message) = &mut frame.body {
             if draw.next(2) == 0 {
@@ -306,7 +306,7 @@ fn a_command_that_does_not_fit_a_leaders_frame_is_refused() {
         cluster: ClusterId::named("test"),
         from: other,
         to: leader,
-        incarnation: cluster.nodes[&other].identity.own,
+        incarnation: cluster.nodes[&other].admission.incarnation(),
         body: Body::Forward(Forward { commands, term, number: 100 }),
     };
     let frame = frame.encode();

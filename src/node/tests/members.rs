@@ -199,7 +199,7 @@ fn pins_of_removed_members_are_dropped() {
         cluster.kill(id(member));
     }
     for member in (1..=3).map(id) {
-        assert_eq!(cluster.nodes[&member].identity.greeting(false).pins.len(), 3);
+        assert_eq!(cluster.nodes[&member].admission.greeting(false).pins.len(), 3);
         cluster.restart(member);
         cluster.run(3);
     }

@@ -50,7 +50,7 @@ fn a_cluster_of_copies_replaces_no_running_member() {
         let copied_leader = copy.elect();
         copy.change(copied_leader, Request::AddLearner(id(4))).expect("added");
         run_beside(&mut copy, &mut production, 60);
-        assert!(production.nodes.values().all(|it| it.identity.pinned_store(id(4)).is_none()));
+        assert!(production.nodes.values().all(|it| it.admission.pin(id(4)).is_none()));
         assert_undisturbed(&mut production, leader, term);
     }
 }
@@ -146,8 +146,8 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     dial(production.node(restarted), &[leader], true);
     production.restart(copied);
     production.run(150);
-    let boot = production.nodes[&copied].identity.own;
-    assert!(production.nodes[&restarted].identity.has_pinned(copied, boot));
+    let boot = production.nodes[&copied].admission.incarnation();
+    assert!(production.nodes[&restarted].admission.has_pinned(copied, boot));
 }
 
 #[cfg(feature = "driver")]

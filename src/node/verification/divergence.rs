@@ -224,7 +224,7 @@ impl Node {
     /// those members may all have left, and others may have joined.
     fn known_members(&self) -> BTreeSet<NodeId> {
         let mut all: BTreeSet<NodeId> =
-            self.identity.pins.keys().copied().chain(self.others()).collect();
+            self.admission.pinned_members().chain(self.others()).collect();
         if let Some(Quarantine { phase: Phase::Verify(staged), .. }) = &self.integrity.quarantine {
             all.extend(&staged.voters);
         }
@@ -242,7 +242,7 @@ impl Node {
             "majority" => minority.majority_digest
         );
         // The mark is stored, so that a restart does not trust a snapshot of the diverged state.
-        self.identity.set_diverged_at(minority.index);
+        self.admission.set_diverged_at(minority.index);
         self.leadership = None;
         self.reads.rounds.drop_remote();
         self.drain.messages.clear();

@@ -22,14 +22,14 @@ use self::{incoming::Incoming, outgoing::Outgoing};
 use crate::{
     flow::LinkSpeed,
     id::NodeId,
-    node::{Message, cluster::numbered::Addressing},
+    node::Message,
     wire::{FRAME_BYTES_MAX, Fragment, FrameError},
 };
 
+/// The split frames that a node sends and receives. Pieces carry no member ids, so this type knows
+/// its peers only by their addresses in the transport.
 #[derive(Debug)]
 pub(in crate::node) struct Fragments {
-    /// Pieces carry no member ids, so both sides know their peers by address.
-    pub(super) addressing: Addressing,
     outgoing: Outgoing,
     incoming: Incoming,
     /// The peers from which a piece has arrived in this tick of the node.
@@ -39,22 +39,15 @@ pub(in crate::node) struct Fragments {
 impl Fragments {
     pub(in crate::node) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
-            addressing: Addressing::default(),
             outgoing: Outgoing::new(limit, nonce),
             incoming: Incoming::default(),
             sending: BTreeSet::new(),
         }
     }
 
-    pub(in crate::node) fn with_addressing(self, addressing: Addressing) -> Self {
-        Self { addressing, ..self }
-    }
-
     /// Queues a frame, in pieces if it exceeds the limit.
     pub(in crate::node) fn send(&mut self, message: Message, out: &mut Vec<Message>) {
-        if let Some(address) = self.addressing.route(message.to) {
-            self.outgoing.send(Message::new(address, message.bytes), out);
-        }
+        self.outgoing.send(message, out);
     }
 
     /// Processes a message from the transport. Returns the frame that it is or completes.

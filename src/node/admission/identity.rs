@@ -55,7 +55,7 @@ pub(crate) struct Identity {
     member_since_ms: Option<u64>,
     /// The latest incarnation of this member, and of each peer that has sent a frame and is not
     /// known to be removed.
-    pub(crate) pins: BTreeMap<NodeId, Incarnation>,
+    pins: BTreeMap<NodeId, Incarnation>,
     /// Newer incarnations that other peers have reported.
     reported: BTreeMap<NodeId, Incarnation>,
     /// Members that peers have reported, but that are not in this member's log yet.
@@ -303,7 +303,7 @@ impl Identity {
 
     /// Discards the pin of `id`, unless it is of `store`. Only for a member without data.
     pub(crate) fn forget_other_store(&mut self, id: NodeId, store: StoreId) {
-        if self.pinned_store(id).is_some_and(|pinned| pinned != store) {
+        if self.has_pinned_other_store(id, store) {
             self.pins.remove(&id);
             self.reported.remove(&id);
             self.promises.remove(&id);
@@ -373,7 +373,7 @@ impl Identity {
     }
 
     /// Notes that the oldest record in flight is durable.
-    pub(crate) fn persisted(&mut self) {
+    pub(crate) fn record_persisted(&mut self) {
         self.records_out -= 1;
         if self.records_out == 0 && !self.has_record() {
             self.durable.clone_from(&self.pins);
@@ -494,7 +494,7 @@ impl Identity {
     }
 
     /// Records the durable state that a peer's frame confirms.
-    pub(crate) fn promised(&mut self, from: NodeId, told: Promise) {
+    pub(crate) fn record_promise(&mut self, from: NodeId, told: Promise) {
         let promise = self.promises.entry(from).or_default();
         if told.term > promise.term {
             *promise = told;
@@ -510,14 +510,14 @@ impl Identity {
 
     /// Processes the pins in a peer's `Hello`: newer boots of other members, and its confirmation
     /// of the bootstrap.
-    pub(crate) fn hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
+    pub(crate) fn record_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
         // A peer that asks in response to a frame of this boot has not accepted the boot yet.
         if !(hello.reply && hello.answers.is_some()) {
             self.greeted.insert(from);
         }
         for pin in hello.pins.iter().filter(|pin| pin.node != self.id) {
             let told = pin.incarnation;
-            let known = self.known(pin.node).filter(|known| known.store == told.store);
+            let known = self.latest_incarnation(pin.node).filter(|known| known.store == told.store);
             if known.is_some_and(|known| told.boot.counter > known.boot.counter) {
                 self.reported.insert(pin.node, told);
             }
@@ -530,15 +530,15 @@ impl Identity {
 
     /// Returns a reason to stop if the peer has pinned a boot of this store from which the current
     /// boot does not descend.
-    pub(crate) fn told(&self, hello: &Hello) -> Option<Ended> {
+    pub(crate) fn check_own_pin(&self, hello: &Hello) -> Option<Ended> {
         let known = hello.pins.iter().find(|pin| pin.node == self.id)?;
         let same = known.incarnation.store == self.own.store;
         let promise = Promise::default();
-        same.then(|| self.refused(Refusal::RolledBack, Some(*known), promise)).flatten()
+        same.then(|| self.check_rejection(Refusal::RolledBack, Some(*known), promise)).flatten()
     }
 
     /// Returns a reason to stop if a peer's rejection applies to this boot.
-    pub(crate) fn refused(
+    pub(crate) fn check_rejection(
         &self,
         reason: Refusal,
         known: Option<Pin>,
@@ -580,12 +580,12 @@ impl Identity {
 
     /// Returns the durable pins.
     #[cfg(feature = "sim")]
-    pub(crate) fn durable(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
+    pub(crate) fn durable_pins(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
         self.durable.iter().map(|(id, opening)| (*id, *opening))
     }
 
     /// Marks the store as unusable because it belongs to a second cluster.
-    pub(crate) fn set_second(&mut self) {
+    pub(crate) fn set_second_cluster(&mut self) {
         self.changed |= !self.second;
         self.second = true;
     }
@@ -616,12 +616,26 @@ impl Identity {
         self.changed
     }
 
+    /// Returns the store and the boot that are pinned for a member.
+    pub(crate) fn pin(&self, id: NodeId) -> Option<Incarnation> {
+        self.pins.get(&id).copied()
+    }
+
+    pub(crate) fn pinned_members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.pins.keys().copied()
+    }
+
+    /// Returns `true` if a store is pinned for `id`, and it is not `store`.
+    pub(crate) fn has_pinned_other_store(&self, id: NodeId, store: StoreId) -> bool {
+        self.pinned_store(id).is_some_and(|pinned| pinned != store)
+    }
+
     pub(crate) fn is_recovering(&self) -> bool {
         self.recovering
     }
 
     /// Returns the latest known incarnation of a member, whether pinned or reported.
-    pub(crate) fn known(&self, id: NodeId) -> Option<Incarnation> {
+    pub(crate) fn latest_incarnation(&self, id: NodeId) -> Option<Incarnation> {
         let pin = self.pins.get(&id)?;
         let is_newer = |reported: &&Incarnation| {
             reported.store == pin.store && reported.boot.counter > pin.boot.counter

@@ -137,7 +137,7 @@ impl Identity {
 
     /// Completes the bootstrap of a sole founder, which needs no agreement.
     pub(crate) fn found_alone(&mut self) {
-        if !self.is_founded() && self.unconfirmed().is_empty() {
+        if !self.is_founded() && self.awaited_founders().is_empty() {
             self.found();
         }
     }
@@ -160,7 +160,7 @@ impl Identity {
     }
 
     /// Returns `true` if this boot has started as that of a founder without a cluster.
-    pub(crate) fn bootstraps(&self) -> bool {
+    pub(crate) fn started_without_cluster(&self) -> bool {
         self.stage != BootstrapStage::NotNeeded
     }
 
@@ -171,7 +171,7 @@ impl Identity {
 
     /// Returns `true` if another founder has not greeted this boot.
     pub(crate) fn lacks_greeting(&self) -> bool {
-        self.unconfirmed().iter().any(|founder| !self.greeted.contains(founder))
+        self.awaited_founders().iter().any(|founder| !self.greeted.contains(founder))
     }
 
     /// Sets the new checksum after a founder was reconfigured before the bootstrap completed.
@@ -215,7 +215,7 @@ impl Identity {
     }
 
     /// Returns the other founders while the bootstrap is in progress.
-    pub(crate) fn unconfirmed(&self) -> Vec<NodeId> {
+    pub(crate) fn awaited_founders(&self) -> Vec<NodeId> {
         match &self.founders {
             Some(founders) if !self.is_founded() => {
                 founders.iter().copied().filter(|&id| id != self.id).collect()
@@ -232,7 +232,7 @@ impl Identity {
             return Some(Waiting::Unlisted(self.unlisted_by.iter().copied().collect()));
         }
         if !self.is_founded() {
-            let unconfirmed = self.unconfirmed().into_iter();
+            let unconfirmed = self.awaited_founders().into_iter();
             let mut missing: Vec<_> =
                 unconfirmed.filter(|id| !self.confirmed.contains(id)).collect();
             // The others cannot confirm while one is silent, so they are not to blame.

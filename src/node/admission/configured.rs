@@ -1,0 +1,249 @@
+//! Comparison of the cluster with the members in the configuration (docs/design/identity.md,
+//! "Configured peers").
+//!
+//! A leader or sole voter probes each configured peer that is not a member. The response shows
+//! whether the peer is empty and waits to be added, or belongs to a second cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use super::{Action, Admission, Context, removal_notice};
+use crate::{
+    id::{Lineage, NodeId},
+    node::Waiting,
+    request::listed,
+    wire::{Body, PeerProbe},
+};
+
+/// A configured peer that has the same cluster name as this member, but an unrelated history.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Conflict {
+    /// The address of the peer, or its member id if the transport reports no addresses.
+    pub address: String,
+    /// The lineage of the peer, if it is known.
+    pub lineage: Option<Lineage>,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} has the same cluster name as this member but another history", self.address)?;
+        match self.lineage {
+            Some(lineage) => write!(f, " (lineage {lineage})"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The results of probing the configured members.
+#[derive(Debug, Default)]
+pub(super) struct ConfiguredPeers {
+    /// The last probe from each of them. It does not expire: a peer that is down keeps its data.
+    probes: BTreeMap<NodeId, PeerProbe>,
+    /// A conflict that the owner of the node has detected.
+    reported_conflict: Option<Conflict>,
+    /// The voters that were last compared with the configuration.
+    compared_voters: BTreeSet<NodeId>,
+}
+
+impl ConfiguredPeers {
+    /// Discards the probe of a peer that has since proved to be a member of this cluster.
+    pub(super) fn forget(&mut self, member: NodeId) {
+        self.probes.remove(&member);
+    }
+}
+
+impl Admission {
+    /// Sets or clears a conflict that was detected outside the node.
+    #[cfg(any(test, feature = "tcp"))]
+    pub(in crate::node) fn set_conflict(&mut self, conflict: Option<Conflict>) {
+        self.configured.reported_conflict = conflict;
+    }
+
+    /// Once per election timeout, compares the cluster with the configuration.
+    pub(super) fn tick_configured(
+        &mut self,
+        cx: &Context<'_>,
+        awaits_voters: bool,
+        out: &mut Vec<Action>,
+    ) {
+        let is_due = cx.tick % cx.election_timeouts(1) == 1;
+        if !is_due || !self.identity.takes_part() {
+            return;
+        }
+        self.log_different_voters(cx);
+        self.ask_for_promotion_plan(cx, out);
+        if cx.is_leader || cx.is_sole_voter() {
+            self.probe_absent_peers(cx, awaits_voters, out);
+        }
+    }
+
+    /// Probes the configured peers that are not in the cluster.
+    fn probe_absent_peers(&self, cx: &Context<'_>, awaits_voters: bool, out: &mut Vec<Action>) {
+        let replaces_ids = cx.config.id_modulus.is_some();
+        let mut peers = cx.configured_members();
+        if replaces_ids {
+            peers.extend(cx.peers.keys());
+        }
+
+        for peer in peers {
+            // In a restored cluster, a learner that has lost its disk again must learn that it has
+            // to join.
+            if cx.is_outsider(peer) || (awaits_voters && cx.is_learner(peer)) {
+                self.send_probe(cx, peer, out);
+            } else if replaces_ids && cx.membership.removed.contains(&peer) {
+                // An empty joiner sends nothing, and must learn that it needs a new id. Its
+                // response shows that no other cluster has the address, and is rejected.
+                self.send_probe(cx, peer, out);
+                if !cx.members_answer_probes() {
+                    out.push(Action::Send(peer, removal_notice(None)));
+                }
+            }
+        }
+    }
+
+    /// Records the history of the sender of a probe, if it is a configured peer or a server that
+    /// waits to be added under a new id.
+    pub(super) fn note_configured_peer(
+        &mut self,
+        cx: &Context<'_>,
+        from: NodeId,
+        probe: PeerProbe,
+        out: &mut Vec<Action>,
+    ) {
+        let is_expected_server = self.note_answer_at_address(cx, from, out);
+        let is_dialed_server = cx.config.id_modulus.is_some() && cx.peers.contains_key(&from);
+        let is_applicant = probe.is_joining && (is_expected_server || is_dialed_server);
+        if !cx.is_configured(from) && !is_applicant {
+            self.configured.forget(from);
+            return;
+        }
+
+        let previous = self.configured.probes.insert(from, probe);
+        let is_new = previous.is_none_or(|previous| previous.lineage != probe.lineage);
+        if is_new && cx.is_unrelated(probe.lineage) {
+            slog::warn!(
+                cx.config.logger,
+                "a configured peer has the same cluster name but another history: keep one of \
+                 the two, and replace the members of the other one";
+                "peer" => from.as_u64(), "lineage" => %probe.lineage
+            );
+        }
+    }
+
+    /// Asks `to` for its history.
+    pub(super) fn send_probe(&self, cx: &Context<'_>, to: NodeId, out: &mut Vec<Action>) {
+        out.push(Action::Send(to, Body::PeerProbe(self.probe_for(cx, to))));
+    }
+
+    /// Asks `to` for its history, unless it has been sent a request in this tick.
+    pub(super) fn probe_once_per_tick(
+        &mut self,
+        cx: &Context<'_>,
+        to: NodeId,
+        out: &mut Vec<Action>,
+    ) {
+        if self.refusals.try_ask(to) {
+            self.send_probe(cx, to, out);
+        }
+    }
+
+    /// Tells `to` this member's history, without asking for a response.
+    pub(super) fn send_probe_response(&self, cx: &Context<'_>, to: NodeId, out: &mut Vec<Action>) {
+        let response = PeerProbe { is_response: true, ..self.probe_for(cx, to) };
+        out.push(Action::Send(to, Body::PeerProbe(response)));
+    }
+
+    /// Returns this member's description of itself, as a response to an unknown process.
+    pub(in crate::node) fn presence(&self, cx: &Context<'_>) -> PeerProbe {
+        PeerProbe {
+            lineage: cx.lineage,
+            is_response: true,
+            is_restored: cx.ancestry.is_restored(),
+            is_joining: cx.is_joining(),
+            only_joins: self.only_joins(cx),
+            lacks_leader: cx.leader.is_none(),
+            keeps_learner: false,
+        }
+    }
+
+    /// Returns this member's description of itself, as a request to `to`.
+    fn probe_for(&self, cx: &Context<'_>, to: NodeId) -> PeerProbe {
+        PeerProbe {
+            is_response: false,
+            is_joining: self.applies_to(cx, to),
+            keeps_learner: self.keeps_learner(cx, to),
+            ..self.presence(cx)
+        }
+    }
+
+    /// Returns the conflict because of which this member refuses clients.
+    ///
+    /// Only a sole voter does so. If two larger clusters did, one stray process could stop both.
+    pub(in crate::node) fn conflict(&self, cx: &Context<'_>) -> Option<Conflict> {
+        let conflict = match &self.configured.reported_conflict {
+            Some(reported) => reported.clone(),
+            None => {
+                let (id, lineage) = self.unrelated_peers(cx).next()?;
+                let address = match cx.peers.get(&id) {
+                    Some(peer) => peer.address.clone(),
+                    None => listed([&id]),
+                };
+                Conflict { address, lineage: Some(lineage) }
+            }
+        };
+        if cx.is_sole_voter() { Some(conflict) } else { None }
+    }
+
+    /// Returns the configured peers whose history is neither this one nor a predecessor.
+    pub(super) fn unrelated_peers(
+        &self,
+        cx: &Context<'_>,
+    ) -> impl Iterator<Item = (NodeId, Lineage)> {
+        let lineages = self.configured.probes.iter().map(|(&id, probe)| (id, probe.lineage));
+        lineages.filter(move |(id, lineage)| {
+            cx.is_unrelated(*lineage) && !cx.membership.removed.contains(id)
+        })
+    }
+
+    /// Returns the configured peers that are empty and wait to be added.
+    pub(in crate::node) fn applicants(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+        let joining = self.configured.probes.iter().filter(|(_, probe)| probe.is_joining);
+        joining.map(|(&id, _)| id).filter(|&id| cx.is_outsider(id)).collect()
+    }
+
+    /// Returns the wait of a founder that cannot bootstrap because a peer has a restored cluster.
+    pub(in crate::node) fn waits_to_join_restored(&self, cx: &Context<'_>) -> Option<Waiting> {
+        if self.identity.takes_part() {
+            return None;
+        }
+        // An observer is not among the configured members, but a backup can be restored on it.
+        let configured = self.configured.probes.iter().map(|(id, probe)| (*id, *probe));
+        for (id, probe) in configured.chain(self.reached_members(cx)) {
+            if probe.is_restored && self.is_joinable(cx, probe.lineage) && !cx.is_obsolete(probe) {
+                return Some(Waiting::RestoredPeer(id));
+            }
+        }
+        None
+    }
+
+    /// Logs a warning if the voters have changed, and differ from the configured ones.
+    fn log_different_voters(&mut self, cx: &Context<'_>) {
+        let configured = cx.configured_members();
+        if configured.is_empty() || cx.lineage == Lineage::NONE {
+            return;
+        }
+        let voters = cx.membership.voters();
+        if voters != self.configured.compared_voters && voters != configured {
+            slog::warn!(
+                cx.config.logger,
+                "the voters of the cluster differ from the configured ones: correct the \
+                 configuration, or change the membership (with `reconfig` on a ZooKeeper server)";
+                "voters" => listed(&voters), "configured" => listed(&configured)
+            );
+        }
+        self.configured.compared_voters = voters;
+    }
+}

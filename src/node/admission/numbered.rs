@@ -1,0 +1,192 @@
+//! The replacement of the member id of a numbered server (docs/design/identity.md, "Servers that
+//! lose their store").
+//!
+//! A server that has lost its store keeps its number, and takes a new member id. It answers a frame
+//! for another of its ids with a probe, from which the leader learns the current id. The leader
+//! adds that id as a learner, and promotes it if the server should vote.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Action, Admission, Context, removal_notice};
+use crate::{
+    id::{Incarnation, Lineage, NodeId},
+    mutant::Mutant,
+    node::cluster::numbered::{is_replacement, observer_marker},
+    wire::PeerProbe,
+};
+
+/// The progress of the replacement of member ids, on other servers and on this one.
+#[derive(Debug, Default)]
+pub(super) struct Replacements {
+    /// For the address of each configured or actual member, the id that has last answered there and
+    /// the tick of that answer.
+    answers: BTreeMap<NodeId, (NodeId, u64)>,
+    /// Whether this learner has seen a voter with another id of its own server.
+    replaces_voter: bool,
+    /// Whether the leader has said that it will not promote this learner by itself.
+    stays_learner: bool,
+}
+
+impl Admission {
+    /// Remembers whether this learner replaces a voter, because that voter is removed before the
+    /// learner is promoted.
+    pub(super) fn tick_replacement(&mut self, cx: &Context<'_>) {
+        self.replacements.replaces_voter = self.replaces_voter(cx, cx.config.id);
+    }
+
+    /// On a learner that expects a promotion, asks the leader whether it will come. The leader's
+    /// configuration decides, and may differ from this member's.
+    pub(super) fn ask_for_promotion_plan(&mut self, cx: &Context<'_>, out: &mut Vec<Action>) {
+        if !self.promotable(cx).contains(&cx.config.id) {
+            self.replacements.stays_learner = false;
+        } else if let Some(leader) = cx.leader {
+            self.send_probe(cx, leader, out);
+        }
+    }
+
+    /// Records whether the leader will promote this learner, if the probe is the leader's.
+    pub(super) fn note_promotion_plan(&mut self, cx: &Context<'_>, from: NodeId, probe: PeerProbe) {
+        if cx.leader == Some(from) {
+            self.replacements.stays_learner = probe.keeps_learner;
+        }
+    }
+
+    /// Answers a frame that was meant for another id of this server.
+    pub(super) fn answer_for_other_id(
+        &self,
+        cx: &Context<'_>,
+        from: NodeId,
+        sender: Incarnation,
+        out: &mut Vec<Action>,
+    ) {
+        if cx.is_joining() && !self.strangers.has_probe_of(from) {
+            // An empty member also needs to know which cluster the sender belongs to.
+            self.send_probe(cx, from, out);
+        } else {
+            self.send_probe_response(cx, from, out);
+        }
+        self.reject_if_removed(cx, from, sender, Lineage::NONE, out);
+    }
+
+    /// Records that `from` is the id that answers at its server's address. Returns `true` if the
+    /// transport is numbered, and that server is a member or is configured.
+    pub(super) fn note_answer_at_address(
+        &mut self,
+        cx: &Context<'_>,
+        from: NodeId,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        if !cx.addressing.is_numbered() {
+            return false;
+        }
+        let address = cx.addressing.address_of(from);
+        let mut expected = cx.membership.members.keys().chain(&cx.config.configured_members);
+        let is_expected = expected.any(|id| cx.addressing.address_of(*id) == address);
+        if is_expected {
+            self.replacements.answers.insert(address, (from, cx.tick));
+        }
+
+        // Entries for the previous id would compete with the snapshot for the new one.
+        for old in cx.addressing.ids_at(address, cx.membership) {
+            if old != from && !cx.is_responsive(old) {
+                out.push(Action::ReportUnreachable(old));
+            }
+        }
+        is_expected
+    }
+
+    /// Tells a server of `lineage` that its `id` has been removed, if it has been.
+    pub(super) fn reject_if_removed(
+        &self,
+        cx: &Context<'_>,
+        id: NodeId,
+        sender: Incarnation,
+        lineage: Lineage,
+        out: &mut Vec<Action>,
+    ) {
+        if cx.config.id_modulus.is_none() || !cx.membership.removed.contains(&id) {
+            return;
+        }
+        // The address of a server that has left may belong to another cluster by now. At that of a
+        // server that is still a member, another history is a second cluster.
+        let is_member = cx.membership.members.keys().any(|other| cx.is_same_server(*other, id));
+        if is_member || !cx.is_unrelated(lineage) || Mutant::RemovesNeighbor.active() {
+            out.push(Action::Send(id, removal_notice(Some(sender.boot.nonce))));
+        }
+    }
+
+    /// Returns the ids whose probes have recently arrived from their addresses.
+    #[cfg(feature = "driver")]
+    pub(in crate::node) fn recent_answers(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+        let age_max = cx.election_timeouts(ANSWER_ELECTIONS);
+        let answers = self.replacements.answers.values();
+        answers.filter(|(_, tick)| cx.tick - tick <= age_max).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the learners that the policy for servers promotes once they have caught up.
+    pub(in crate::node) fn promotable(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+        let mut promotable = BTreeSet::new();
+        let Some(modulus) = cx.config.id_modulus else { return promotable };
+        if !cx.config.heals {
+            return promotable;
+        }
+
+        let is_restored = !cx.ancestry.predecessors.is_empty();
+        for (&id, _) in cx.membership.members.iter().filter(|(_, member)| !member.voter) {
+            let should_vote = (is_restored || is_replacement(id, modulus))
+                && cx.is_configured(id)
+                && !cx.was_added_as_observer(id);
+            if should_vote || self.replaces_voter(cx, id) {
+                promotable.insert(id);
+            }
+        }
+        promotable
+    }
+
+    /// Returns `true` if this member replaces a voter, and the quorum does not reflect that yet.
+    pub(in crate::node) fn awaits_promotion(&self, cx: &Context<'_>) -> bool {
+        let own = cx.config.id;
+        let has_predecessor = cx.voters().any(|id| id != own && cx.is_same_server(id, own));
+        (cx.config.heals && has_predecessor)
+            || (!self.replacements.stays_learner && self.promotable(cx).contains(&own))
+    }
+
+    /// Returns the applicants whose servers have been removed from this cluster.
+    pub(in crate::node) fn removed_applicants(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+        let mut applicants = self.applicants(cx);
+        let removed = &cx.membership.removed;
+        applicants.retain(|id| removed.iter().any(|old| cx.is_same_server(*old, *id)));
+        applicants
+    }
+
+    /// Returns `true` if this member leads, and will not promote the learner `id` by itself.
+    pub(super) fn keeps_learner(&self, cx: &Context<'_>, id: NodeId) -> bool {
+        cx.is_learner(id) && cx.is_leader && !self.promotable(cx).contains(&id)
+    }
+
+    /// Returns `true` if `id` is a learner that takes the place of a voter of the same server.
+    fn replaces_voter(&self, cx: &Context<'_>, id: NodeId) -> bool {
+        if !cx.config.heals || !cx.is_learner(id) {
+            return false;
+        }
+        cx.voters().any(|voter| cx.is_same_server(voter, id))
+            || (id == cx.config.id && self.replacements.replaces_voter)
+    }
+}
+
+impl Context<'_> {
+    /// Returns `true` if an operator has added the server of `id` as an observer, although a
+    /// configuration may list it as a voter.
+    pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
+        let marker = self.config.id_modulus.and_then(|modulus| observer_marker(id, modulus));
+        marker.is_some_and(|marker| {
+            self.membership.members.contains_key(&marker)
+                || self.membership.removed.contains(&marker)
+        })
+    }
+}
+
+/// The number of election timeouts for which an answer counts. The leader greets an unresponsive
+/// member once in each.
+#[cfg(feature = "driver")]
+const ANSWER_ELECTIONS: u64 = 4;

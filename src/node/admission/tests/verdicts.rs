@@ -1,0 +1,394 @@
+//! The verdict on each kind of frame, in each state of the receiver.
+
+use super::*;
+
+const ACCEPTED: &str = "accepted";
+const RESTARTED: &str = "accepted after a restart";
+const CONSUMED: &str = "consumed";
+const WIPED: &str = "its store differs from the one recorded for its id";
+const ROLLED_BACK: &str = "its store was rolled back to an older copy";
+const REMOVED: &str = "it was removed from the cluster";
+const NOT_A_MEMBER: &str = "it is not a member";
+const UNANSWERED: &str = "it has restarted and has not answered a hello message yet";
+const UNREACHED: &str = "no configured server has answered for its cluster";
+
+/// A name, frames that arrive in one tick, and the verdict and the actions for the last of them.
+type Case = (&'static str, Vec<Frame>, &'static str, &'static str);
+
+/// Runs each case on a new receiver.
+fn check(receiver: fn() -> Fixture, cases: Vec<Case>) {
+    for (name, frames, expected_verdict, expected_actions) in cases {
+        let mut fixture = receiver();
+        let mut results: Vec<_> = frames.iter().map(|frame| fixture.receive(frame)).collect();
+        let (verdict, actions) = results.pop().expect("a case has a frame");
+        let verdict = match verdict {
+            Ok(Verdict::Accept { has_restarted: false }) => ACCEPTED,
+            Ok(Verdict::Accept { has_restarted: true }) => RESTARTED,
+            Ok(Verdict::Consumed) => CONSUMED,
+            Err(StepError::Refused { why, .. }) => why,
+            Err(StepError::OtherCluster) => "other cluster",
+            Err(StepError::Address { .. }) => "wrong address",
+            Err(other) => panic!("{name}: {other}"),
+        };
+        let actions = describe(&actions);
+        assert_eq!((verdict, actions.as_str()), (expected_verdict, expected_actions), "{name}");
+    }
+}
+
+/// Returns ordinary traffic from a boot of a store.
+fn plain(from: u64, store: u8, counter: u64) -> Frame {
+    frame(from, boot(store, counter), traffic())
+}
+
+fn greeting(from: u64, store: u8, counter: u64, hello: Hello) -> Frame {
+    frame(from, boot(store, counter), Body::Hello(hello))
+}
+
+/// Returns a probe from the first boot of a member's original store.
+fn probing(from: u8, probe: PeerProbe) -> Frame {
+    frame(from.into(), boot(from, 1), Body::PeerProbe(probe))
+}
+
+fn request(lineage: Lineage) -> PeerProbe {
+    PeerProbe { is_response: false, ..probe(lineage) }
+}
+
+/// Returns a rejection of the boot `of`, with the incarnation that the sender knows for member 1.
+fn rejection(reason: Refusal, of: Incarnation, known: Option<Incarnation>) -> Body {
+    let known = known.map(|known| pin(1, known));
+    Body::Refused { reason, known, promise: Promise::default(), answers: Some(of.boot.nonce) }
+}
+
+fn removal(from: u64, store: u8) -> Frame {
+    frame(from, boot(store, 2), rejection(Refusal::Removed, boot(1, 1), None))
+}
+
+/// Returns the response to a `Hello` of member 1, from a boot that follows `earlier`.
+fn answer_after(earlier: Incarnation) -> Hello {
+    let before = Openings { earlier: vec![earlier.boot], since: 0 };
+    let opening = Opening { before, ..Opening::default() };
+    Hello { opening, answers: Some(boot(1, 1).boot.nonce), ..member_hello(1) }
+}
+
+/// Returns a member whose leader has long been lost.
+fn leaderless() -> Fixture {
+    let mut fixture = Fixture::follower();
+    fixture.node.leader = None;
+    fixture.pass_elections(2);
+    fixture
+}
+
+fn numbered(mut fixture: Fixture) -> Fixture {
+    fixture.node.config.heals = true;
+    fixture.node.config.id_modulus = NonZeroU64::new(100);
+    fixture.node.config.addresses_by_number = true;
+    fixture
+}
+
+#[test]
+fn a_frame_must_name_this_cluster_and_this_member() {
+    let elsewhere = Frame { cluster: ClusterId::named("other"), ..plain(2, 2, 2) };
+    let for_other_id = Frame { to: id(201), ..plain(2, 2, 2) };
+    check(
+        Fixture::follower,
+        vec![
+            ("another cluster", vec![elsewhere], "other cluster", ""),
+            ("another recipient", vec![for_other_id.clone()], "wrong address", ""),
+            ("the own id as the sender", vec![plain(1, 1, 1)], "wrong address", ""),
+        ],
+    );
+    check(
+        || numbered(Fixture::follower()),
+        vec![
+            ("another id of this server", vec![for_other_id], CONSUMED, "answer 2"),
+            ("another server", vec![Frame { to: id(203), ..plain(2, 2, 2) }], "wrong address", ""),
+            ("this server as the sender", vec![plain(201, 9, 1)], "wrong address", ""),
+        ],
+    );
+}
+
+#[test]
+fn a_member_checks_the_store_of_each_sender() {
+    check(
+        Fixture::follower,
+        vec![
+            ("a pinned store", vec![plain(2, 2, 2)], ACCEPTED, ""),
+            ("a recorded store without a pin", vec![plain(3, 3, 1)], ACCEPTED, ""),
+            ("the first store of a learner", vec![plain(4, 4, 1)], ACCEPTED, ""),
+            ("a replaced pinned store", vec![plain(2, 9, 1)], WIPED, "reject 2 as Wiped"),
+            ("a replaced recorded store", vec![plain(3, 9, 1)], WIPED, "reject 3 as Wiped"),
+            (
+                "the second store of a learner",
+                vec![plain(4, 4, 1), plain(4, 9, 1)],
+                WIPED,
+                "reject 4 as Wiped",
+            ),
+            ("a removed member", vec![plain(5, 5, 1)], REMOVED, "reject 5 as Removed"),
+            ("a second rejection in a tick", vec![plain(5, 5, 1), plain(5, 5, 1)], REMOVED, ""),
+        ],
+    );
+}
+
+#[test]
+fn a_member_checks_the_boot_of_each_sender() {
+    let unsolicited = Hello { answers: None, ..answer_after(boot(2, 2)) };
+    let of_old_release = Hello { release: Release::V0_5, ..unsolicited.clone() };
+    check(
+        Fixture::follower,
+        vec![
+            ("an earlier boot", vec![plain(2, 2, 1)], ROLLED_BACK, "reject 2 as RolledBack"),
+            ("a new boot", vec![plain(2, 2, 3)], UNANSWERED, "greet 2"),
+            ("a second request in a tick", vec![plain(2, 2, 3), plain(2, 2, 3)], UNANSWERED, ""),
+            ("a copy that greets", vec![greeting(2, 2, 3, unsolicited)], UNANSWERED, "greet 2"),
+            ("an old release that greets", vec![greeting(2, 2, 3, of_old_release)], RESTARTED, ""),
+            ("an answer", vec![greeting(2, 2, 3, answer_after(boot(2, 2)))], RESTARTED, ""),
+            (
+                "an answer that lacks the pinned boot",
+                vec![greeting(2, 2, 3, answer_after(boot(2, 1)))],
+                ROLLED_BACK,
+                "reject 2 as RolledBack",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_new_boot_must_have_kept_its_promises() {
+    let answer_in = |term| {
+        let mut hello = answer_after(boot(2, 2));
+        hello.opening.term = term;
+        vec![greeting(2, 2, 3, hello)]
+    };
+    check(
+        || {
+            let mut fixture = Fixture::follower();
+            fixture.admission.record_promise(id(2), Promise { term: 5, vote: 0, index: 0 });
+            fixture
+        },
+        vec![
+            ("the promised term", answer_in(5), RESTARTED, ""),
+            ("an earlier term", answer_in(4), ROLLED_BACK, "reject 2 as RolledBack"),
+        ],
+    );
+}
+
+#[test]
+fn an_accepted_hello_is_answered_and_checked_against_the_own_store() {
+    let asks = |pins| vec![greeting(2, 2, 2, Hello { reply: true, pins, ..member_hello(1) })];
+    check(
+        Fixture::follower,
+        vec![
+            ("this boot is pinned", asks(vec![pin(1, boot(1, 1))]), ACCEPTED, "greet 2 back"),
+            ("this boot is unknown", asks(Vec::new()), ACCEPTED, "greet 2 back, repeat"),
+            (
+                "a later boot is pinned",
+                asks(vec![pin(1, boot(1, 2))]),
+                ACCEPTED,
+                "end as RolledBack",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_stranger_needs_a_report_or_a_member_without_a_leader() {
+    let claim = || greeting(8, 8, 1, member_hello(1));
+    let report = || greeting(2, 2, 2, Hello { pins: vec![pin(8, boot(8, 1))], ..member_hello(1) });
+    let same_history = || probing(8, probe(OWN_LINEAGE));
+    let other_history = || probing(8, probe(OTHER_LINEAGE));
+    let unnamed = "it has not named its cluster yet";
+    let rejects = "reject 8 as NotAMember";
+    check(
+        Fixture::follower,
+        vec![
+            ("unknown", vec![plain(8, 8, 1)], NOT_A_MEMBER, rejects),
+            ("its own word", vec![same_history(), claim()], "no member has reported it yet", ""),
+            ("reported", vec![report(), plain(8, 8, 1)], unnamed, "probe 8"),
+            ("reported and related", vec![report(), same_history(), plain(8, 8, 1)], ACCEPTED, ""),
+            (
+                "reported but unrelated",
+                vec![report(), other_history(), claim()],
+                NOT_A_MEMBER,
+                rejects,
+            ),
+            (
+                "a request for the history",
+                vec![probing(8, request(OTHER_LINEAGE))],
+                CONSUMED,
+                "answer 8",
+            ),
+        ],
+    );
+    check(
+        leaderless,
+        vec![
+            (
+                "unknown",
+                vec![plain(8, 8, 1)],
+                NOT_A_MEMBER,
+                "greet 2, greet 3, greet 4, reject 8 as NotAMember",
+            ),
+            ("its own word", vec![claim()], unnamed, "probe 8"),
+            ("related", vec![same_history(), claim()], ACCEPTED, ""),
+            ("unrelated", vec![other_history(), claim()], NOT_A_MEMBER, rejects),
+        ],
+    );
+}
+
+#[test]
+fn a_member_stops_only_for_a_rejection_by_its_own_cluster() {
+    let by_leader = |reason, of, known| vec![frame(2, boot(2, 2), rejection(reason, of, known))];
+    let own = boot(1, 1);
+    check(
+        Fixture::follower,
+        vec![
+            ("removed", vec![removal(2, 2)], CONSUMED, "end as Removed"),
+            ("wiped", by_leader(Refusal::Wiped, own, Some(boot(9, 1))), CONSUMED, "end as Wiped"),
+            (
+                "rolled back",
+                by_leader(Refusal::RolledBack, own, Some(boot(1, 2))),
+                CONSUMED,
+                "end as RolledBack",
+            ),
+            ("this boot is pinned", by_leader(Refusal::RolledBack, own, Some(own)), CONSUMED, ""),
+            ("a copy is rejected", by_leader(Refusal::Removed, boot(1, 2), None), CONSUMED, ""),
+            ("by another store", vec![removal(2, 9)], CONSUMED, ""),
+            ("by a stranger", vec![probing(8, probe(OWN_LINEAGE)), removal(8, 8)], CONSUMED, ""),
+        ],
+    );
+    let after_probe = |lineage| vec![probing(8, probe(lineage)), removal(8, 8)];
+    check(
+        leaderless,
+        vec![
+            ("by a stranger", vec![removal(8, 8)], CONSUMED, "probe 8"),
+            ("by a neighbor", after_probe(OTHER_LINEAGE), CONSUMED, "probe 8"),
+            ("by a newcomer", after_probe(OWN_LINEAGE), CONSUMED, "probe 8, end as Removed"),
+        ],
+    );
+}
+
+#[test]
+fn an_empty_founder_accepts_only_its_founders() {
+    let founder = |from, store| greeting(from, store, 1, founder_hello());
+    let other_checksum = greeting(2, 2, 1, Hello { bootstrap: CHECKSUM + 1, ..founder_hello() });
+    check(
+        Fixture::founder,
+        vec![
+            ("a founder", vec![founder(2, 2)], ACCEPTED, ""),
+            (
+                "another configuration",
+                vec![other_checksum],
+                "it is configured with different members, intervals or limits",
+                "reject 2 as OtherBootstrap",
+            ),
+            (
+                "an id that was started twice",
+                vec![founder(2, 2), founder(2, 9)],
+                "another store is using its id",
+                "",
+            ),
+            ("an unlisted founder", vec![founder(8, 8)], NOT_A_MEMBER, "reject 8 as NotAMember"),
+            (
+                "an unknown process",
+                vec![plain(8, 8, 1)],
+                NOT_A_MEMBER,
+                "greet 8, probe 8, reject 8 as NotAMember",
+            ),
+            (
+                "a cluster that has another store for this id",
+                vec![greeting(8, 8, 1, member_hello(9))],
+                NOT_A_MEMBER,
+                "end as Wiped, greet 8, probe 8, reject 8 as NotAMember",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn an_empty_member_joins_one_cluster() {
+    check(
+        Fixture::joiner,
+        vec![
+            ("any caller", vec![plain(8, 8, 1)], ACCEPTED, ""),
+            ("its cluster", vec![probing(8, probe(OWN_LINEAGE)), plain(8, 8, 1)], ACCEPTED, ""),
+            (
+                "a second cluster",
+                vec![
+                    probing(8, probe(OWN_LINEAGE)),
+                    probing(9, probe(OTHER_LINEAGE)),
+                    plain(9, 9, 1),
+                ],
+                NOT_A_MEMBER,
+                "reject 9 as NotAMember",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn an_empty_server_follows_only_a_cluster_that_its_probes_have_reached() {
+    let caller = |answer| vec![answer, probing(8, request(OWN_LINEAGE)), plain(8, 8, 1)];
+    let old_release = greeting(8, 8, 1, Hello { release: Release::V0_2, ..member_hello(9) });
+    check(
+        || {
+            let mut fixture = numbered(Fixture::joiner());
+            fixture.node.peers.insert(id(2), Peer::new("b:1".to_owned(), true));
+            fixture
+        },
+        vec![
+            ("a caller", vec![plain(8, 8, 1)], UNREACHED, "probe 2, probe 8"),
+            ("a caller's rejection", vec![removal(8, 8)], UNREACHED, "probe 2, probe 8"),
+            ("an answer on its connection", caller(probing(8, probe(OWN_LINEAGE))), UNREACHED, ""),
+            ("another cluster is reached", caller(probing(2, probe(OTHER_LINEAGE))), UNREACHED, ""),
+            ("its cluster is reached", caller(probing(2, probe(OWN_LINEAGE))), ACCEPTED, ""),
+            ("a release without probes", vec![old_release], ACCEPTED, ""),
+        ],
+    );
+}
+
+#[test]
+fn a_sole_founder_yields_only_to_an_older_cluster() {
+    let call =
+        |member_since_ms| vec![greeting(8, 8, 1, Hello { member_since_ms, ..member_hello(9) })];
+    let rejects = "reject 8 as NotAMember";
+    check(
+        || {
+            let mut fixture = Fixture::open(founding(&[1]).found_at_once(true), None);
+            fixture.tick();
+            fixture
+        },
+        vec![
+            ("older", call(1), NOT_A_MEMBER, "end as Wiped, reject 8 as NotAMember"),
+            ("younger", call(u64::MAX), NOT_A_MEMBER, rejects),
+            ("in contact with its own member", call(0), NOT_A_MEMBER, rejects),
+        ],
+    );
+}
+
+#[test]
+fn a_rollback_makes_the_store_unusable() {
+    let mut fixture = Fixture::follower();
+    let body = rejection(Refusal::RolledBack, boot(1, 1), Some(boot(1, 2)));
+    assert_eq!(fixture.receive(&frame(2, boot(2, 2), body)).0, Ok(Verdict::Consumed));
+    fixture.persist();
+
+    let mut identity = Identity::new(id(1), boot(1, 2), CHECKSUM, None, None);
+    let record = fixture.record.expect("a record was written");
+    assert_eq!(identity.restore(record), Err(LocalRecordError::RolledBack));
+}
+
+#[test]
+fn only_the_restart_of_the_leader_makes_a_follower_wait_for_its_disk() {
+    for (leader, needs_barrier) in [(2, true), (3, false)] {
+        let mut fixture = Fixture::follower();
+        fixture.node.leader = Some(id(leader));
+        let (verdict, _) = fixture.receive(&greeting(2, 2, 3, answer_after(boot(2, 2))));
+        assert_eq!(verdict, Ok(Verdict::Accept { has_restarted: true }));
+        assert_eq!(fixture.admission.needs_barrier(), needs_barrier);
+        assert_eq!(fixture.admission.is_unrecorded(id(2)), !needs_barrier);
+
+        fixture.persist();
+        assert!(fixture.admission.has_pinned(id(2), boot(2, 3)));
+        assert!(!fixture.admission.is_unrecorded(id(2)));
+    }
+}

@@ -1,0 +1,206 @@
+//! The connection between the node and its [`Admission`].
+//!
+//! This file decides nothing. It describes the node in a [`Context`], and carries out the
+//! [`Action`]s that the admission returns. The path of a frame is in `peers`.
+
+use std::collections::BTreeSet;
+#[cfg(feature = "driver")]
+use std::time::Duration;
+
+#[cfg(feature = "driver")]
+use bytes::Bytes;
+
+use crate::{
+    id::NodeId,
+    node::{
+        Conflict, Node, SubmitError, Waiting,
+        admission::{Action, Admission, Context, removal_notice},
+    },
+};
+#[cfg(feature = "driver")]
+use crate::{node::Findings, wire::Body};
+
+/// Creates the [`Context`] of a node. Unlike a method, this leaves `admission` free to be borrowed
+/// mutably.
+macro_rules! context {
+    ($node:expr) => {
+        Context {
+            config: &$node.config,
+            addressing: $node.addressing,
+            membership: &$node.membership,
+            peers: &$node.peers,
+            activity: &$node.heard,
+            tick: $node.clock.tick,
+            wall_ms: $node.clock.now.wall_ms,
+            lineage: $node.namespace.lineage(),
+            ancestry: $node.namespace.ancestry(),
+            rules: $node.namespace.release(),
+            leader: $node.consensus.leader(),
+            followed_leader: $node.following.leader,
+            led_tick: $node.following.led_tick,
+            is_leader: $node.is_leader(),
+            is_disk_full: $node.disk.usage.is_full,
+        }
+    };
+}
+
+impl Node {
+    /// Returns the view of this node that the queries of the admission take.
+    pub(in crate::node) fn admission_context(&self) -> Context<'_> {
+        context!(self)
+    }
+
+    /// Passes an input to the admission, and carries out the resulting actions in order.
+    pub(super) fn run_admission<T>(
+        &mut self,
+        input: impl FnOnce(&mut Admission, &Context<'_>, &mut Vec<Action>) -> T,
+    ) -> T {
+        // Ordinary traffic causes no action, and therefore no allocation.
+        let mut actions = Vec::new();
+        let cx = context!(self);
+        let result = input(&mut self.admission, &cx, &mut actions);
+        for action in actions {
+            self.carry_out(action);
+        }
+        result
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        match action {
+            Action::Send(to, body) => self.send(to, body),
+            Action::End(ended) => self.end(ended),
+            Action::ReportUnreachable(peer) => self.unreachable(peer),
+            Action::RecordAnnouncement { peer, release, is_disk_full } => {
+                self.releases.tell(peer, release);
+                self.full_disks.tell(peer, is_disk_full, self.clock.tick);
+            }
+            Action::RepeatToLeader => self.repeat_to_leader(),
+        }
+    }
+
+    pub(in crate::node) fn tick_admission(&mut self) {
+        let awaits_voters = self.waits_after_restore().is_some();
+        self.run_admission(|admission, cx, out| admission.tick(cx, awaits_voters, out));
+    }
+
+    /// Sends a `Hello` to a member. `reply` asks that member for its own.
+    pub(in crate::node) fn greet(&mut self, to: NodeId, reply: bool) {
+        self.run_admission(|admission, cx, out| admission.send_hello(cx, to, reply, None, out));
+    }
+
+    /// Tells a process that its id has been removed. `answers` is the boot nonce in its frame.
+    pub(super) fn send_removal(&mut self, to: NodeId, answers: Option<u64>) {
+        self.send(to, removal_notice(answers));
+    }
+
+    /// Withdraws or restores the permit of the node's owner to bootstrap a cluster.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn suspend_bootstrap(&mut self, is_suspended: bool) {
+        self.admission.suspend_bootstrap(is_suspended);
+    }
+
+    /// Sets or clears a conflict that was detected outside the node.
+    #[cfg(any(test, feature = "tcp"))]
+    pub(crate) fn set_conflict(&mut self, conflict: Option<Conflict>) {
+        self.admission.set_conflict(conflict);
+    }
+
+    /// Fails if this member must not serve clients because of a conflict.
+    pub(in crate::node) fn check_no_conflict(&self) -> Result<(), SubmitError> {
+        match self.conflict() {
+            Some(Conflict { address, .. }) => Err(SubmitError::Conflict { address }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns `true` if this member has the state of a cluster.
+    pub(crate) fn has_state(&self) -> bool {
+        self.admission.has_state(&self.admission_context())
+    }
+}
+
+/// The parts of the status that come from the admission. [`Admission`] and [`Context`] document
+/// them under the same names.
+impl Node {
+    pub(in crate::node) fn conflict(&self) -> Option<Conflict> {
+        self.admission.conflict(&self.admission_context())
+    }
+
+    pub(in crate::node) fn strangers(&self) -> BTreeSet<NodeId> {
+        self.admission.strangers(&self.admission_context())
+    }
+
+    pub(in crate::node) fn configured_members(&self) -> BTreeSet<NodeId> {
+        self.admission_context().configured_members()
+    }
+
+    pub(in crate::node) fn applicants(&self) -> BTreeSet<NodeId> {
+        self.admission.applicants(&self.admission_context())
+    }
+
+    pub(in crate::node) fn removed_applicants(&self) -> BTreeSet<NodeId> {
+        self.admission.removed_applicants(&self.admission_context())
+    }
+
+    pub(in crate::node) fn promotable(&self) -> BTreeSet<NodeId> {
+        self.admission.promotable(&self.admission_context())
+    }
+
+    pub(in crate::node) fn awaits_promotion(&self) -> bool {
+        self.admission.awaits_promotion(&self.admission_context())
+    }
+
+    pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
+        self.admission_context().was_added_as_observer(id)
+    }
+
+    pub(in crate::node) fn is_late_founder(&self) -> bool {
+        self.admission.is_late_founder(&self.admission_context())
+    }
+
+    pub(in crate::node) fn waits_for_permit(&self) -> Option<Waiting> {
+        self.admission.waits_for_permit()
+    }
+
+    pub(in crate::node) fn waits_for_stranger(&self) -> Option<Waiting> {
+        self.admission.waits_for_stranger(&self.admission_context())
+    }
+
+    pub(in crate::node) fn waits_to_join_restored(&self) -> Option<Waiting> {
+        self.admission.waits_to_join_restored(&self.admission_context())
+    }
+
+    pub(in crate::node) fn waits_as_ignored(&self, silent: &BTreeSet<NodeId>) -> Option<Waiting> {
+        self.admission.waits_as_ignored(&self.admission_context(), silent)
+    }
+}
+
+/// The interface to a transport that probes every address of a member's name.
+#[cfg(feature = "driver")]
+impl Node {
+    /// Returns this member's description of itself for the probes of a transport.
+    pub(crate) fn presence(&self) -> Bytes {
+        let presence = self.admission.presence(&self.admission_context());
+        self.frame(self.config.id, Body::PeerProbe(presence)).bytes
+    }
+
+    /// Returns the members whose addresses the transport must probe, and the time until it must do
+    /// so again.
+    pub(crate) fn names_to_probe(&self) -> (BTreeSet<NodeId>, Duration) {
+        self.admission.names_to_probe(&self.admission_context())
+    }
+
+    /// Returns `true` if [`check_findings`](Self::check_findings) can have an effect.
+    pub(crate) fn needs_findings(&self) -> bool {
+        !self.has_state()
+    }
+
+    /// Passes the results of a transport's probes to the bootstrap check.
+    pub(crate) fn check_findings(&mut self, findings: Findings) {
+        if self.has_state() || self.ended.is_some() {
+            return;
+        }
+        self.drain.is_due = true;
+        self.run_admission(|admission, cx, out| admission.check_findings(cx, findings, out));
+    }
+}
