@@ -163,10 +163,12 @@ pub struct Node {
     /// The translation of member ids to the names that the transport uses.
     addressing: Addressing,
     fragments: Fragments,
+    /// Frames that are held back until an earlier one from their sender has arrived.
     order: Order,
     mistakes: Mistakes,
     /// Decides which peers are accepted, and whether a cluster may be bootstrapped or joined.
     admission: Admission,
+    /// The tick of the last accepted frame from each peer.
     heard: PeerActivity,
     owner: OwnerInput,
     releases: Releases,
@@ -231,6 +233,7 @@ impl Node {
         if self.ended.is_some() {
             return Ok(());
         }
+
         let previous = self.clock.now.mono;
         let is_pause = now.mono.saturating_sub(previous) > self.config.turn_time_max();
         self.consensus.missed_ticks(missed_ticks, is_pause);
@@ -238,20 +241,11 @@ impl Node {
         self.count_time(now.mono);
         debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
         self.clock.last_index = self.consensus.last_index();
+
         self.tick_freshness(previous);
         self.drain.is_due = true;
         self.warn_of_stalled_write();
-        let committed = self.consensus.committed_in_term();
-        if let Some(leadership) = &mut self.leadership {
-            leadership.tick(committed);
-        }
-        if self.admission.takes_part() && !self.is_out() {
-            let has_campaigned =
-                self.admission_context().elects_itself() && self.consensus.campaign().is_ok();
-            if !has_campaigned {
-                self.consensus.tick();
-            }
-        }
+        self.tick_consensus();
         self.tick_floor();
         self.tick_waiting();
         self.tick_keep_alives();
@@ -265,14 +259,37 @@ impl Node {
         self.tick_restore();
         self.tick_disks();
         self.tick_mistakes();
-        if self.config.link_ticks(self.clock.tick) > self.config.link_ticks(self.clock.tick - 1) {
+        self.tick_fragments();
+        self.tick_pieces();
+        self.tick_order();
+        Ok(())
+    }
+
+    /// Advances the leader's timers and those of Raft.
+    fn tick_consensus(&mut self) {
+        let has_committed = self.consensus.committed_in_term();
+        if let Some(leadership) = &mut self.leadership {
+            leadership.tick(has_committed);
+        }
+
+        if !self.admission.takes_part() || self.is_out() {
+            return;
+        }
+        let has_campaigned =
+            self.admission_context().elects_itself() && self.consensus.campaign().is_ok();
+        if !has_campaigned {
+            self.consensus.tick();
+        }
+    }
+
+    /// Repairs split frames once per link tick, and tells Raft which links are congested.
+    fn tick_fragments(&mut self) {
+        let tick = self.clock.tick;
+        if self.config.link_ticks(tick) > self.config.link_ticks(tick - 1) {
             self.fragments.tick(&mut self.drain.messages);
         }
         let congested = self.fragments.congested().flat_map(|address| self.ids_at(address));
         self.consensus.set_congested(congested.collect());
-        self.tick_pieces();
-        self.tick_order();
-        Ok(())
     }
 
     /// Reports that a peer is unreachable. This is only a hint, which avoids needless messages.
@@ -280,7 +297,9 @@ impl Node {
         if self.check_no_write().is_ok() && !self.is_out() {
             self.drain.is_due = true;
             self.consensus.unreachable(peer);
-            self.leadership.iter_mut().for_each(|leadership| leadership.disconnected(peer));
+            if let Some(leadership) = &mut self.leadership {
+                leadership.disconnected(peer);
+            }
         }
     }
 
@@ -296,7 +315,9 @@ impl Node {
             self.drain.is_due = true;
             self.note_sign(peer, Cause::Disconnected);
             self.consensus.suspect(peer);
-            self.leadership.iter_mut().for_each(|leadership| leadership.disconnected(peer));
+            if let Some(leadership) = &mut self.leadership {
+                leadership.disconnected(peer);
+            }
         }
     }
 
@@ -359,7 +380,7 @@ impl Node {
     pub fn read(&mut self, mut read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         self.check_no_conflict()?;
-        let flow = read.caller.session().map_or(Flow::Sessionless(self.source), Flow::Session);
+        let flow = self.flow_of(&read.caller);
         self.reads.check_room(flow, &self.config.limits)?;
         let position = match read.caller {
             Caller::Plain(_) => requests::reads::SessionPosition::default(),
@@ -374,10 +395,13 @@ impl Node {
                 position
             }
         };
+
         if read.consistency == Consistency::Local {
-            read.consistency =
-                self.unreached_floor().map_or(read.consistency, Consistency::AtLeast);
+            if let Some(floor) = self.unreached_floor() {
+                read.consistency = Consistency::AtLeast(floor);
+            }
         }
+
         let ticket = self.pending.take_ticket();
         self.drain.is_due = true;
         self.reads.push(ticket, flow, read, position, self.clock.tick);
@@ -401,33 +425,45 @@ impl Node {
         let who = self.who(&watch.caller)?;
         let max = self.config.limits.watches_max;
         refuse_if(self.watches.len() >= max, "watches_max", max)?;
-        let zxid = self.namespace.zxid();
-        let from = watch.from.unwrap_or(zxid);
-        let from = if Mutant::WatchHurries.active() { from.min(zxid) } else { from };
-        let own = Some(self.namespace.lineage()).filter(|&lineage| lineage != Lineage::NONE);
-        if watch.from.is_some()
-            && own.is_some_and(|own| watch.lineage.is_some_and(|lineage| lineage != own))
-        {
-            return Err(SubmitError::Compacted { from, resume_at: zxid });
-        }
-        if from > zxid {
-            return Err(SubmitError::Behind { from, applied: zxid });
-        }
-        if from < self.namespace.watch_floor() && !Mutant::WatchGap.active() {
-            let resume_at = self.namespace.watch_floor();
-            return Err(SubmitError::Compacted { from, resume_at });
-        }
+        let from = self.start_of_watch(&watch)?;
         if let Caller::Session(session) = watch.caller {
             let queue = self.pending.attached(session)?;
             queue.check_rate(session, &self.config, self.clock.tick)?;
             self.pending.charge(session, &self.config);
         }
+
         let id = WatchId(self.pending.take_ticket().0);
         self.drain.is_due = true;
         let view = self.view().seen_by(who.clone());
-        let flow = watch.caller.session().map_or(Flow::Sessionless(self.source), Flow::Session);
+        let flow = self.flow_of(&watch.caller);
         self.watches.insert(id, watch, who, from, flow, &self.namespace);
         Ok(Armed { id, view })
+    }
+
+    /// Returns the zxid after which a watch starts, or fails if this node cannot deliver every
+    /// event from there on.
+    fn start_of_watch(&self, watch: &Watch) -> Result<Zxid, SubmitError> {
+        let applied = self.namespace.zxid();
+        let mut from = watch.from.unwrap_or(applied);
+        if Mutant::WatchHurries.active() {
+            from = from.min(applied);
+        }
+
+        // A zxid of another lineage names no position in this history.
+        let own = self.namespace.lineage();
+        let is_other_lineage =
+            own != Lineage::NONE && watch.lineage.is_some_and(|lineage| lineage != own);
+        if watch.from.is_some() && is_other_lineage {
+            return Err(SubmitError::Compacted { from, resume_at: applied });
+        }
+        if from > applied {
+            return Err(SubmitError::Behind { from, applied });
+        }
+        let floor = self.namespace.watch_floor();
+        if from < floor && !Mutant::WatchGap.active() {
+            return Err(SubmitError::Compacted { from, resume_at: floor });
+        }
+        Ok(from)
     }
 
     /// Allows a watch to deliver `events` more events.
@@ -469,17 +505,18 @@ impl Node {
         if to == self.config.id {
             return Ok(());
         }
+
         self.drain.is_due = true;
-        let moved = self.consensus.transfer_leader(to);
-        moved.map_err(|_| SubmitError::Membership(MembershipError::UnderWay))?;
-        let purpose =
-            if self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some()) {
-                "because this member is stopping"
-            } else if self.disk.usage.is_full {
-                "because this member's disk is full"
-            } else {
-                "on request"
-            };
+        if self.consensus.transfer_leader(to).is_err() {
+            return Err(SubmitError::Membership(MembershipError::UnderWay));
+        }
+        let purpose = if self.is_handing_over() {
+            "because this member is stopping"
+        } else if self.disk.usage.is_full {
+            "because this member's disk is full"
+        } else {
+            "on request"
+        };
         self.note_sign(self.config.id, Cause::Transfer(Some(purpose)));
         Ok(())
     }
@@ -496,15 +533,22 @@ impl Node {
         if !self.is_leader() || self.check_running().is_err() {
             return false;
         }
-        if self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some()) {
+        if self.is_handing_over() {
             return true;
         }
+
         let status = self.status();
         let heir = status.next_leader(&Default::default()).filter(|id| status.synced.contains(id));
         if let Some(leadership) = &mut self.leadership {
             leadership.heir = heir;
         }
-        heir.is_some_and(|heir| self.transfer_leader(heir).is_ok())
+        let Some(heir) = heir else { return false };
+        self.transfer_leader(heir).is_ok()
+    }
+
+    /// Returns `true` if this leader has chosen a successor because it is stopping.
+    fn is_handing_over(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some())
     }
 
     /// Returns the time that the messages of a leadership transfer take, according to the last read
@@ -604,6 +648,14 @@ impl Node {
         who.map_err(|_| SubmitError::NotAttached { session, epoch })
     }
 
+    /// Returns the flow against whose share of the node's capacity a request of `caller` counts.
+    fn flow_of(&self, caller: &Caller) -> Flow {
+        match caller.session() {
+            Some(session) => Flow::Session(session),
+            None => Flow::Sessionless(self.source),
+        }
+    }
+
     /// Fails while the node is blocked or holds back a write, because Raft accepts no input then.
     fn check_no_write(&self) -> Result<(), Misuse> {
         self.disk.check(self.clock.tick)?;
@@ -613,9 +665,12 @@ impl Node {
         Ok(())
     }
 
+    /// Fails if the node accepts no requests, because it is blocked, stopped or quarantined.
     fn check_running(&self) -> Result<(), SubmitError> {
         #[cfg(test)]
-        self.forced_refusal.clone().map_or(Ok(()), Err)?;
+        if let Some(refusal) = &self.forced_refusal {
+            return Err(refusal.clone());
+        }
         self.disk.check(self.clock.tick)?;
         match &self.ended {
             Some(ended) => Err(SubmitError::Ended(ended.to_string())),
@@ -629,11 +684,13 @@ impl Node {
         self.ended.is_some() || self.is_quarantined()
     }
 
+    /// Returns the members other than this one.
     fn others(&self) -> Vec<NodeId> {
         let members = self.membership.members.keys().copied();
         members.filter(|&id| id != self.config.id).collect()
     }
 
+    /// Encodes a frame from this boot to the member `to`.
     fn frame(&self, to: NodeId, body: Body) -> Message {
         let frame = Frame {
             cluster: self.config.cluster,
@@ -647,6 +704,7 @@ impl Node {
         Message::new(to, bytes)
     }
 
+    /// Queues a frame for the next drain. One for an earlier id of this server is dropped.
     fn send(&mut self, to: NodeId, body: Body) {
         let message = self.frame(to, body);
         if let Some(address) = self.addressing.route(to) {
@@ -657,7 +715,7 @@ impl Node {
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Its log has the hashes of passwords.
+        // Omit the other fields, because the log contains the hashes of passwords.
         f.debug_struct("Node").field("id", &self.config.id()).finish_non_exhaustive()
     }
 }

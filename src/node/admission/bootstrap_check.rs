@@ -3,8 +3,9 @@
 //! Invariant: there is no permit until every founder has answered as exactly one empty process, and
 //! none while a known process reports a cluster's data or other founders. Asserted in `decide`.
 //!
-//! The owner asks every process that its configuration names, and reports each answer and each
-//! contact. A node does that with frames, and a `Member` with introductions.
+//! [`BootstrapCheck`] only weighs evidence. Its owner asks every process that the configuration
+//! names, reports each answer and each contact, and then calls [`BootstrapCheck::decide`]. A node
+//! collects the evidence with frames, and a `Member` with introductions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +33,7 @@ pub(crate) struct BootstrapCheck {
     listens_since: Option<Duration>,
     /// The latest objection and its time. It stands for one listening period.
     objection: Option<(Wait, Duration)>,
-    /// Set for good once a cluster's data has been reported.
+    /// The permanent reason to wait, once a cluster's data has been reported.
     met: Option<Wait>,
 }
 
@@ -43,6 +44,7 @@ pub(crate) struct CheckOptions {
     pub(crate) period: Duration,
     /// Whether to wait only for the founders, unless something objects.
     pub(crate) found_at_once: bool,
+    /// Whether the configuration forbids a bootstrap, except from a backup.
     pub(crate) never_found: bool,
     /// Whether the new cluster starts from a backup. That is an operator's decision, which only a
     /// process that keeps objecting can delay.
@@ -73,6 +75,7 @@ pub(crate) enum Report {
     OnlyJoins,
     /// It treats this process as its peer, and its state is unknown.
     Unknown,
+    /// It has the data of a cluster.
     Data,
 }
 
@@ -81,28 +84,38 @@ pub(crate) enum Report {
 pub(crate) struct Permit {
     /// The founder that this process is.
     pub(crate) founder: Name,
+    /// The names with an address that has never answered, for the warning in the log.
     silent: Vec<Name>,
 }
 
 /// The reason why there is no permit. It displays with its remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Wait {
-    /// This process has met a cluster, there or before a restart. It can only join.
+    /// This process has met a cluster, and can only join. The name is `None` after a restart.
     HasMet(Option<Name>),
+    /// `never_found` is set.
     Forbidden,
+    /// That process lists other founders. The text names them, if it is not empty.
     OtherFounders(Name, String),
+    /// That process waits for an existing cluster.
     OnlyJoins(Name),
+    /// A process that may belong to a cluster has recently made contact.
     Contacted(Name),
     /// This founder's name leads to several processes.
     Shared(Name),
     /// The names of these two founders lead to one process.
     SameProcess(Name, Name),
+    /// These founders have not recently answered as empty processes.
     SilentFounders(Vec<Name>),
+    /// No founder's name leads to this process.
     NotAFounder,
+    /// An address of this name has neither answered nor failed.
     Pending(Name),
+    /// The listening period, which has this length, has not ended.
     Listening(Duration),
 }
 
+/// The evidence about the name of one founder.
 #[derive(Debug, Default)]
 struct Founder {
     /// The process that has last answered under its name, and when, unless it has objected.
@@ -162,7 +175,7 @@ impl BootstrapCheck {
     ) {
         self.claimed(name, process, now);
         if let Some(founder) = self.founders.get_mut(name) {
-            founder.answer = (report == Report::Empty).then_some((process, now));
+            founder.answer = if report == Report::Empty { Some((process, now)) } else { None };
             if process == self.own {
                 self.listens_since.get_or_insert(now);
             }
@@ -176,9 +189,7 @@ impl BootstrapCheck {
         if founder.holders.last() == Some(&process) || Mutant::SharedNameFounds.active() {
             return;
         }
-        if !founder.holders.is_empty() {
-            self.listens_since = self.listens_since.map(|_| now);
-        }
+        let has_changed_hands = !founder.holders.is_empty();
         if let Some(position) = founder.holders.iter().position(|holder| *holder == process) {
             founder.holders.remove(position);
             founder.shared_at = Some(now);
@@ -186,6 +197,11 @@ impl BootstrapCheck {
             founder.holders.remove(0);
         }
         founder.holders.push(process);
+
+        // The next answer may show that the name alternates between processes.
+        if has_changed_hands {
+            self.restart_listening(now);
+        }
     }
 
     /// Records the report of any process, whether or not the configuration names it.
@@ -201,15 +217,24 @@ impl BootstrapCheck {
             Report::OnlyJoins => Wait::OnlyJoins(name.clone()),
             Report::Unknown | Report::Data => Wait::Contacted(name.clone()),
         };
-        // Of several objectors, the message keeps naming one.
+
         let is_other = self.standing_objection(now).is_some_and(|last| *last != objection);
         if is_other {
-            self.listens_since = self.listens_since.map(|_| now);
+            self.restart_listening(now);
+            // Keep a recent objection, so that the message does not alternate between objectors.
+            let half_period = self.options.period / 2;
+            if self.objection.as_ref().is_some_and(|(_, at)| now < *at + half_period) {
+                return;
+            }
         }
-        self.objection = match self.objection.take() {
-            Some((last, at)) if is_other && now < at + self.options.period / 2 => Some((last, at)),
-            _ => Some((objection, now)),
-        };
+        self.objection = Some((objection, now));
+    }
+
+    /// Starts the listening period again, if it has started.
+    fn restart_listening(&mut self, now: Duration) {
+        if self.listens_since.is_some() {
+            self.listens_since = Some(now);
+        }
     }
 
     /// Replaces the names that have an address without any result, and those that have one without
@@ -234,16 +259,20 @@ impl BootstrapCheck {
         if let Some(name) = self.shared_names(now, RECENT).next() {
             return Err(Wait::Shared(name.clone()));
         }
+
         let founder = self.own_founder(now)?.clone();
         if !found_at_once {
-            if let Some(name) = self.pending.first().filter(|_| !Mutant::SkipsSlowSeed.active()) {
-                return Err(Wait::Pending(name.clone()));
+            if let Some(name) = self.pending.first() {
+                if !Mutant::SkipsSlowSeed.active() {
+                    return Err(Wait::Pending(name.clone()));
+                }
             }
             let has_listened = self.listens_since.is_some_and(|since| now >= since + period);
             if !has_listened && !Mutant::SkipsListening.active() {
                 return Err(Wait::Listening(period));
             }
         }
+
         debug_assert_eq!(self.check_permit(now), Ok(()));
         Ok(Permit { founder, silent: self.silent.iter().cloned().collect() })
     }
@@ -259,9 +288,10 @@ impl BootstrapCheck {
         now: Duration,
         time: Duration,
     ) -> impl Iterator<Item = &Name> {
-        let is_shared =
-            move |founder: &Founder| founder.shared_at.is_some_and(|at| now <= at + time);
-        self.founders.iter().filter(move |(_, founder)| is_shared(founder)).map(|(name, _)| name)
+        self.founders
+            .iter()
+            .filter(move |(_, founder)| founder.shared_at.is_some_and(|at| now <= at + time))
+            .map(|(name, _)| name)
     }
 
     /// Checks the evidence that every permit needs, whatever the options.
@@ -269,20 +299,22 @@ impl BootstrapCheck {
         if let Some(wait) = self.met.as_ref().or(self.standing_objection(now)) {
             return Err(format!("a permit ignores the objection {wait:?}"));
         }
-        let process_of = |founder: &Founder| founder.answer.map(|(process, _)| process);
         for (name, founder) in &self.founders {
-            let process = process_of(founder);
+            let process = founder.process();
             ensure!(process.is_some(), "{name} has not answered as an empty process");
-            let names = self.founders.values().filter(|other| process_of(other) == process).count();
+            let names = self.founders.values().filter(|other| other.process() == process).count();
             ensure!(names == 1, "the process of {name} answers for {names} founders");
         }
-        let shared = self.shared_names(now, RECENT).next();
-        shared.map_or(Ok(()), |name| Err(format!("several processes answer as {name}")))
+        if let Some(name) = self.shared_names(now, RECENT).next() {
+            return Err(format!("several processes answer as {name}"));
+        }
+        Ok(())
     }
 
+    /// Returns the latest objection, unless it is older than the listening period.
     fn standing_objection(&self, now: Duration) -> Option<&Wait> {
         let (wait, at) = self.objection.as_ref()?;
-        (now < *at + self.options.period).then_some(wait)
+        if now < *at + self.options.period { Some(wait) } else { None }
     }
 
     /// Checks that each founder is a different process that answers, and returns this one's name.
@@ -304,6 +336,13 @@ impl BootstrapCheck {
         }
         let own = answers.into_iter().find(|(_, process)| *process == self.own);
         own.map(|(name, _)| name).ok_or(Wait::NotAFounder)
+    }
+}
+
+impl Founder {
+    /// Returns the empty process that has last answered under this name.
+    fn process(&self) -> Option<ProcessId> {
+        self.answer.map(|(process, _)| process)
     }
 }
 
@@ -414,7 +453,8 @@ pub(crate) const BOOTSTRAP_TAG: &str = "bootstrap";
 /// The longest probe: five round trips of 300 ms, for TCP, TLS, the secret and the request.
 #[cfg(feature = "driver")]
 const PROBE_TIME: Duration = Duration::from_millis(1_500);
-/// More than the instances behind a load balancer that could all take themselves for a founder.
+/// The maximum number of processes that are remembered for one name. It exceeds the number of
+/// instances behind a load balancer that could all take themselves for a founder.
 const HOLDERS_MAX: usize = 256;
 
 #[cfg(test)]

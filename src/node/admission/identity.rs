@@ -7,7 +7,11 @@
 //! a new boot until they receive it.
 //!
 //! A founder does not participate in Raft until it has seen that all founders have durably pinned
-//! each other.
+//! each other (`founding`).
+//!
+//! The pins and a few flags about this store are kept in the *local record*. The node takes the
+//! record when it has changed, and reports when it is durable. Most changes need a *barrier*: the
+//! node does nothing else until then.
 
 mod founding;
 
@@ -31,6 +35,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Identity {
     id: NodeId,
+    /// The store and the boot of this member.
     pub(crate) own: Incarnation,
     /// The durable state at the start of this boot.
     opening: Opening,
@@ -63,29 +68,33 @@ pub(crate) struct Identity {
     /// The durable state that each peer has confirmed during this boot.
     promises: BTreeMap<NodeId, Promise>,
     /// The last persisted value of `pins`.
-    durable: BTreeMap<NodeId, Incarnation>,
+    durable_pins: BTreeMap<NodeId, Incarnation>,
     /// Founders that have reported the same stores as those pinned here.
     agreeing: BTreeSet<NodeId>,
     /// The agreeing founders that have also seen this member's agreement.
     confirmed: BTreeSet<NodeId>,
+    /// A founder whose bootstrap snapshot has another checksum.
     other_bootstrap: Option<NodeId>,
     /// Peers that have sent a `Hello` to this boot.
     greeted: BTreeSet<NodeId>,
+    /// Whether the log may lack entries that this member has acknowledged, because its tail was
+    /// truncated. The member does not vote until it has caught up.
     recovering: bool,
     /// The index at which the state was found to have diverged, until a replacement is durable.
     /// Otherwise 0.
     diverged_at: u64,
+    /// Whether a peer has shown that this store is an older copy.
     rolled_back: bool,
     /// Whether this member has bootstrapped a second cluster alone, although the first exists.
-    second: bool,
+    is_second_cluster: bool,
     /// Whether the local record has a change that must be durable before the node continues.
-    changed: bool,
-    /// Whether it has a change that need only precede later writes.
-    amended: bool,
-    /// The peers whose new boots are pinned only by such a change, until it is durable.
+    has_blocking_change: bool,
+    /// Whether the local record has a change that only needs to precede later writes.
+    has_background_change: bool,
+    /// The peers whose new boots are pinned by a background change that is not durable yet.
     unrecorded: BTreeSet<NodeId>,
     /// The number of records that are being written.
-    records_out: usize,
+    records_in_flight: usize,
 }
 
 /// The progress of the bootstrap in this boot.
@@ -171,6 +180,10 @@ pub enum LocalRecordError {
 }
 
 impl Identity {
+    /// Creates the identity of a new store. [`restore`](Self::restore) adds that of a used one.
+    ///
+    /// `bootstrap` and `backup` are the checksums of the bootstrap snapshot and of the backup.
+    /// `founders` is `None` for a member that joins.
     pub(crate) fn new(
         id: NodeId,
         own: Incarnation,
@@ -199,7 +212,7 @@ impl Identity {
             reported: BTreeMap::new(),
             introduced: BTreeMap::new(),
             promises: BTreeMap::new(),
-            durable: BTreeMap::new(),
+            durable_pins: BTreeMap::new(),
             agreeing: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             other_bootstrap: None,
@@ -207,32 +220,71 @@ impl Identity {
             recovering: false,
             diverged_at: 0,
             rolled_back: false,
-            second: false,
-            changed: true,
-            amended: false,
+            is_second_cluster: false,
+            has_blocking_change: true,
+            has_background_change: false,
             unrecorded: BTreeSet::new(),
-            records_out: 0,
+            records_in_flight: 0,
         }
     }
 
     /// Loads the local record of an earlier boot.
     pub(crate) fn restore(&mut self, record: Bytes) -> Result<(), LocalRecordError> {
-        let malformed = |version| LocalRecordError::Malformed { version };
-        let record = proto::LocalRecord::decode(record).map_err(|_| malformed(0))?;
-        if record.version != RECORD_VERSION {
-            return Err(malformed(record.version));
-        }
-        if record.founder != self.founders.is_some() {
-            return Err(LocalRecordError::OtherKind { founder: record.founder });
-        }
-        if let Some(configured) = self.backup.filter(|backup| record.backup != Some(*backup)) {
-            return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
-        }
+        let Ok(record) = proto::LocalRecord::decode(record) else {
+            return Err(LocalRecordError::Malformed { version: 0 });
+        };
+        self.check_usable(&record)?;
+
+        let replaced = decode_stores(&record.replaced);
+        let pins = Pin::decode_all(record.pins);
+        let earlier_boots = Openings::from_bytes(&record.earlier, record.since);
+        let (Some(replaced), Ok(pins), Some(earlier_boots)) = (replaced, pins, earlier_boots)
+        else {
+            return Err(LocalRecordError::Malformed { version: record.version });
+        };
+
         if record.founder {
             // Use the stored checksums: a later release may encode the same configuration
             // differently, and the backup may no longer be available.
             self.bootstrap = record.bootstrap;
             self.backup = record.backup;
+        }
+        if record.founded {
+            self.stage = BootstrapStage::NotNeeded;
+        }
+        // Founders of 0.1.0 did not record the time. Keep their 0, which marks it as unknown, so
+        // that it is not set to the current time.
+        if record.member_since_ms > 0 || (record.founder && record.founded) {
+            self.member_since_ms = Some(record.member_since_ms);
+        }
+
+        // The member's own pin names the boot that has written the record.
+        self.opening.before = earlier_boots;
+        if let Some(previous) = pins.iter().find(|pin| pin.node == self.id) {
+            self.opening.before.push(previous.incarnation.boot);
+        }
+        self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
+        self.pins.insert(self.id, self.own);
+
+        self.replaced = replaced;
+        self.has_met_cluster = record.has_met_cluster;
+        self.recovering |= record.recovering;
+        self.diverged_at = record.diverged_at;
+        Ok(())
+    }
+
+    /// Fails if a stored record contradicts the configuration, or marks the store as unusable.
+    fn check_usable(&self, record: &proto::LocalRecord) -> Result<(), LocalRecordError> {
+        if record.version != RECORD_VERSION {
+            return Err(LocalRecordError::Malformed { version: record.version });
+        }
+        if record.founder != self.founders.is_some() {
+            return Err(LocalRecordError::OtherKind { founder: record.founder });
+        }
+        if let Some(configured) = self.backup {
+            if record.backup != Some(configured) {
+                return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
+            }
         }
         if record.rolled_back {
             return Err(LocalRecordError::RolledBack);
@@ -240,28 +292,6 @@ impl Identity {
         if record.second {
             return Err(LocalRecordError::SecondCluster);
         }
-        let replaced =
-            record.replaced.chunks(16).map(|bytes| bytes.try_into().map(StoreId::from_bytes));
-        self.replaced =
-            replaced.collect::<Result<_, _>>().map_err(|_| malformed(record.version))?;
-        // Founders of 0.1.0 did not record the time. Mark it as unknown, so that it is not set to
-        // the current time.
-        let since_ms = record.member_since_ms;
-        self.member_since_ms =
-            (since_ms > 0 || (record.founder && record.founded)).then_some(since_ms);
-        let pins = Pin::decode_all(record.pins).map_err(|_| malformed(record.version))?;
-        let earlier = Openings::from_bytes(&record.earlier, record.since);
-        self.opening.before = earlier.ok_or(malformed(record.version))?;
-        let before = pins.iter().find(|pin| pin.node == self.id);
-        before.into_iter().for_each(|pin| self.opening.before.push(pin.incarnation.boot));
-        self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
-        self.pins.insert(self.id, self.own);
-        if record.founded {
-            self.stage = BootstrapStage::NotNeeded;
-        }
-        self.has_met_cluster = record.has_met_cluster;
-        self.recovering |= record.recovering;
-        self.diverged_at = record.diverged_at;
         Ok(())
     }
 
@@ -270,6 +300,7 @@ impl Identity {
         self.opening.before.earlier.iter().any(|boot| boot.nonce == self.own.boot.nonce)
     }
 
+    /// Returns `true` if the store was created from a backup.
     pub(crate) fn is_of_backup(&self) -> bool {
         self.backup.is_some()
     }
@@ -289,36 +320,36 @@ impl Identity {
 
     /// Discards the state of removed members, whose ids are never reused.
     pub(crate) fn forget(&mut self, removed: &BTreeSet<NodeId>) {
-        let known = self.pins.len();
+        let pin_count = self.pins.len();
         self.pins.retain(|id, _| *id == self.id || !removed.contains(id));
-        self.amended |= self.pins.len() != known;
+        self.has_background_change |= self.pins.len() != pin_count;
         // A removed member keeps sending, because peers may need its messages to learn of the
         // removal.
-        self.durable.retain(|id, _| *id == self.id || !removed.contains(id));
+        self.durable_pins.retain(|id, _| *id == self.id || !removed.contains(id));
         self.reported.retain(|id, _| !removed.contains(id));
         self.introduced.retain(|id, _| !removed.contains(id));
         self.promises.retain(|id, _| !removed.contains(id));
         self.greeted.retain(|id| !removed.contains(id));
     }
 
-    /// Discards the pin of `id`, unless it is of `store`. Only for a member without data.
+    /// Discards the pin of `id`, unless it is of `store`. Only a member without data may do this.
     pub(crate) fn forget_other_store(&mut self, id: NodeId, store: StoreId) {
         if self.has_pinned_other_store(id, store) {
             self.pins.remove(&id);
             self.reported.remove(&id);
             self.promises.remove(&id);
-            self.changed = true;
+            self.has_blocking_change = true;
         }
     }
 
     pub(crate) fn set_recovering(&mut self, recovering: bool) {
-        self.changed |= self.recovering != recovering;
+        self.has_blocking_change |= self.recovering != recovering;
         self.recovering = recovering;
     }
 
     /// Records durably that the local state and snapshot must not be used. 0 clears the mark.
     pub(crate) fn set_diverged_at(&mut self, index: u64) {
-        self.changed |= self.diverged_at != index;
+        self.has_blocking_change |= self.diverged_at != index;
         self.diverged_at = index;
     }
 
@@ -331,9 +362,10 @@ impl Identity {
         if !self.has_record() {
             return None;
         }
-        self.changed = false;
-        self.amended = false;
-        self.records_out += 1;
+        self.has_blocking_change = false;
+        self.has_background_change = false;
+        self.records_in_flight += 1;
+
         let mut pins = BytesMut::new();
         for pin in pins_of(&self.pins) {
             put_delimited(&mut pins, &pin.to_record());
@@ -352,7 +384,7 @@ impl Identity {
             rolled_back: self.rolled_back,
             member_since_ms: self.member_since_ms(),
             replaced: self.replaced.iter().flat_map(StoreId::as_bytes).copied().collect(),
-            second: self.second,
+            second: self.is_second_cluster,
             has_met_cluster: self.has_met_cluster,
         };
         Some(record.encode_to_vec().into())
@@ -374,9 +406,9 @@ impl Identity {
 
     /// Notes that the oldest record in flight is durable.
     pub(crate) fn record_persisted(&mut self) {
-        self.records_out -= 1;
-        if self.records_out == 0 && !self.has_record() {
-            self.durable.clone_from(&self.pins);
+        self.records_in_flight -= 1;
+        if self.records_in_flight == 0 && !self.has_record() {
+            self.durable_pins.clone_from(&self.pins);
             self.unrecorded.clear();
         }
         self.try_complete_bootstrap();
@@ -385,7 +417,7 @@ impl Identity {
     /// Lets the node continue while it records the new boot of `peer`, which must be the only
     /// change that needs a barrier.
     pub(crate) fn record_in_background(&mut self, peer: NodeId) {
-        self.amended |= std::mem::take(&mut self.changed);
+        self.has_background_change |= std::mem::take(&mut self.has_blocking_change);
         self.unrecorded.insert(peer);
     }
 
@@ -396,8 +428,7 @@ impl Identity {
 
     /// Returns `true` if the sender is a new boot, whose frames are ignored until its `Hello`.
     pub(crate) fn requires_hello(&self, from: NodeId, sender: Incarnation) -> bool {
-        let known = self.pins.get(&from).filter(|known| known.store == sender.store);
-        known.is_some_and(|known| sender.boot.counter > known.boot.counter)
+        self.pin(from).is_some_and(|pin| is_later_boot(pin, sender))
     }
 
     /// Verifies the sender of a frame, using `hello` if the frame is one. On success, pins the
@@ -412,51 +443,76 @@ impl Identity {
         if membership.removed.contains(&from) {
             return Err(Refusal::Removed);
         }
-        let other = |store| store != sender.store && !Mutant::WipedAccepted.active();
-        if membership.store(from).is_some_and(other) {
+        let recorded_store = membership.store(from);
+        if recorded_store.is_some_and(|store| is_other_store(store, sender)) {
             return Err(Refusal::Wiped);
         }
-        if let Some(&known) = self.pins.get(&from) {
-            if other(known.store) && membership.store(from).is_none() {
-                return self.replace(from, sender, hello);
+
+        match self.pin(from) {
+            // The log does not record a store, so only the pin contradicts the sender.
+            Some(pin) if recorded_store.is_none() && is_other_store(pin.store, sender) => {
+                return self.replace_store(from, sender, hello);
             }
-            let newer = self.reported.get(&from).filter(|reported| reported.store == sender.store);
-            let told = newer.is_none_or(|reported| is_newer_or_same(*reported, sender));
-            let newest = told && is_newer_or_same(known, sender);
-            let newest = newest || Mutant::RolledBackAccepted.active();
-            if known.store == sender.store && !newest {
-                return Err(Refusal::RolledBack);
+            Some(pin) if pin.store == sender.store => {
+                self.check_latest_boot(from, pin, sender)?;
+                if pin == sender {
+                    return Ok(());
+                }
+                if let Some(hello) = hello {
+                    self.check_new_boot(from, sender, hello)?;
+                }
             }
-            if known == sender {
-                return Ok(());
-            }
-            if let Some(hello) = hello.filter(|_| known.store == sender.store) {
-                self.check_new_boot(from, sender, hello)?;
-            }
-        } else {
-            // A joining member knows no peers yet, and learns their stores from its first snapshot.
-            let joins = membership.members.is_empty();
-            let expected = joins || membership.members.contains_key(&from);
-            if !expected && !self.accepts_unlisted(from, sender.store, hello) {
-                return Err(Refusal::NotAMember);
+            // The log records the sender's store, which takes precedence over the pin.
+            Some(_) => {}
+            None => {
+                // A joining member knows no peers yet, and learns their stores from its first
+                // snapshot.
+                let is_joining = membership.members.is_empty();
+                let is_expected = is_joining || membership.members.contains_key(&from);
+                if !is_expected && !self.accepts_unlisted(from, sender.store, hello) {
+                    return Err(Refusal::NotAMember);
+                }
             }
         }
+
+        self.set_pin(from, sender, membership);
+        Ok(())
+    }
+
+    /// Fails unless the sender's boot is the latest known one of its store, or a later one.
+    fn check_latest_boot(
+        &self,
+        from: NodeId,
+        pin: Incarnation,
+        sender: Incarnation,
+    ) -> Result<(), Refusal> {
+        let is_behind_report = self.reported.get(&from).is_some_and(|reported| {
+            reported.store == sender.store && !is_newer_or_same(*reported, sender)
+        });
+        let is_outdated = is_behind_report || !is_newer_or_same(pin, sender);
+        if is_outdated && !Mutant::RolledBackAccepted.active() {
+            return Err(Refusal::RolledBack);
+        }
+        Ok(())
+    }
+
+    /// Pins a verified incarnation, and decides whether the node must wait for the record.
+    fn set_pin(&mut self, from: NodeId, sender: Incarnation, membership: &Membership) {
         let is_first = self.pins.insert(from, sender).is_none();
         // Nothing depends on a learner before its promotion, which follows this record in the log.
         // A barrier would silence a leader with a slow disk for longer than an election timeout.
         let is_learner = membership.members.get(&from).is_some_and(|member| !member.voter);
         if is_first && is_learner && self.is_founded() && self.may_send() {
-            self.amended = true;
+            self.has_background_change = true;
         } else {
-            self.changed = true;
+            self.has_blocking_change = true;
         }
-        Ok(())
     }
 
     /// Returns whether a sender passes the check of stores although the log does not list it.
     ///
-    /// The leader may have joined after the end of this member's log. It passes if a member has
-    /// reported it, or if its log lists this store as a member.
+    /// The leader may have joined after the end of this member's log. A sender passes if a member
+    /// has reported it, or if the sender's log lists this store as that of a member.
     pub(crate) fn accepts_unlisted(
         &self,
         from: NodeId,
@@ -484,26 +540,30 @@ impl Identity {
             self.promises.remove(&from);
             return Ok(());
         }
-        let before = &hello.opening.before;
-        let known = self.pins.get(&from).into_iter().chain(self.reported.get(&from));
-        let mut known = known.filter(|known| known.store == sender.store);
-        let descends = known.all(|known| before.descends(sender.boot, known.boot));
-        let lost = self.promise(from).is_lost(&hello.opening);
-        let whole = descends && !lost || Mutant::RolledBackAccepted.active();
-        if whole { Ok(()) } else { Err(Refusal::RolledBack) }
+
+        let known = [self.pins.get(&from), self.reported.get(&from)].into_iter().flatten();
+        let descends = known
+            .filter(|known| known.store == sender.store)
+            .all(|known| hello.opening.before.descends(sender.boot, known.boot));
+        let has_lost_state = !descends || self.promise(from).is_lost(&hello.opening);
+        if has_lost_state && !Mutant::RolledBackAccepted.active() {
+            return Err(Refusal::RolledBack);
+        }
+        Ok(())
     }
 
     /// Records the durable state that a peer's frame confirms.
-    pub(crate) fn record_promise(&mut self, from: NodeId, told: Promise) {
+    pub(crate) fn record_promise(&mut self, from: NodeId, confirmed: Promise) {
         let promise = self.promises.entry(from).or_default();
-        if told.term > promise.term {
-            *promise = told;
-        } else if told.term == promise.term {
-            promise.index = promise.index.max(told.index);
-            promise.vote = promise.vote.max(told.vote);
+        if confirmed.term > promise.term {
+            *promise = confirmed;
+        } else if confirmed.term == promise.term {
+            promise.index = promise.index.max(confirmed.index);
+            promise.vote = promise.vote.max(confirmed.vote);
         }
     }
 
+    /// Returns the state that a peer has confirmed as durable during this boot.
     pub(crate) fn promise(&self, of: NodeId) -> Promise {
         self.promises.get(&of).copied().unwrap_or_default()
     }
@@ -515,29 +575,41 @@ impl Identity {
         if !(hello.reply && hello.answers.is_some()) {
             self.greeted.insert(from);
         }
-        for pin in hello.pins.iter().filter(|pin| pin.node != self.id) {
-            let told = pin.incarnation;
-            let known = self.latest_incarnation(pin.node).filter(|known| known.store == told.store);
-            if known.is_some_and(|known| told.boot.counter > known.boot.counter) {
-                self.reported.insert(pin.node, told);
-            }
-            if !self.pins.contains_key(&pin.node) && self.introduced.len() < INTRODUCED_MAX {
-                self.introduced.insert(pin.node, told.store);
+
+        for &Pin { node, incarnation } in &hello.pins {
+            if node != self.id {
+                self.record_reported_pin(node, incarnation);
             }
         }
         self.handle_founder_hello(from, hello)
+    }
+
+    /// Records a pin that a peer has reported, if it is a newer boot or an unknown member.
+    fn record_reported_pin(&mut self, member: NodeId, reported: Incarnation) {
+        match self.latest_incarnation(member) {
+            Some(known) if is_later_boot(known, reported) => {
+                self.reported.insert(member, reported);
+            }
+            None if self.introduced.len() < INTRODUCED_MAX => {
+                self.introduced.insert(member, reported.store);
+            }
+            _ => {}
+        }
     }
 
     /// Returns a reason to stop if the peer has pinned a boot of this store from which the current
     /// boot does not descend.
     pub(crate) fn check_own_pin(&self, hello: &Hello) -> Option<Ended> {
         let known = hello.pins.iter().find(|pin| pin.node == self.id)?;
-        let same = known.incarnation.store == self.own.store;
-        let promise = Promise::default();
-        same.then(|| self.check_rejection(Refusal::RolledBack, Some(*known), promise)).flatten()
+        if known.incarnation.store != self.own.store {
+            return None;
+        }
+        self.check_rejection(Refusal::RolledBack, Some(*known), Promise::default())
     }
 
     /// Returns a reason to stop if a peer's rejection applies to this boot.
+    ///
+    /// `known` is the peer's pin of this member, and `promise` the state that it has seen durable.
     pub(crate) fn check_rejection(
         &self,
         reason: Refusal,
@@ -564,8 +636,11 @@ impl Identity {
                 if !before.descends(own, known.boot) {
                     return Some(Ended::RolledBack { id, store, known: known.boot, own });
                 }
-                let Promise { term, index, .. } = promise;
-                promise.is_lost(&self.opening).then_some(Ended::Forgot { id, store, term, index })
+                if promise.is_lost(&self.opening) {
+                    let Promise { term, index, .. } = promise;
+                    return Some(Ended::Forgot { id, store, term, index });
+                }
+                None
             }
             (Refusal::Removed, _) => Some(Ended::Removed { id }),
             _ => None,
@@ -574,31 +649,31 @@ impl Identity {
 
     /// Returns `true` if the given incarnation of a member is durably pinned.
     #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn has_pinned(&self, id: NodeId, opening: Incarnation) -> bool {
-        self.durable.get(&id) == Some(&opening)
+    pub(crate) fn has_pinned(&self, id: NodeId, incarnation: Incarnation) -> bool {
+        self.durable_pins.get(&id) == Some(&incarnation)
     }
 
     /// Returns the durable pins.
     #[cfg(feature = "sim")]
     pub(crate) fn durable_pins(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
-        self.durable.iter().map(|(id, opening)| (*id, *opening))
+        self.durable_pins.iter().map(|(id, pin)| (*id, *pin))
     }
 
     /// Marks the store as unusable because it belongs to a second cluster.
     pub(crate) fn set_second_cluster(&mut self) {
-        self.changed |= !self.second;
-        self.second = true;
+        self.has_blocking_change |= !self.is_second_cluster;
+        self.is_second_cluster = true;
     }
 
     /// Marks the store as unusable because it was rolled back.
     pub(crate) fn set_rolled_back(&mut self) {
-        self.changed |= !self.rolled_back;
+        self.has_blocking_change |= !self.rolled_back;
         self.rolled_back = true;
     }
 
     /// Returns `true` once this boot is recorded durably. No message may be sent before that.
     pub(crate) fn may_send(&self) -> bool {
-        self.durable.contains_key(&self.id)
+        self.durable_pins.contains_key(&self.id)
     }
 
     /// Returns `true` if this member may campaign, vote and acknowledge entries.
@@ -608,12 +683,12 @@ impl Identity {
 
     /// Returns `true` if the local record needs to be written.
     pub(crate) fn has_record(&self) -> bool {
-        self.changed || self.amended
+        self.has_blocking_change || self.has_background_change
     }
 
     /// Returns `true` if the node must wait until the next record is durable.
     pub(crate) fn needs_barrier(&self) -> bool {
-        self.changed
+        self.has_blocking_change
     }
 
     /// Returns the store and the boot that are pinned for a member.
@@ -636,20 +711,21 @@ impl Identity {
 
     /// Returns the latest known incarnation of a member, whether pinned or reported.
     pub(crate) fn latest_incarnation(&self, id: NodeId) -> Option<Incarnation> {
-        let pin = self.pins.get(&id)?;
-        let is_newer = |reported: &&Incarnation| {
-            reported.store == pin.store && reported.boot.counter > pin.boot.counter
-        };
-        self.reported.get(&id).filter(is_newer).or(Some(pin)).copied()
+        let pin = self.pin(id)?;
+        match self.reported.get(&id) {
+            Some(&reported) if is_later_boot(pin, reported) => Some(reported),
+            _ => Some(pin),
+        }
     }
 
-    /// Returns a `Hello` with this member's durable pins.
+    /// Returns a `Hello` with this member's durable pins. The caller fills in the fields that
+    /// depend on the recipient or on the rest of the node.
     pub(crate) fn greeting(&self, reply: bool) -> Hello {
         Hello {
             bootstrap: self.bootstrap,
             founder: self.founders.is_some(),
             founded: self.is_founded(),
-            pins: pins_of(&self.durable).collect(),
+            pins: pins_of(&self.durable_pins).collect(),
             reply,
             opening: self.opening.clone(),
             receiver: None,
@@ -668,8 +744,25 @@ impl Identity {
     }
 }
 
+/// Returns `true` if `sender` does not have the `known` store.
+fn is_other_store(known: StoreId, sender: Incarnation) -> bool {
+    known != sender.store && !Mutant::WipedAccepted.active()
+}
+
+/// Returns `true` if `other` is a later boot of the same store as `known`.
+fn is_later_boot(known: Incarnation, other: Incarnation) -> bool {
+    other.store == known.store && other.boot.counter > known.boot.counter
+}
+
+/// Returns `true` if `sender` is `known` or has a higher boot counter. Another boot with the same
+/// counter is that of a copy.
 fn is_newer_or_same(known: Incarnation, sender: Incarnation) -> bool {
     known == sender || sender.boot.counter > known.boot.counter
+}
+
+/// Decodes concatenated store ids. Returns `None` if the last one is incomplete.
+fn decode_stores(bytes: &[u8]) -> Option<BTreeSet<StoreId>> {
+    bytes.chunks(16).map(|id| id.try_into().ok().map(StoreId::from_bytes)).collect()
 }
 
 fn pins_of(pins: &BTreeMap<NodeId, Incarnation>) -> impl Iterator<Item = Pin> {

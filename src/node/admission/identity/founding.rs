@@ -25,7 +25,7 @@ use crate::{
 
 impl Identity {
     /// Accepts the new store of a founder that lost its disk before the bootstrap completed.
-    pub(super) fn replace(
+    pub(super) fn replace_store(
         &mut self,
         from: NodeId,
         sender: Incarnation,
@@ -36,13 +36,16 @@ impl Identity {
         if self.is_founded() || !self.is_founder(from) || !is_new || !has_room {
             return Err(Refusal::Wiped);
         }
-        self.replaced.extend(self.pins.insert(from, sender).map(|known| known.store));
+
+        if let Some(previous) = self.pins.insert(from, sender) {
+            self.replaced.insert(previous.store);
+        }
         self.reported.remove(&from);
         self.promises.remove(&from);
         // Earlier agreements refer to a different set of stores.
         self.agreeing.clear();
         self.confirmed.clear();
-        self.changed = true;
+        self.has_blocking_change = true;
         Ok(())
     }
 
@@ -63,19 +66,18 @@ impl Identity {
             self.other_bootstrap = Some(from);
             return Err(Refusal::OtherBootstrap);
         }
-        self.other_bootstrap = self.other_bootstrap.filter(|&peer| peer != from);
-        let told: BTreeMap<NodeId, Incarnation> =
+        if self.other_bootstrap == Some(from) {
+            self.other_bootstrap = None;
+        }
+
+        let peer_pins: BTreeMap<NodeId, Incarnation> =
             hello.pins.iter().map(|pin| (pin.node, pin.incarnation)).collect();
-        let store = |pins: &BTreeMap<NodeId, Incarnation>, id| pins.get(id).map(|pin| pin.store);
-        if hello.founded && store(&told, &self.id) == Some(self.own.store) {
-            self.adopt_pins(&told);
+        if hello.founded && store_in(&peer_pins, self.id) == Some(self.own.store) {
+            self.adopt_pins(&peer_pins);
             return Ok(());
         }
-        let agrees = founders.iter().all(|id| {
-            let ours = store(&self.pins, id);
-            ours.is_some() && ours == store(&told, id)
-        });
-        if agrees {
+
+        if have_same_stores(founders, &self.pins, &peer_pins) {
             self.agreeing.insert(from);
             // Release 0.1 sends no confirmation, but it never replaces a pinned store.
             if hello.agrees || hello.release == Release::FIRST {
@@ -89,8 +91,9 @@ impl Identity {
     }
 
     /// Returns `true` if this member has a permit, and `founder` has reported the same stores.
+    /// This is `false` while a change of the pins waits to be written.
     pub(crate) fn agrees(&self, founder: NodeId) -> bool {
-        self.is_permitted && !self.changed && self.agreeing.contains(&founder)
+        self.is_permitted && !self.has_blocking_change && self.agreeing.contains(&founder)
     }
 
     /// Forgets the agreement of a founder that may have lost its permit since.
@@ -101,36 +104,35 @@ impl Identity {
     /// Adopts the pins of a founder that has completed the bootstrap. All of those stores have
     /// pinned each other, so they define the cluster. Waiting for the other founders could block
     /// forever, because they may have left since.
-    fn adopt_pins(&mut self, told: &BTreeMap<NodeId, Incarnation>) {
-        for (&id, &told) in told.iter().filter(|&(&id, _)| id != self.id) {
-            let known = self.pins.get(&id).filter(|pin| pin.store == told.store);
-            if known.is_none_or(|known| is_newer_or_same(*known, told)) {
-                self.pins.insert(id, told);
+    fn adopt_pins(&mut self, peer_pins: &BTreeMap<NodeId, Incarnation>) {
+        for (&id, &adopted) in peer_pins {
+            let knows_later_boot = self
+                .pin(id)
+                .is_some_and(|pin| pin.store == adopted.store && !is_newer_or_same(pin, adopted));
+            if id != self.id && !knows_later_boot {
+                self.pins.insert(id, adopted);
             }
         }
-        self.found();
+        self.complete_bootstrap();
     }
 
     /// Completes the bootstrap if every founder has durably pinned every store.
     pub(super) fn try_complete_bootstrap(&mut self) {
-        let Some(founders) =
-            self.founders.as_ref().filter(|_| !self.is_founded() && self.is_permitted)
-        else {
+        let Some(founders) = &self.founders else { return };
+        if self.is_founded() || !self.is_permitted {
             return;
-        };
-        let pinned = founders.iter().all(|id| {
-            let durable = self.durable.get(id).map(|pin| pin.store);
-            durable.is_some() && durable == self.pins.get(id).map(|pin| pin.store)
-        });
-        let confirmed = founders.iter().all(|id| *id == self.id || self.confirmed.contains(id));
-        if pinned && confirmed {
-            self.found();
+        }
+
+        let are_pins_durable = have_same_stores(founders, &self.durable_pins, &self.pins);
+        let is_confirmed = founders.iter().all(|id| *id == self.id || self.confirmed.contains(id));
+        if are_pins_durable && is_confirmed {
+            self.complete_bootstrap();
         }
     }
 
-    fn found(&mut self) {
+    fn complete_bootstrap(&mut self) {
         self.stage = BootstrapStage::Completed;
-        self.changed = true;
+        self.has_blocking_change = true;
         self.replaced.clear();
         self.unlisted_by.clear();
     }
@@ -138,7 +140,7 @@ impl Identity {
     /// Completes the bootstrap of a sole founder, which needs no agreement.
     pub(crate) fn found_alone(&mut self) {
         if !self.is_founded() && self.awaited_founders().is_empty() {
-            self.found();
+            self.complete_bootstrap();
         }
     }
 
@@ -151,7 +153,7 @@ impl Identity {
 
     /// Records durably that a cluster exists.
     pub(crate) fn set_met_cluster(&mut self) {
-        self.changed |= !self.has_met_cluster;
+        self.has_blocking_change |= !self.has_met_cluster;
         self.has_met_cluster = true;
     }
 
@@ -206,12 +208,12 @@ impl Identity {
     pub(crate) fn set_member_since_ms(&mut self, wall_ms: u64) {
         if self.member_since_ms.is_none() && wall_ms > 0 {
             self.member_since_ms = Some(wall_ms);
-            self.changed = true;
+            self.has_blocking_change = true;
         }
     }
 
     pub(crate) fn pinned_store(&self, id: NodeId) -> Option<StoreId> {
-        self.pins.get(&id).map(|pin| pin.store)
+        store_in(&self.pins, id)
     }
 
     /// Returns the other founders while the bootstrap is in progress.
@@ -224,25 +226,40 @@ impl Identity {
         }
     }
 
+    /// Returns the reason why this member does not vote yet, as far as its identity is the cause.
     pub(crate) fn waiting(&self) -> Option<Waiting> {
-        if let Some(peer) = self.other_bootstrap.filter(|_| !self.is_founded()) {
-            return Some(Waiting::OtherBootstrap(peer));
+        if let Some(peer) = self.other_bootstrap {
+            if !self.is_founded() {
+                return Some(Waiting::OtherBootstrap(peer));
+            }
         }
         if !self.unlisted_by.is_empty() {
             return Some(Waiting::Unlisted(self.unlisted_by.iter().copied().collect()));
         }
         if !self.is_founded() {
-            let unconfirmed = self.awaited_founders().into_iter();
-            let mut missing: Vec<_> =
-                unconfirmed.filter(|id| !self.confirmed.contains(id)).collect();
+            let mut missing = self.awaited_founders();
+            missing.retain(|id| !self.confirmed.contains(id));
             // The others cannot confirm while one is silent, so they are not to blame.
             if missing.iter().any(|id| !self.greeted.contains(id)) {
                 missing.retain(|id| !self.greeted.contains(id));
             }
             return Some(Waiting::Founders(missing));
         }
-        self.recovering.then_some(Waiting::CatchUp)
+        if self.recovering { Some(Waiting::CatchUp) } else { None }
     }
+}
+
+/// Returns `true` if two sets of pins both have a store for every founder, and the same one.
+fn have_same_stores(
+    founders: &BTreeSet<NodeId>,
+    one: &BTreeMap<NodeId, Incarnation>,
+    other: &BTreeMap<NodeId, Incarnation>,
+) -> bool {
+    founders.iter().all(|&id| one.contains_key(&id) && store_in(one, id) == store_in(other, id))
+}
+
+fn store_in(pins: &BTreeMap<NodeId, Incarnation>, id: NodeId) -> Option<StoreId> {
+    pins.get(&id).map(|pin| pin.store)
 }
 
 /// The maximum number of replaced stores. Beyond it, a founder with a new store is rejected.

@@ -1,4 +1,8 @@
 //! The receiver's side: assembles frames, and requests their missing pieces in rounds.
+//!
+//! A *round* is a set of pieces that have been requested from one sender together. It ends when its
+//! last piece arrives, or when it times out. The number of pieces per round, the *window*, grows
+//! until the transport's queue overflows.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,6 +25,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     tick: u64,
+    /// The frames that lack pieces, by sender.
     pub(super) frames: BTreeMap<(NodeId, Split), Incomplete>,
     /// Invariant: the memory that `frames` use. Checked by `check_invariants`.
     pub(super) bytes: usize,
@@ -32,6 +37,7 @@ pub(super) struct Incoming {
     stale: StaleIds,
 }
 
+/// A frame of which some pieces have arrived.
 #[derive(Debug, Default)]
 pub(super) struct Incomplete {
     pieces: BTreeMap<u32, Bytes>,
@@ -39,6 +45,7 @@ pub(super) struct Incomplete {
     bytes: usize,
     /// No piece below this index is missing.
     first_missing: u32,
+    /// The tick at which the last new piece arrived.
     progress_tick: u64,
     /// Whether the missing pieces will not arrive unless they are requested.
     is_stalled: bool,
@@ -88,14 +95,14 @@ impl Incoming {
         out: &mut Vec<Message>,
     ) -> Option<Bytes> {
         let (from, split) = key;
-        let is_late = || self.stale.contains(from, split.id) || self.completed.contains(&key);
-        if !self.frames.contains_key(&key) && is_late() {
+        if !self.frames.contains_key(&key) && self.is_late_copy(key) {
             return None;
         }
         let frame = self.frames.entry(key).or_default();
         if frame.pieces.contains_key(&index) {
             return None;
         }
+
         // Copied, because the message may keep a much larger buffer of the transport alive.
         frame.pieces.insert(index, Bytes::copy_from_slice(piece));
         frame.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
@@ -104,8 +111,9 @@ impl Incoming {
         if frame.pieces.len() == 2 {
             self.stale.note(from, split.id, self.tick);
         }
-        // A sender that waits for requests sends only the last piece. That of a burst can also
-        // arrive first.
+
+        // A sender that waits for requests sends only the last piece. The last piece of a burst
+        // can also arrive first, so the id must be marked as well.
         let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
@@ -113,24 +121,57 @@ impl Incoming {
         frame.is_stalled |= is_announced;
         let is_complete = frame.pieces.len() == split.pieces() as usize;
         let whole = if is_complete { self.complete(key) } else { None };
-        let tick = self.tick;
-        let mut pull = self.pulls.get_mut(&from);
-        if let Some(round) = pull.as_mut().and_then(|pull| pull.receive((split, index), tick)) {
-            self.check_previous_round(from, round.clone());
-            // The rest of that round may only have been overtaken.
-            self.request(from, &round, usize::MAX, out);
-        } else if is_announced && pull.is_none_or(|pull| pull.round.is_empty()) {
-            // This may be a reordered burst from 0.3, which a single request does not slow down.
-            self.request(from, &BTreeSet::new(), MISSING_MAX, out);
-        }
-        while self.bytes > BYTES_MAX || self.frames.len() > FRAMES_MAX {
-            let all = self.frames.iter();
-            let stalest = all.min_by_key(|(_, frame)| (frame.progress_tick, frame.bytes));
-            self.take(*stalest.expect("an empty map is within the bounds").0);
-        }
+
+        self.continue_pull(key, index, is_announced, out);
+        self.evict_excess();
         whole
     }
 
+    /// Returns `true` if the frame has been completed, or its sender has forgotten it.
+    fn is_late_copy(&self, key: (NodeId, Split)) -> bool {
+        let (from, split) = key;
+        self.stale.contains(from, split.id) || self.completed.contains(&key)
+    }
+
+    /// Begins the next round if a piece has ended the current one, or has announced a frame while
+    /// no round is in flight.
+    fn continue_pull(
+        &mut self,
+        (from, split): (NodeId, Split),
+        index: u32,
+        is_announced: bool,
+        out: &mut Vec<Message>,
+    ) {
+        let ended_round = match self.pulls.get_mut(&from) {
+            Some(pull) => pull.receive((split, index), self.tick),
+            None => None,
+        };
+        if let Some(round) = ended_round {
+            self.check_previous_round(from, round.clone());
+            // Skip the rest of that round, which may only have been overtaken.
+            self.request(from, &round, usize::MAX, out);
+        } else if is_announced && !self.has_round(from) {
+            // This may be a reordered burst from 0.3, which a single request does not slow down.
+            self.request(from, &BTreeSet::new(), MISSING_MAX, out);
+        }
+    }
+
+    /// Returns `true` if a round of requests to `from` is in flight.
+    fn has_round(&self, from: NodeId) -> bool {
+        self.pulls.get(&from).is_some_and(|pull| !pull.round.is_empty())
+    }
+
+    /// Discards the frames that have been idle the longest, until the rest is within the bounds.
+    fn evict_excess(&mut self) {
+        while self.bytes > BYTES_MAX || self.frames.len() > FRAMES_MAX {
+            let frames = self.frames.iter();
+            let stalest = frames.min_by_key(|(_, frame)| (frame.progress_tick, frame.bytes));
+            let (&key, _) = stalest.expect("an empty map is within the bounds");
+            self.remove(key);
+        }
+    }
+
+    /// Returns the lowest and the highest id of the frames of `from` that lack pieces.
     pub(super) fn incomplete(&self, from: NodeId) -> Option<RangeInclusive<u64>> {
         let of_sender = self.frames.keys().filter(|(sender, _)| *sender == from);
         let mut ids = of_sender.map(|(_, split)| split.id);
@@ -138,56 +179,72 @@ impl Incoming {
         Some(first..=ids.next_back().unwrap_or(first))
     }
 
+    /// Ends overdue rounds, discards hopeless frames, and requests the pieces of stalled ones.
     pub(super) fn tick(&mut self, out: &mut Vec<Message>) {
         self.tick += 1;
         let tick = self.tick;
         self.stale.tick(tick);
         self.pulls.retain(|_, pull| tick - pull.active_tick <= RETAINED_TICKS);
         self.arrivals.0.retain(|_, arrival| tick - *arrival <= RETAINED_TICKS);
-        let mut abandoned = Vec::new();
-        for (&from, pull) in &mut self.pulls {
-            let Some(&(split, _)) = pull.round.last() else { continue };
-            if pull.is_overdue(tick, self.arrivals.extra_ticks((from, split), pull.active_tick)) {
-                abandoned.extend(pull.time_out().into_iter().map(|(split, _)| (from, split)));
-            }
-        }
-        let mut senders = BTreeSet::new();
+
+        let mut abandoned = self.time_out_rounds();
+        let mut stalled_senders = BTreeSet::new();
         for (&key, frame) in &mut self.frames {
+            let (from, split) = key;
             let idle_ticks = tick - frame.progress_tick;
             // A piece that was only overtaken arrives within a tick, unless it is large.
-            let overtaken_ticks = (key.1.piece_bytes() / TICK_BYTES) as u64;
+            let overtaken_ticks = (split.piece_bytes() / TICK_BYTES) as u64;
             let extra_ticks = self.arrivals.extra_ticks(key, frame.progress_tick);
             frame.is_stalled |= idle_ticks > 1 + overtaken_ticks.max(extra_ticks);
             if idle_ticks > RETAINED_TICKS {
                 abandoned.push(key);
             } else if frame.is_stalled {
-                senders.insert(key.0);
+                stalled_senders.insert(from);
             }
         }
+
         for key in abandoned {
-            self.take(key);
+            self.remove(key);
         }
-        for from in senders {
-            if self.pulls.get(&from).is_none_or(|pull| pull.round.is_empty()) {
+        for from in stalled_senders {
+            if !self.has_round(from) {
                 self.request(from, &BTreeSet::new(), usize::MAX, out);
             }
         }
     }
 
+    /// Ends the rounds that are overdue. Returns the frames that their senders no longer have.
+    fn time_out_rounds(&mut self) -> Vec<(NodeId, Split)> {
+        let mut abandoned = Vec::new();
+        for (&from, pull) in &mut self.pulls {
+            let Some(&(split, _)) = pull.round.last() else { continue };
+            let extra_ticks = self.arrivals.extra_ticks((from, split), pull.active_tick);
+            if pull.is_overdue(self.tick, extra_ticks) {
+                abandoned.extend(pull.time_out().into_iter().map(|(split, _)| (from, split)));
+            }
+        }
+        abandoned
+    }
+
     /// Detects a queue that drops other messages than the newest, so that no round loses its tail.
-    /// What the round before `ended` still lacks has had a round trip to arrive.
+    /// The pieces of the round before `ended` have had a round trip to arrive, so those that are
+    /// still missing are lost.
     fn check_previous_round(&mut self, from: NodeId, ended: BTreeSet<(Split, u32)>) {
         let pull = self.pulls.get_mut(&from).expect("a round has just ended");
         let previous = mem::replace(&mut pull.previous, ended);
-        let is_lost = |(split, index): &&(Split, u32)| {
-            self.frames.get(&(from, *split)).is_some_and(|frame| !frame.pieces.contains_key(index))
-        };
-        let lost = previous.iter().filter(is_lost).count();
+        let mut lost = 0;
+        for &(split, index) in &previous {
+            if let Some(frame) = self.frames.get(&(from, split)) {
+                lost += usize::from(!frame.pieces.contains_key(&index));
+            }
+        }
+
+        // A single lossy round may only have lost a request.
         let is_lossy = lost > 0 && 2 * lost >= previous.len();
-        // One such round may only have lost a request.
-        if mem::replace(&mut pull.was_lossy, is_lossy) && is_lossy {
+        if is_lossy && pull.was_lossy {
             pull.overflow();
         }
+        pull.was_lossy = is_lossy;
     }
 
     /// Begins a round with up to `pieces_max` missing pieces of a sender's oldest stalled frames,
@@ -209,6 +266,7 @@ impl Incoming {
             // The sender may have forgotten the oldest, which late copies of their pieces revive.
             stalled.reverse();
         }
+
         for (&(_, split), frame) in stalled {
             if room == 0 {
                 break;
@@ -227,25 +285,35 @@ impl Incoming {
                 out.push(Message::new(from, request.encode()));
             }
         }
+
         if !pull.round.is_empty() {
             pull.active_tick = self.tick;
-            let since = pull.unanswered_since.filter(|_| pull.failures > 0);
-            pull.unanswered_since = Some(since.unwrap_or(self.tick));
+            // A repeated request keeps the time of the first one, which an answer may belong to.
+            if pull.failures == 0 || pull.unanswered_since.is_none() {
+                pull.unanswered_since = Some(self.tick);
+            }
         }
     }
 
+    /// Joins the pieces of a frame, and remembers it so that late duplicates are ignored.
     fn complete(&mut self, key: (NodeId, Split)) -> Option<Bytes> {
         if self.completed.len() == FRAMES_MAX {
             self.completed.pop_front();
         }
         self.completed.push_back(key);
-        let mut frame = Vec::with_capacity(key.1.frame_bytes);
-        self.take(key)?.pieces.into_values().for_each(|piece| frame.extend_from_slice(&piece));
+
+        let (_, split) = key;
+        let mut frame = Vec::with_capacity(split.frame_bytes);
+        for piece in self.remove(key)?.pieces.into_values() {
+            frame.extend_from_slice(&piece);
+        }
         Some(frame.into())
     }
 
-    fn take(&mut self, key: (NodeId, Split)) -> Option<Incomplete> {
-        self.frames.remove(&key).inspect(|frame| self.bytes -= frame.bytes)
+    fn remove(&mut self, key: (NodeId, Split)) -> Option<Incomplete> {
+        let frame = self.frames.remove(&key)?;
+        self.bytes -= frame.bytes;
+        Some(frame)
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -312,11 +380,14 @@ impl Pull {
         Some(mem::take(&mut self.round))
     }
 
+    /// Halves the window, because the transport's queue has dropped pieces.
     fn overflow(&mut self) {
         self.has_overflowed = true;
         self.window = self.window.div_ceil(2);
     }
 
+    /// Returns `true` if the round has timed out. Until its first piece arrives, the timeout is a
+    /// round trip with exponential backoff. Afterwards, the pieces must follow each other closely.
     fn is_overdue(&self, tick: u64, extra_ticks: u64) -> bool {
         let is_answered = self.unanswered_since.is_none();
         let timeout = if is_answered { 1 } else { self.round_trip_ticks + (1 << self.failures) };
@@ -328,6 +399,7 @@ impl Pull {
         let round = mem::take(&mut self.round);
         self.previous.clear();
         if self.unanswered_since.is_none() {
+            // The first pieces have arrived, and the tail was dropped.
             self.overflow();
         } else if self.failures < FAILURES_MAX {
             self.failures += 1;
@@ -341,11 +413,14 @@ impl Pull {
 
 /// An estimate of the memory that a piece uses besides its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 96;
+/// The bytes that arrive in one tick, at the rate that is assumed for retransmissions.
 const TICK_BYTES: usize = LinkSpeed::REPETITIONS.bytes_per_tick();
-/// It leaves most of the time for which a frame is kept to its repair.
+/// The longest additional wait for a slow piece. It leaves most of the time for which a frame is
+/// kept to its repair.
 const EXTRA_TICKS_MAX: u64 = RETAINED_TICKS / 4;
+/// The maximum number of pieces in a round.
 const WINDOW_MAX: usize = 32 * MISSING_MAX;
-/// A longer measurement includes a lost request.
+/// The upper bound of a measured round trip. A longer measurement includes a lost request.
 const ROUND_TRIP_TICKS_MAX: u64 = 8;
 /// The number of repetitions of an unanswered request, after which its frames are abandoned.
 const FAILURES_MAX: u32 = 3;

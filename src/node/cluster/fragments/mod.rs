@@ -37,6 +37,7 @@ pub(in crate::node) struct Fragments {
 }
 
 impl Fragments {
+    /// Creates the state for a transport with that size `limit`. `nonce` is the boot's nonce.
     pub(in crate::node) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
             outgoing: Outgoing::new(limit, nonce),
@@ -50,7 +51,8 @@ impl Fragments {
         self.outgoing.send(message, out);
     }
 
-    /// Processes a message from the transport. Returns the frame that it is or completes.
+    /// Processes a message from the transport. Returns the message itself if it is a whole frame,
+    /// or the frame that it completes if it is a piece.
     pub(in crate::node) fn receive(
         &mut self,
         from: NodeId,
@@ -58,17 +60,17 @@ impl Fragments {
         out: &mut Vec<Message>,
     ) -> Result<Option<Bytes>, FrameError> {
         self.incoming.note_arrival(from);
-        Ok(match Fragment::decode(&message)? {
-            None => Some(message),
+        match Fragment::decode(&message)? {
+            None => Ok(Some(message)),
             Some(Fragment::Piece { frame, index, bytes }) => {
                 self.sending.insert(from);
-                self.incoming.add_piece((from, frame), index, &bytes, out)
+                Ok(self.incoming.add_piece((from, frame), index, &bytes, out))
             }
             Some(Fragment::Missing { id, indexes }) => {
                 self.outgoing.resend(from, id, &indexes, out);
-                None
+                Ok(None)
             }
-        })
+        }
     }
 
     /// Returns the lowest and the highest id of the frames of `from` that lack pieces.
@@ -95,7 +97,7 @@ impl Fragments {
     }
 }
 
-/// Returns the time that `bytes` take on the slowest link, with the default tick.
+/// Returns the link ticks that `bytes` take on the slowest link, with the default tick.
 fn transfer_ticks(bytes: usize) -> u64 {
     (bytes / LinkSpeed::SLOWEST.bytes_per_tick()) as u64
 }
@@ -264,7 +266,9 @@ mod tests {
         let first = split(&mut sender, &frame(900_000)).remove(0);
         let mut requests = Vec::new();
         assert_eq!(receiver.receive(id(1), first.bytes, &mut requests), Ok(None));
-        (0..RETAINED_TICKS / 2).for_each(|_| receiver.tick(&mut requests));
+        for _ in 0..RETAINED_TICKS / 2 {
+            receiver.tick(&mut requests);
+        }
         assert_eq!(requests.len(), 1);
     }
 
@@ -274,7 +278,9 @@ mod tests {
         let mut receiver = Fragments::new(None, 0);
         let late: Vec<Message> =
             (0..RETAINED_TICKS).map(|_| split(&mut sender, &frame(5_000)).remove(0)).collect();
-        (0..=RETAINED_TICKS).for_each(|_| sender.tick(&mut Vec::new()));
+        for _ in 0..=RETAINED_TICKS {
+            sender.tick(&mut Vec::new());
+        }
         let wanted = frame(1_000);
         let mut pieces = split(&mut sender, &wanted).split_off(1);
         for late_piece in late {
@@ -313,7 +319,9 @@ mod tests {
             assert!(receiver.incoming.bytes <= BYTES_MAX);
         }
         for side in [&mut sender, &mut receiver] {
-            (0..2 * RETAINED_TICKS).for_each(|_| side.tick(&mut Vec::new()));
+            for _ in 0..2 * RETAINED_TICKS {
+                side.tick(&mut Vec::new());
+            }
             assert_eq!((side.outgoing.bytes, side.incoming.bytes), (0, 0));
         }
     }

@@ -17,25 +17,29 @@ use crate::{
 pub(super) struct Outgoing {
     /// The transport's size limit.
     limit: Option<usize>,
-    /// It starts at a hash of the boot nonce, so that the ids of two boots are far apart even in a
-    /// simulation whose nonces count up. Invariant: it is even.
-    /// Checked by `check_invariants`.
+    /// The id of the next split frame. It starts at a hash of the boot nonce, so that the ids of
+    /// two boots are far apart even in a simulation whose nonces count up.
+    ///
+    /// Invariant: it is even, because an odd id marks a frame that the receiver must pull. Checked
+    /// by `check_invariants`.
     next_id: u64,
     tick: u64,
     /// The split frames, from the least to the most recently used.
     pub(super) frames: VecDeque<Sent>,
     /// Invariant: the total size of `frames`. Checked by `check_invariants`.
     pub(super) bytes: usize,
-    /// The peers that have recently lost much of a burst, each with the tick of the last sign of
-    /// it.
+    /// The peers that have recently lost much of a burst, each with the tick of the last request
+    /// that has shown such a loss.
     congested: BTreeMap<NodeId, u64>,
 }
 
+/// A split frame that is retained for requests of its pieces.
 #[derive(Debug)]
 pub(super) struct Sent {
     to: NodeId,
     split: Split,
     frame: Bytes,
+    /// The tick at which the frame was sent, or a piece of it was last requested.
     used_tick: u64,
     /// The number of pieces that have been requested, or `None` if they were not sent in a burst.
     requested: Option<usize>,
@@ -53,22 +57,25 @@ impl Outgoing {
         }
     }
 
+    /// Queues a frame. One above the limit is split and retained.
     pub(super) fn send(&mut self, message: Message, out: &mut Vec<Message>) {
-        let Some(limit) = self.limit.filter(|limit| message.bytes.len() > *limit) else {
-            return out.push(message);
-        };
+        match self.limit {
+            Some(limit) if message.bytes.len() > limit => self.send_split(message, limit, out),
+            _ => out.push(message),
+        }
+    }
+
+    fn send_split(&mut self, message: Message, limit: usize, out: &mut Vec<Message>) {
         let is_congested =
             self.congested.get(&message.to).is_some_and(|since| self.tick - since <= PULLED_TICKS);
-        let is_pulled = |sent: &Sent| is_congested || sent.requested != Some(0);
-        let is_copy = |sent: &Sent| sent.to == message.to && sent.frame == message.bytes;
-        let mut recent =
-            self.frames.iter().rev().take_while(|sent| self.tick - sent.used_tick <= 2);
-        if recent.any(|sent| is_pulled(sent) && is_copy(sent)) {
+        if self.is_being_pulled(&message, is_congested) {
             // This is a retransmission of a frame that is still on its way.
             return;
         }
+
         let burst = Split::new(self.next_id, message.bytes.len(), limit);
         self.next_id = self.next_id.wrapping_add(2);
+        // On a congested link, a large burst would displace the pieces that have been requested.
         let is_burst = !is_congested || burst.pieces() as usize <= WINDOW_FIRST;
         let split = if is_burst { burst } else { burst.pulled() };
         let sent = Sent {
@@ -76,11 +83,12 @@ impl Outgoing {
             split,
             frame: message.bytes,
             used_tick: self.tick,
-            requested: is_burst.then_some(0),
+            requested: if is_burst { Some(0) } else { None },
         };
         // The last piece alone makes the receiver request the others.
         let first = if is_burst { 0 } else { split.pieces() - 1 };
         out.extend((first..split.pieces()).filter_map(|index| sent.piece(index)));
+
         self.bytes += split.frame_bytes;
         self.frames.push_back(sent);
         while self.bytes > BYTES_MAX || self.frames.len() > FRAMES_MAX {
@@ -88,10 +96,22 @@ impl Outgoing {
         }
     }
 
+    /// Returns `true` if the receiver is fetching the pieces of an identical frame on request.
+    fn is_being_pulled(&self, message: &Message, is_congested: bool) -> bool {
+        let newest_first = self.frames.iter().rev();
+        let mut active = newest_first.take_while(|sent| self.tick - sent.used_tick <= ACTIVE_TICKS);
+        active.any(|sent| {
+            let is_pulled = is_congested || sent.requested != Some(0);
+            is_pulled && sent.to == message.to && sent.frame == message.bytes
+        })
+    }
+
+    /// Sends the requested pieces of a frame, if it is still retained.
     pub(super) fn resend(&mut self, to: NodeId, id: u64, indexes: &[u32], out: &mut Vec<Message>) {
         let at = self.frames.iter().position(|sent| (sent.to, sent.split.id) == (to, id));
         let Some(mut sent) = at.and_then(|at| self.frames.remove(at)) else { return };
         out.extend(indexes.iter().filter_map(|index| sent.piece(*index)));
+
         // Only a burst shows what the transport can take. One request does not, because reordering
         // can cause it, and neither does the loss of a few pieces.
         if let Some(requested) = &mut sent.requested {
@@ -102,10 +122,12 @@ impl Outgoing {
                 self.congested.insert(to, self.tick);
             }
         }
+
         sent.used_tick = self.tick;
         self.frames.push_back(sent);
     }
 
+    /// Discards the frames that are no longer used, and old signs of congestion.
     pub(super) fn tick(&mut self) {
         self.tick += 1;
         let tick = self.tick;
@@ -121,7 +143,9 @@ impl Outgoing {
     }
 
     fn forget_oldest(&mut self) {
-        self.bytes -= self.frames.pop_front().map_or(0, |sent| sent.frame.len());
+        if let Some(oldest) = self.frames.pop_front() {
+            self.bytes -= oldest.frame.len();
+        }
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -141,8 +165,8 @@ impl Outgoing {
 }
 
 impl Sent {
-    /// Returns the least time for which it is kept without use. Its lost tail is requested only
-    /// when the rest has left the transport's queue.
+    /// Returns the least time for which the frame is kept without use. A lost tail is requested
+    /// only when the rest has left the transport's queue.
     fn retained_ticks(&self) -> u64 {
         RETAINED_TICKS.max(transfer_ticks(self.frame.len()))
     }
@@ -153,6 +177,8 @@ impl Sent {
     }
 }
 
+/// The time after its last use for which a frame counts as being on its way.
+const ACTIVE_TICKS: u64 = 2;
 /// The time after a heavy loss at which the sender tries a burst again.
 const PULLED_TICKS: u64 = 20;
 /// The time after a heavy loss for which the link counts as congested.

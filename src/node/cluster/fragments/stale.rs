@@ -1,7 +1,7 @@
 //! Recognizes late copies of the pieces of frames that their sender has long forgotten.
 //!
-//! Each would begin a frame whose other pieces are requested in vain, and a steady trickle of them
-//! would keep the requests of all current frames waiting.
+//! Each such piece would begin a frame whose other pieces are requested in vain. A steady trickle
+//! of them would keep the requests of all current frames waiting.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,15 @@ use crate::id::NodeId;
 #[derive(Debug, Default)]
 pub(super) struct StaleIds(BTreeMap<(NodeId, u64), Marks>);
 
+/// The newest frame id of one boot, now and at two earlier times.
 #[derive(Debug)]
 struct Marks {
     newest: u64,
     /// The newest id at the start of the current period of [`RETAINED_TICKS`].
     aging: Option<u64>,
-    /// The newest id at the start of the period before it.
+    /// The newest id at the start of the period before it. The sender has forgotten earlier ids.
     stale_below: Option<u64>,
+    /// The tick of the last frame. The least recently used boot is evicted first.
     used_tick: u64,
 }
 
@@ -27,9 +29,10 @@ impl StaleIds {
     /// Records a frame of which two pieces have arrived. The id of a single one may be damaged.
     pub(super) fn note(&mut self, from: NodeId, id: u64, tick: u64) {
         let fresh = Marks { newest: id, aging: None, stale_below: None, used_tick: tick };
-        let marks = self.0.entry((from, id >> 32)).or_insert(fresh);
+        let marks = self.0.entry((from, boot_of(id))).or_insert(fresh);
         marks.newest = marks.newest.max(id);
         marks.used_tick = tick;
+
         if self.0.len() > FRAMES_MAX {
             let oldest = self.0.iter().min_by_key(|(_, marks)| marks.used_tick);
             let (&oldest, _) = oldest.expect("it is not empty");
@@ -39,7 +42,7 @@ impl StaleIds {
 
     /// Returns whether a later frame of the sender has arrived at least [`RETAINED_TICKS`] ago.
     pub(super) fn contains(&self, from: NodeId, id: u64) -> bool {
-        let stale_below = self.0.get(&(from, id >> 32)).and_then(|marks| marks.stale_below);
+        let stale_below = self.0.get(&(from, boot_of(id))).and_then(|marks| marks.stale_below);
         stale_below.is_some_and(|limit| id < limit)
     }
 
@@ -52,6 +55,11 @@ impl StaleIds {
     }
 }
 
+/// Returns the part of a frame id that identifies the sender's boot.
+fn boot_of(id: u64) -> u64 {
+    id >> 32
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,7 +69,9 @@ mod tests {
         let from = NodeId::new(1).unwrap();
         let mut stale = StaleIds::default();
         stale.note(from, (9 << 32) + 5, 0);
-        (1..=2 * RETAINED_TICKS).for_each(|tick| stale.tick(tick));
+        for tick in 1..=2 * RETAINED_TICKS {
+            stale.tick(tick);
+        }
         assert!(stale.contains(from, (9 << 32) + 4));
         assert!(!stale.contains(from, (9 << 32) + 5) && !stale.contains(from, (3 << 32) + 4));
     }
