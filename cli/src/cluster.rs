@@ -92,8 +92,10 @@ impl Cluster {
             connect = connect.secret(secret.map_err(Failure::usage)?);
         }
         // With certificates, the TLS handshake checks the name, for members of any release.
-        if let Some(name) = self.cluster.as_ref().filter(|_| self.certificate.is_none()) {
-            connect = connect.cluster(name);
+        if self.certificate.is_none() {
+            if let Some(name) = &self.cluster {
+                connect = connect.cluster(name);
+            }
         }
         if let Some(user) = &self.user {
             let file = self.need("--user", "--password-file", self.password_file.as_deref())?;
@@ -141,8 +143,10 @@ pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
         Some("starts with a byte order mark")
     } else if password.ends_with(char::is_whitespace) {
         Some("ends with a space or other whitespace")
+    } else if password.starts_with(char::is_whitespace) {
+        Some("starts with whitespace")
     } else {
-        password.starts_with(char::is_whitespace).then_some("starts with whitespace")
+        None
     };
     if let Some(oddity) = oddity {
         let file = file.display();

@@ -128,7 +128,9 @@ impl Usage {
         self.totals.bytes += child.totals.bytes;
         self.totals.ephemerals += child.totals.ephemerals;
         self.totals.unreadable += child.totals.unreadable;
-        self.largest.extend(is_listed.then_some(child));
+        if is_listed {
+            self.largest.push(child);
+        }
         if self.largest.len() > 2 * top {
             self.trim(top);
         }
@@ -141,6 +143,8 @@ impl Usage {
 
     fn flatten<'a>(&'a self, depth: usize, listed: &mut Vec<(usize, &'a Self)>) {
         listed.push((depth, self));
-        self.largest.iter().for_each(|child| child.flatten(depth + 1, listed));
+        for child in &self.largest {
+            child.flatten(depth + 1, listed);
+        }
     }
 }

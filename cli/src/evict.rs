@@ -77,7 +77,7 @@ impl Evict {
     /// Returns the sessions to evict, which belong to one process.
     fn select(&self, jobs: &[&Job], survey: &Survey) -> Result<BTreeSet<SessionId>, Failure> {
         let instances = &survey.instances;
-        let session_of = |claim: &Claim| claim.session.filter(|_| !claim.is_placeholder());
+        let session_of = |claim: &Claim| if claim.is_placeholder() { None } else { claim.session };
         let sessions: BTreeSet<SessionId> = match &self.instance {
             Some(selector) => {
                 let sessions = jobs.iter().flat_map(|job| job.claims()).filter_map(session_of);
@@ -171,7 +171,7 @@ impl Evict {
         }
         let is_selected =
             |claim: &&Claim| claim.session.is_some_and(|session| sessions.contains(&session));
-        let waiters = job.waiters.iter().filter(|_| self.instance.is_some());
+        let waiters: &[Claim] = if self.instance.is_some() { &job.waiters } else { &[] };
         let replace = |claim: &Claim| match claim.partition {
             Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
             None => Eviction::Place(claim.path.clone(), claim.czxid),

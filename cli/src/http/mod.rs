@@ -122,7 +122,11 @@ fn read_request(connection: &net::Connection) -> io::Result<Option<Request>> {
 
 fn to_request(parsed: &httparse::Request<'_, '_>) -> Option<Request> {
     let mut hosts = parsed.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
-    let host = hosts.next().filter(|_| hosts.next().is_none());
+    // A request with several `Host` headers is treated as having none.
+    let host = match (hosts.next(), hosts.next()) {
+        (Some(host), None) => Some(host),
+        _ => None,
+    };
     Some(Request {
         method: parsed.method?.to_owned(),
         target: parsed.path?.to_owned(),

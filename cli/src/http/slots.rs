@@ -35,7 +35,8 @@ impl Slots {
         let max = (file_limit() / 64).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         let mut open = self.lock();
         let mut has_waited = false;
-        while let Some(oldest) = open.front().filter(|_| open.len() >= max) {
+        while open.len() >= max {
+            let Some(oldest) = open.front() else { break };
             let mut pause = GRACE.saturating_sub(oldest.accepted_at.elapsed());
             if pause.is_zero() {
                 // A request that has already arrived is still answered.

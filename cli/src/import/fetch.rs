@@ -42,8 +42,11 @@ fn read(
     source.sync()?;
     let below = &options.below;
     let placeholder = |path: &str| (path.to_owned(), Box::new(Znode::open()));
-    let ancestors = below.match_indices('/').filter(|_| below != "/");
-    let ancestors: Vec<_> = ancestors.map(|(end, _)| placeholder(&below[..end])).collect();
+    let ancestors: Vec<_> = if below == "/" {
+        Vec::new()
+    } else {
+        below.match_indices('/').map(|(end, _)| placeholder(&below[..end])).collect()
+    };
     let found = Mutex::new((ancestors, AclTable::default()));
     let lock = || found.lock().unwrap_or_else(PoisonError::into_inner);
     let visit = |path: &str| {

@@ -124,7 +124,7 @@ impl DynamicConfig {
             let votes = server.voter.is_some() || voted == Some(true) && !is_demoted;
             let needs_address = listed_as_voter.is_none();
             if needs_address || listed_as_voter != Some(votes) {
-                let address = server.address.clone().filter(|_| needs_address);
+                let address = if needs_address { server.address.clone() } else { None };
                 self.unwritten.insert(number, Some(Edit { votes, address }));
             } else {
                 self.unwritten.remove(&number);

@@ -60,8 +60,12 @@ impl Serve {
             .map_err(Failure::failed)?;
         let mut dynamic_config = DynamicConfig::new(&options);
         let mut observe = |seen: Option<server::Observation<'_>>| {
-            probes.iter().for_each(|probes| probes.observe(seen));
-            seen.into_iter().for_each(|seen| dynamic_config.update(seen.status, seen.recorded));
+            if let Some(probes) = &probes {
+                probes.observe(seen);
+            }
+            if let Some(seen) = seen {
+                dynamic_config.update(seen.status, seen.recorded);
+            }
         };
         server::run(&options, &stop, &mut observe)
             .map_err(|error| Failure::failed(console::line(&error.to_string())))

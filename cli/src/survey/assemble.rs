@@ -68,7 +68,9 @@ fn described(
             let stored = read_all(client, std::slice::from_ref(&owners))?.pop().flatten();
             let count = stored.and_then(|(data, _)| partition_count(&data)).unwrap_or(0);
             let mut holders = index.take(&owners);
-            holders.iter_mut().for_each(|claim| claim.partition = claim.path.name().parse().ok());
+            for claim in &mut holders {
+                claim.partition = claim.path.name().parse().ok();
+            }
             holders.retain(|claim| claim.partition.is_some());
             holders.sort_by_key(|claim| claim.partition);
             let mut members = index.take(&part(Part::Members)?);
@@ -125,7 +127,9 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
     let mut holders: Vec<Claim> = queue.into_iter().map(|(_, claim)| claim).collect();
     let waiters = holders.split_off(readers.max(1).min(holders.len()));
     // The znode of a holder was created when it began to wait.
-    holders.iter_mut().for_each(|claim| claim.is_exact = claim.is_placeholder());
+    for claim in &mut holders {
+        claim.is_exact = claim.is_placeholder();
+    }
     (holders, waiters)
 }
 

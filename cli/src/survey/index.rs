@@ -173,8 +173,10 @@ pub(super) fn is_hidden(error: &Error) -> bool {
 
 /// Returns the mutex of a semaphore in kazoo's layout, or `path` if it cannot have one.
 pub(super) fn kazoo_mutex(path: &Path) -> Path {
-    let mutex = Path::new(&format!("{path}-__lock__")).ok().filter(|_| !path.is_root());
-    mutex.unwrap_or_else(|| path.clone())
+    if path.is_root() {
+        return path.clone();
+    }
+    Path::new(&format!("{path}-__lock__")).unwrap_or_else(|_| path.clone())
 }
 
 /// Returns the paths that have no ancestor among `paths`.

@@ -40,8 +40,10 @@ impl Instances {
             let stat = child.stat?;
             let session = SessionId::new(stat.owner?.as_u64())?;
             // Any client can create a znode there, but only with its own session.
-            let is_own = SessionRecord::path(session).name() == child.name;
-            let record = SessionRecord::parse(&child.data.filter(|_| is_own)?)?;
+            if SessionRecord::path(session).name() != child.name {
+                return None;
+            }
+            let record = SessionRecord::parse(&child.data?)?;
             Some((session, (record, stat.mtime_ms)))
         });
         Ok(Self { records: records.collect(), hidden, ..Self::default() })

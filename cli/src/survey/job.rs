@@ -130,15 +130,21 @@ impl Job {
             Kind::Schedule(schedule) => {
                 let running = first.and_then(|claim| claim.running);
                 remarks.extend(running.map(|age| format!("running for {}", format::duration(age))));
-                remarks.extend(schedule.is_requested.then(|| "a run is requested".to_owned()));
-                let next = schedule.upcoming.iter().find(|due| **due > now_ms);
-                let next = next.filter(|_| schedule.paused_ms.is_none());
-                remarks.extend(next.map(|due| format!("next {}", format::relative(*due, now_ms))));
+                if schedule.is_requested {
+                    remarks.push("a run is requested".to_owned());
+                }
+                if schedule.paused_ms.is_none() {
+                    if let Some(due) = schedule.upcoming.iter().find(|due| **due > now_ms) {
+                        remarks.push(format!("next {}", format::relative(*due, now_ms)));
+                    }
+                }
             }
         }
-        let longest = self.waiters.iter().filter_map(|claim| claim.age(now_ms)).max();
-        let longest = longest.filter(|_| !self.can_move());
-        remarks.extend(longest.map(|wait| format!("longest wait {}", format::duration(wait))));
+        if !self.can_move() {
+            if let Some(wait) = self.waiters.iter().filter_map(|claim| claim.age(now_ms)).max() {
+                remarks.push(format!("longest wait {}", format::duration(wait)));
+            }
+        }
         remarks
     }
 

@@ -146,7 +146,9 @@ impl Surveyor {
         }
         if jobs.iter().flat_map(Job::claims).any(|claim| instances.record_of(claim).is_none()) {
             // Without the permission for this, such holders are shown by their sessions.
-            fleet.loads().iter().for_each(|loads| instances.add_connections(loads));
+            if let Ok(loads) = fleet.loads() {
+                instances.add_connections(&loads);
+            }
             assemble::read_data(&client, &mut jobs, &instances);
         }
         let mut markers = drains::read(&client, &self.root, &found_markers)?;

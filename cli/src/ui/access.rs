@@ -45,7 +45,10 @@ impl Token {
     pub(super) fn admit<'a>(&self, request: &'a Request) -> Option<&'a str> {
         let (token, rest) = request.target.strip_prefix('/')?.split_once('/')?;
         let has_token = bool::from(token.as_bytes().ct_eq(self.0.as_bytes()));
-        (has_token && is_loopback_host(request.host.as_deref()?)).then_some(rest)
+        if !has_token || !is_loopback_host(request.host.as_deref()?) {
+            return None;
+        }
+        Some(rest)
     }
 }
 

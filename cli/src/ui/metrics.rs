@@ -24,7 +24,7 @@ pub(super) fn serve(address: SocketAddr, state: Arc<State>) -> io::Result<Socket
 
 pub(super) fn render(latest: &Latest) -> String {
     let mut text = String::new();
-    let survey = latest.survey.as_ref().filter(|_| latest.staleness().is_none());
+    let survey = if latest.staleness().is_none() { latest.survey.as_ref() } else { None };
     let mut gauge = |name: &str, help: &str, samples: Vec<(String, u64)>| {
         write_help_line(&mut text, name, None, None, help);
         write_type_line(&mut text, name, None, None, "gauge");

@@ -116,7 +116,8 @@ impl Latest {
     pub(super) fn staleness(&self) -> Option<Duration> {
         let survey = self.survey.as_ref()?;
         let age = survey.taken_at.elapsed();
-        (self.error.is_some() || age > 3 * REFRESH_INTERVAL + survey.duration).then_some(age)
+        let is_stale = self.error.is_some() || age > 3 * REFRESH_INTERVAL + survey.duration;
+        if is_stale { Some(age) } else { None }
     }
 }
 

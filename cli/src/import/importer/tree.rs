@@ -106,7 +106,10 @@ impl Tree {
 
     /// Replays the creation of a znode, which raised the counter of its parent to `children_made`.
     pub(crate) fn create(&mut self, path: &str, mut znode: Znode, children_made: Option<i32>) {
-        let Some((parent, _)) = path.rsplit_once('/').filter(|_| path != "/") else { return };
+        if path == "/" {
+            return;
+        }
+        let Some((parent, _)) = path.rsplit_once('/') else { return };
         let zxid = znode.stat.czxid;
         let key = Key::of(path);
         let exists = self.znodes.contains_key(&key);
@@ -157,7 +160,10 @@ impl Tree {
     /// Replays the deletion of a znode. It had no children then, so any that a fuzzy snapshot shows
     /// belong to a later znode at the same path, and later transactions create them again.
     pub(crate) fn delete(&mut self, path: &str, zxid: i64) {
-        let Some((parent, _)) = path.rsplit_once('/').filter(|_| path != "/") else { return };
+        if path == "/" {
+            return;
+        }
+        let Some((parent, _)) = path.rsplit_once('/') else { return };
         self.change(parent, |parent| parent.stat.pzxid = parent.stat.pzxid.max(zxid));
         let top = Key::of(path);
         let subtree = self.znodes.range(&top..&top.after_subtree());
@@ -280,7 +286,11 @@ impl Key {
 
     fn path(&self) -> String {
         let mut bytes = if self.0.is_empty() { vec![0] } else { self.0.clone() };
-        bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = b'/');
+        for byte in &mut bytes {
+            if *byte == 0 {
+                *byte = b'/';
+            }
+        }
         String::from_utf8(bytes).expect("a key is a string with other ASCII separators")
     }
 
@@ -297,7 +307,11 @@ impl Key {
 impl From<String> for Key {
     fn from(path: String) -> Self {
         let mut bytes = if path == "/" { Vec::new() } else { path.into_bytes() };
-        bytes.iter_mut().filter(|byte| **byte == b'/').for_each(|byte| *byte = 0);
+        for byte in &mut bytes {
+            if *byte == b'/' {
+                *byte = 0;
+            }
+        }
         Self(bytes)
     }
 }
@@ -331,7 +345,9 @@ mod tests {
     use super::*;
 
     fn create(tree: &mut Tree, paths: &[&str], children_made: i32) {
-        paths.iter().for_each(|path| tree.create(path, Znode::open(), Some(children_made)));
+        for path in paths {
+            tree.create(path, Znode::open(), Some(children_made));
+        }
     }
 
     /// The snapshot was written after all of the replayed transactions.

@@ -116,12 +116,16 @@ fn compare_counters(
         losses.iter().filter_map(|(_, name, numbers)| accept(ends, path, name, *numbers).err());
     let errors: Vec<_> = errors.collect();
     if !errors.is_empty() {
-        errors.iter().for_each(console::log);
+        for error in &errors {
+            console::log(error);
+        }
         ends.tally.count(Outcome::Differing);
         return Ok(());
     }
     ends.tally.count(Outcome::Equal);
-    losses.into_iter().for_each(|(outcome, ..)| ends.tally.count(outcome));
+    for (outcome, ..) in losses {
+        ends.tally.count(outcome);
+    }
     if source.kind != target.kind {
         ends.tally.count(Outcome::HiddenKind);
     }

@@ -315,7 +315,11 @@ impl Run {
         // The lock may arrive just after an outage, before the session has been renewed.
         waiter.poll(|| match state() {
             LeaseState::Held { .. } | LeaseState::Suspended => {
-                (!lease().must_terminate()).then_some(Ok(()))
+                if lease().must_terminate() {
+                    None
+                } else {
+                    Some(Ok(()))
+                }
             }
             _ => Some(Err(Failure::not_held(LOST_EARLY))),
         })?;

@@ -21,7 +21,11 @@ pub(crate) fn handle_signals(stop: &Arc<AtomicBool>, on_reload: fn()) -> io::Res
     // With a handler, a write to a log that has reached `ulimit -f` only fails.
     signal_hook::flag::register(SIGXFSZ, Arc::default())?;
     let mut hangups = Signals::new([SIGHUP])?;
-    let wait = move || hangups.forever().for_each(|_| on_reload());
+    let wait = move || {
+        for _ in hangups.forever() {
+            on_reload();
+        }
+    };
     thread::Builder::new().name("quorate-signals".into()).spawn(wait).map(drop)
 }
 

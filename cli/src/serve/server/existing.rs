@@ -91,7 +91,10 @@ pub(crate) fn check_no_misplaced_store(data: &Path) -> Result<(), String> {
 
 /// Returns the `dataDir` to which the data directory would belong.
 fn enclosing(data: &Path) -> Option<&Path> {
-    let parent = data.parent().filter(|_| data.ends_with(STORE_DIR))?;
+    if !data.ends_with(STORE_DIR) {
+        return None;
+    }
+    let parent = data.parent()?;
     Some(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })
 }
 

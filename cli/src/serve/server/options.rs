@@ -279,9 +279,11 @@ impl<T: Clone + Send + Sync + 'static> TypedValueParser for Named<T> {
         value: &OsStr,
         source: ValueSource,
     ) -> Result<T, clap::Error> {
-        let name = match arg.and_then(Arg::get_env).filter(|_| source == ValueSource::EnvVariable) {
-            Some(variable) => variable.to_string_lossy().into_owned(),
-            None => format!("--{}", arg.and_then(Arg::get_long).unwrap_or_default()),
+        let name = match arg.and_then(Arg::get_env) {
+            Some(variable) if source == ValueSource::EnvVariable => {
+                variable.to_string_lossy().into_owned()
+            }
+            _ => format!("--{}", arg.and_then(Arg::get_long).unwrap_or_default()),
         };
         let text = value.to_str().ok_or_else(|| format!("{name} must be UTF-8 text"));
         let parsed = text.and_then(|text| self.0(&name, text));

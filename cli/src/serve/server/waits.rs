@@ -101,13 +101,13 @@ pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
             | Ended::Removed { .. }
             | Ended::DiskFailed { fault: DiskFault::Damaged, .. }
     );
-    match options.data.as_ref().filter(|_| is_store_unusable && options.has_other_servers()) {
-        Some(data) => format!(
+    match &options.data {
+        Some(data) if is_store_unusable && options.has_other_servers() => format!(
             "the member has stopped: {why}. This server takes a new id by itself if you move {} \
              away and start it again",
             data.display()
         ),
-        None => format!("the member has stopped: {why}"),
+        _ => format!("the member has stopped: {why}"),
     }
 }
 

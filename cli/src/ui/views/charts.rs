@@ -38,7 +38,7 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
         .grid.dense[!is_numbered] role="img" aria-label="The partitions by owner" {
             @for partition in 0..shown {
                 @let cell = cells.get(&partition);
-                @let owner = cell.filter(|_| is_numbered);
+                @let owner = if is_numbered { cell } else { None };
                 @let owner = owner.map(|(_, claim)| survey.instances.label_of(claim));
                 @let class = cell.map_or("vacant", |(index, _)| &classes[*index]);
                 i class=(if failed.binary_search(&partition).is_ok() { "failed" } else { class })

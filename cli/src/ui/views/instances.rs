@@ -84,7 +84,9 @@ fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
             sessions.entry(session).or_default().waits += 1;
         }
     }
-    sessions.values_mut().for_each(|work| work.held.sort_by_key(|(job, _)| !job.can_move()));
+    for work in sessions.values_mut() {
+        work.held.sort_by_key(|(job, _)| !job.can_move());
+    }
     sessions
 }
 

@@ -66,7 +66,10 @@ impl<'a> Txn<'a> {
             kind => return Err(io::Error::other(format!("unknown transaction type {kind}"))),
         }
         let has_digest = from.int().is_ok_and(|version| version == digest::VERSION);
-        Ok(from.long().ok().filter(|_| has_digest).map(|value| value as u64))
+        match from.long() {
+            Ok(value) if has_digest => Ok(Some(value as u64)),
+            _ => Ok(None),
+        }
     }
 
     fn create(

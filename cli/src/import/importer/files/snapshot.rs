@@ -76,7 +76,9 @@ fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
     }
     check_seal(from)?;
     let mut tree = Tree::from_znodes(znodes).map_err(io::Error::other)?;
-    sessions.into_iter().for_each(|session| tree.note_session(session));
+    for session in sessions {
+        tree.note_session(session);
+    }
     Ok(tree)
 }
 

@@ -148,8 +148,10 @@ impl Drop for Job {
                 let _ = self.channel.send(Message::Lease(Lease::LOST));
                 // The supervisor may have been stopped or killed.
                 let has_ended = self.receive().is_some();
-                if let Some(group) = self.group.filter(|_| !has_ended) {
-                    let _ = kill_process_group(group, Signal::KILL);
+                if !has_ended {
+                    if let Some(group) = self.group {
+                        let _ = kill_process_group(group, Signal::KILL);
+                    }
                 }
                 if self.supervisor.try_wait().is_ok_and(|status| status.is_none()) {
                     let _ = kill_process(Pid::from_child(&self.supervisor), Signal::CONT);

@@ -37,7 +37,9 @@ impl Processes {
             Self { pid, descendants, terminal, sentinel: None, status: None, echoes: Vec::new() };
         processes.keep_sentinel();
         if is_interactive {
-            processes.terminal.iter_mut().for_each(Terminal::lend_if_unshared);
+            if let Some(terminal) = &mut processes.terminal {
+                terminal.lend_if_unshared();
+            }
         }
         processes
     }
@@ -48,8 +50,9 @@ impl Processes {
 
     /// Returns whether the job has received this signal of the holder from the keyboard.
     pub(super) fn take_echo(&mut self, signal: Signal) -> bool {
-        let at = self.echoes.iter().position(|echo| *echo == signal);
-        at.map(|at| self.echoes.remove(at)).is_some()
+        let Some(at) = self.echoes.iter().position(|echo| *echo == signal) else { return false };
+        self.echoes.remove(at);
+        true
     }
 
     /// Handles the children that have exited or stopped. Returns the command's status if no process
@@ -65,15 +68,24 @@ impl Processes {
         };
         // A program's own SIGSTOP says least about the reason.
         let stop = stops.into_iter().min_by_key(|signal| *signal == Signal::STOP);
-        let terminal = self.terminal.as_mut().filter(|_| self.status.is_none());
-        if stop.zip(terminal).is_some_and(|(signal, terminal)| terminal.job_stopped(signal)) {
-            self.signal_group(Signal::CONT);
+        if let (Some(signal), Some(terminal)) = (stop, &mut self.terminal) {
+            if self.status.is_none() && terminal.job_stopped(signal) {
+                self.signal_group(Signal::CONT);
+            }
         }
         self.keep_sentinel();
-        // Orphans that this process has not adopted can be found only through their group.
-        let has_orphans =
-            || self.descendants.is_none() && test_kill_process_group(self.pid).is_ok();
-        self.status.filter(|_| !has_children && !has_orphans())
+
+        let status = self.status?;
+        if has_children || self.has_orphans() {
+            return None;
+        }
+        Some(status)
+    }
+
+    /// Returns whether the job has orphans that this process has not adopted. They can be found
+    /// only through their group.
+    fn has_orphans(&self) -> bool {
+        self.descendants.is_none() && test_kill_process_group(self.pid).is_ok()
     }
 
     /// Returns the signal, if the command or the sentinel has stopped.
@@ -82,7 +94,7 @@ impl Processes {
         let is_command = pid == self.pid && self.status.is_none();
         let is_sentinel = self.sentinel.as_ref().is_some_and(|sentinel| sentinel.pid == pid);
         if let Some(number) = status.stopping_signal() {
-            return Signal::from_named_raw(number).filter(|_| is_command || is_sentinel);
+            return if is_command || is_sentinel { Signal::from_named_raw(number) } else { None };
         }
         if is_sentinel {
             self.sentinel = None;
@@ -92,25 +104,31 @@ impl Processes {
             // Ctrl-C may have ended the command.
             let signal = self.sentinel.take().and_then(Sentinel::finish);
             self.interrupt_holder(signal);
-            self.terminal.iter_mut().for_each(Terminal::take_back);
+            if let Some(terminal) = &mut self.terminal {
+                terminal.take_back();
+            }
         }
         None
     }
 
     fn interrupt_holder(&mut self, signal: Option<Signal>) {
         let Some((signal, terminal)) = signal.zip(self.terminal.as_ref()) else { return };
-        self.echoes.extend(terminal.interrupt_holder(signal).then_some(signal));
+        if terminal.interrupt_holder(signal) {
+            self.echoes.push(signal);
+        }
     }
 
     fn keep_sentinel(&mut self) {
         if self.terminal.is_some() && self.sentinel.is_none() && self.status.is_none() {
-            // Without one, the stops of the command still show.
+            // A failure is tolerable: the stops of the command itself are still reported.
             self.sentinel = Sentinel::start(self.pid).ok();
         }
     }
 
     pub(super) fn suspend(&mut self) {
-        self.terminal.iter_mut().for_each(Terminal::holder_suspends);
+        if let Some(terminal) = &mut self.terminal {
+            terminal.holder_suspends();
+        }
         self.signal_group(Signal::TSTP);
     }
 
@@ -124,7 +142,9 @@ impl Processes {
     }
 
     pub(super) fn serve_holder_group(&mut self) {
-        self.terminal.iter_mut().for_each(Terminal::serve_holder_group);
+        if let Some(terminal) = &mut self.terminal {
+            terminal.serve_holder_group();
+        }
     }
 
     pub(super) fn signal_command(&self, signal: Signal) {
@@ -142,8 +162,10 @@ impl Processes {
 
     /// Sends the signals to every process. One that has exited or is not ours is skipped.
     pub(super) fn signal_all(&mut self, signals: &[Signal]) {
-        // It would take them for those of the keyboard.
-        self.sentinel.take().into_iter().for_each(Sentinel::kill);
+        // The sentinel would mistake these signals for signals from the keyboard.
+        if let Some(sentinel) = self.sentinel.take() {
+            sentinel.kill();
+        }
         let listed = self.descendants.as_ref().map(Descendants::list);
         // A process that keeps forking is faster than the listing, but cannot escape its group.
         if signals.contains(&Signal::KILL) {
@@ -151,9 +173,11 @@ impl Processes {
         }
         for &signal in signals {
             match &listed {
-                Some(pids) => pids.iter().for_each(|&pid| {
-                    let _ = kill_process(pid, signal);
-                }),
+                Some(pids) => {
+                    for &pid in pids {
+                        let _ = kill_process(pid, signal);
+                    }
+                }
                 None => {
                     let _ = kill_process_group(self.pid, signal);
                 }
